@@ -249,6 +249,8 @@ codes! {
     ReviewIncomplete = "review_incomplete", "answer all five: --may, --when, --ends, --owner and --used";
     /// The identity is not locked.
     NotLocked = "not_locked", "nothing needs to be done";
+    /// Somebody wants to come in once more, and nobody has looked at the last time.
+    ReviewMissing = "review_missing", "ask somebody else to run `revolve breakglass review`";
 }
 
 #[cfg(test)]

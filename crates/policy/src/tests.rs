@@ -91,6 +91,15 @@ fn a_policy_that_speaks_of_what_there_is_not_is_refused_with_its_name() {
 }
 
 #[test]
+fn a_question_about_what_there_is_not_is_an_error_and_no_refusal() {
+    let policies = read(&[("night", "forbid (principal, action == Action::\"approve\", resource);")]);
+    let misspelt = Thing::new(Kind::Identity, "report").with("enviroment", "staging");
+    let question = Question::new(Action::Issue, misspelt, Thing::new(Kind::Target, "db"), NIGHT);
+    assert!(policies.ask(&question).unwrap_err().to_string().contains("enviroment"));
+    assert!(matches!(policies.judge(&question), Verdict::Denied { .. }), "and nobody gets anything by it");
+}
+
+#[test]
 fn statements_of_one_policy_are_numbered() {
     let two = r#"forbid (principal, action == Action::"approve", resource) when { context.by == "x" };
         forbid (principal, action == Action::"approve", resource);"#;

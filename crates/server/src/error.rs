@@ -184,6 +184,7 @@ const fn grpc_code(code: Code) -> tonic::Code {
         | Code::NotTheRequester
         | Code::NotSubscribed
         | Code::NotLeased
+        | Code::ReviewMissing
         | Code::DeniedByPolicy
         | Code::OutsideStep
         | Code::BeyondParent

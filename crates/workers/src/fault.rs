@@ -58,6 +58,12 @@ impl Fault {
         Self { class: FailureClass::Unreachable, message: message.into(), effect: Effect::Unknown }
     }
 
+    /// What went wrong, for a text that names the place already.
+    #[must_use]
+    pub fn without(&self, place: &str) -> &str {
+        without_place(&self.message, place)
+    }
+
     /// The same failure with advice behind it.
     #[must_use]
     pub fn advised(mut self, advice: &str) -> Self {
@@ -78,4 +84,10 @@ impl Fault {
         self.message = format!("{place}: {}", self.message);
         self
     }
+}
+
+/// What was said of a place, without its name.
+#[must_use]
+pub fn without_place<'a>(said: &'a str, place: &str) -> &'a str {
+    said.strip_prefix(place).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(said)
 }

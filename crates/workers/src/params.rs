@@ -44,7 +44,7 @@ pub struct Param {
     pub form: Form,
     pub need: Need,
     pub help: &'static str,
-    /// Whether no secret goes elsewhere by it. Taken for wrong unless a kind says so.
+    /// Whether no secret goes elsewhere when it changes. It is false unless a kind says otherwise.
     pub is_harmless: bool,
 }
 

@@ -72,18 +72,32 @@ impl DataFolder {
         self.restoring().exists()
     }
 
-    /// Removes what a restore that was broken off has left, and marks the folder until [`Self::finish_restore`].
-    pub(crate) fn begin_restore(&self) -> io::Result<()> {
+    /// Locks an empty folder for a restore, or one that a restore has left when it was broken off, and removes that. The folder is marked
+    /// until [`Self::finish_restore`].
+    pub(crate) fn begin_restore(&self) -> io::Result<FolderLock> {
+        let is_used = || io::Error::new(io::ErrorKind::AlreadyExists, "the data folder is not empty");
         let mark = self.restoring();
+        if !self.is_unfinished() {
+            if fs::read_dir(&self.0)?.next().is_some() {
+                return Err(is_used());
+            }
+            File::create(&mark)?.sync_all()?;
+            sync_folder(&self.0)?;
+        }
+        let lock = self.lock()?;
+        // Another restore may have ended since.
+        if !self.is_unfinished() {
+            return Err(is_used());
+        }
         for entry in fs::read_dir(&self.0)? {
             let path = entry?.path();
             if path.is_dir() {
                 fs::remove_dir_all(path)?;
-            } else if path != mark {
+            } else if path != mark && !path.ends_with("lock") {
                 fs::remove_file(path)?;
             }
         }
-        write_durably(&mark, b"a restore into this folder has begun\n")
+        Ok(lock)
     }
 
     pub(crate) fn finish_restore(&self) -> io::Result<()> {
@@ -175,6 +189,23 @@ mod tests {
         assert_eq!(data.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         drop(locked);
         data.lock().unwrap();
+    }
+
+    #[test]
+    fn a_restore_that_was_broken_off_is_known_and_begins_anew() {
+        let folder = tempfile::tempdir().unwrap();
+        let data = DataFolder::create(folder.path().to_path_buf()).unwrap();
+        let begun = data.begin_restore().unwrap();
+        fs::create_dir(data.log()).unwrap();
+        assert_eq!(data.begin_restore().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert!(data.log().exists(), "nobody removes what another restore writes");
+        drop(begun);
+        assert!(data.is_unfinished());
+        let _again = data.begin_restore().unwrap();
+        assert!(!data.log().exists());
+        data.finish_restore().unwrap();
+        assert!(!data.is_unfinished());
+        assert_eq!(data.begin_restore().unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
 
     #[test]

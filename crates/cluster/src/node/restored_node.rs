@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -39,12 +39,8 @@ pub fn found(
     entries: impl Iterator<Item = io::Result<LedgerEntry>>,
 ) -> io::Result<()> {
     let data = DataFolder::create(first.data.clone())?;
-    if !data.is_unfinished() && fs::read_dir(&first.data)?.next().is_some() {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the data folder is not empty"));
-    }
-    data.begin_restore()?;
+    let _lock = data.begin_restore()?;
     last_members::remove(&first.data)?;
-    let _lock = data.lock()?;
     let storage = data.storage_id()?;
     ledger::write_new(&data.ledger(), entries)?;
     let node = first.node.0;

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    path::Path,
     sync::{Arc, Mutex},
     thread,
     time::Duration,
@@ -21,7 +22,7 @@ use crate::{
     clock::Clock,
     context::NodeContext,
     disk::{
-        DataFolder, FreeSpace,
+        DataFolder, FolderLock, FreeSpace,
         last_members::{self, LastMembers},
     },
     error::StartError,
@@ -44,14 +45,7 @@ pub(super) async fn start(
     let config = Arc::new(settings.raft_config()?);
     let clock = Arc::new(Clock::system());
     let tls = certificates(&settings, root_keys, Arc::clone(&clock))?;
-    let data = DataFolder::create(settings.data.clone()).map_err(in_folder(&settings.data))?;
-    if data.is_unfinished() {
-        let folder = settings.data.display();
-        let message =
-            format!("a restore into `{folder}` was broken off: run it again, and start the node then");
-        return Err(StartError::Unfit(message));
-    }
-    let lock = data.lock().map_err(in_folder(&settings.data))?;
+    let (data, lock) = lock_folder(&settings.data)?;
     let space = FreeSpace::open(data.root().to_owned()).map_err(in_folder(&settings.data))?;
     let peers = Peers::new(&settings, &tls)?;
     peers.set_members(last_members::read(&settings.data));
@@ -110,6 +104,19 @@ pub(super) async fn start(
     let reader = Reader::start(Arc::clone(&context));
     let running = Mutex::new(Some(Running { service, state_writer, lock }));
     Ok(Inner { context, proposer, reader, running })
+}
+
+/// The data folder of this node alone, unless a restore has left it half-way.
+fn lock_folder(path: &Path) -> Result<(DataFolder, FolderLock), StartError> {
+    let data = DataFolder::create(path.to_owned()).map_err(in_folder(path))?;
+    let lock = data.lock().map_err(in_folder(path))?;
+    if data.is_unfinished() {
+        let folder = path.display();
+        let message =
+            format!("a restore into `{folder}` was broken off: run it again, and start the node then");
+        return Err(StartError::Unfit(message));
+    }
+    Ok((data, lock))
 }
 
 /// Starts everything that runs beside Raft until the node stops.

@@ -229,8 +229,9 @@ impl<'a> Search<'a> {
         let live = self.state.tokens.values().filter(|row| row.revoked.is_none() && row.expires.is_none());
         live.filter(move |row| row.role == Role::Workload && self.has_person(&row.principal)).map(|row| {
             let text = format!("token `{}` of a workload never ends", row.name);
+            let identity = row.identity.as_ref().map_or("NAME", |identity| identity.as_str());
             let next =
-                format!("revolve token issue NEW-NAME --role workload --ttl 90d, then revoke `{}`", row.name);
+                format!("revolve token issue NEW-NAME --role workload --identity {identity} --ttl 90d");
             let object = format!("token/{}", row.name);
             Condition::new(Kind::TokenUnending, object, row.issued, text, next).of([row.principal.clone()])
         })

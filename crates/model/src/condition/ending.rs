@@ -48,6 +48,7 @@ impl<'a> Search<'a> {
 
     fn version_lives_on(self, row: &Rotation) -> Option<Condition> {
         let is_ending = matches!(row.stage, Stage::Retire | Stage::Sever | Stage::ProveRefused);
+        let owner = is_ending.then(|| self.owner_of(&row.credential))??;
         let version = |number: &u32| self.state.versions.get(&(row.credential.clone(), *number));
         let ending = || row.retiring.iter().filter_map(version);
         let unreached: BTreeSet<String> = ending().flat_map(Version::unreached).map(told).collect();
@@ -61,7 +62,6 @@ impl<'a> Search<'a> {
             )
         };
         let since = ending().filter_map(|version| version.revoked).min().unwrap_or(row.started);
-        let owner = is_ending.then(|| self.owner_of(&row.credential))??;
         let versions: Vec<String> =
             row.retiring.iter().map(|number| format!("`{}@{number}`", row.credential)).collect();
         let has = if versions.len() == 1 { "has" } else { "have" };

@@ -59,7 +59,11 @@ impl<'a> Search<'a> {
             return Vec::new();
         };
         let Some(mut owners) = self.owners_at(&row.target) else { return Vec::new() };
-        let reads = |it: &&Consumer| it.subscription.targets.contains(&row.target);
+        let there: Vec<&CredentialName> = self.state.index.credentials_at(&row.target).collect();
+        let reads = |it: &&Consumer| {
+            let covers = |name: &&CredentialName| it.subscription.covers_credential(name, &row.target);
+            it.subscription.targets.contains(&row.target) || there.iter().any(covers)
+        };
         owners.extend(self.state.consumers.values().filter(reads).map(|it| it.owner.clone()));
         let (id, who, target) = (row.id, quoted(&row.requester), &row.target);
         let why = format!("{} ({})", quoted(&row.reason), quoted(&row.ticket));

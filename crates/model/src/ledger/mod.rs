@@ -249,7 +249,8 @@ pub struct Cursor {
 }
 
 impl What {
-    /// What it is about, such as `version/orders-db@3`.
+    /// What it is about, such as `version/orders-db@3`. Exported ledgers hold it, and what [`Self::verb`] says, and are checked against
+    /// both: the words stay as they are.
     #[must_use]
     pub fn subject(&self) -> String {
         match self {

@@ -409,9 +409,8 @@ impl State {
         let late =
             self.grants.values().filter(is_late).find(|row| self.is_same_person(&row.requester, actor));
         late.map_or(Ok(()), |row| {
-            let message =
-                format!("nobody has reviewed {} yet, which was yours: somebody else has to", row.id);
-            refuse(Code::ReviewOverdue, message)
+            let message = format!("{} was yours and has ended, and nobody has reviewed it", row.id);
+            refuse(Code::ReviewMissing, message)
         })
     }
 

@@ -121,6 +121,7 @@ mod tests {
             (json!({ "email": mail }), "none of the groups"),
             (json!({ "groups": ["staff"] }), "no claim `email`"),
             (json!({ "email": mail, "email_verified": false, "groups": ["staff"] }), "not verified"),
+            (json!({ "email": mail, "email_verified": "false", "groups": ["staff"] }), "not verified"),
             (json!({ "email": "system", "groups": ["staff"] }), "name of the cluster"),
         ] {
             let refusal = of(claims).unwrap_err();

@@ -171,6 +171,24 @@ async fn a_ledger_in_which_nothing_was_stated_continues_a_backup_from_before_the
 }
 
 #[tokio::test]
+async fn a_line_that_says_something_else_than_its_chain_is_found() {
+    let scene = Scene::with_credentials();
+    let exported = scene.export("exported.ledger").await;
+    let read = |path: &Path| ledger_file::read(path).unwrap().collect::<Result<Vec<_>, _>>();
+    let entries = read(&exported).unwrap();
+    let text = fs::read_to_string(&exported).unwrap();
+    for (was, is) in [("\"why\":\"leaked", "\"why\":\"a drill"), ("\"actor\":\"test", "\"actor\":\"mallory")]
+    {
+        assert!(text.contains(was), "{text}");
+        fs::write(&exported, text.replacen(was, is, 1)).unwrap();
+        let error = read(&exported).unwrap_err().to_string();
+        assert!(error.contains("the line was changed"), "{error}");
+    }
+    fs::write(&exported, text.replace("\"why\":\"leaked", "\"note\":\"leaked")).unwrap();
+    assert_eq!(read(&exported).unwrap(), entries, "what is left out says nothing");
+}
+
+#[tokio::test]
 async fn an_empty_ledger_does_not_continue_a_backup_from_behind_the_first_entry() {
     let scene = Scene::with_credentials();
     let empty = scene.path("empty");

@@ -26,7 +26,14 @@ const TOKEN_PROOF: &str = "token";
 /// The policies of a state, read once.
 #[derive(Default)]
 pub(crate) struct Judge {
-    read: Mutex<Option<(u64, Arc<Policies>)>>,
+    read: Mutex<Read>,
+}
+
+/// With the version that they are of.
+type Read = Option<(u64, Arc<Policies>)>;
+
+fn known(read: &Read, version: u64) -> Option<Arc<Policies>> {
+    read.as_ref().filter(|(of, _)| *of == version).map(|(_, policies)| Arc::clone(policies))
 }
 
 impl Judge {
@@ -70,30 +77,20 @@ impl Judge {
     /// A policy that this program cannot read was declared by a newer one: nobody knows what it forbids.
     fn policies_of(&self, state: &State) -> Result<Arc<Policies>, String> {
         let version = state.policy_version();
-        let known = |read: &Option<(u64, Arc<Policies>)>| {
-            read.as_ref().filter(|(known, _)| *known == version).map(|(_, policies)| Arc::clone(policies))
-        };
         // Whoever holds it for long is reading them.
-        if let Some(policies) = self.read.try_lock().ok().and_then(|read| known(&read)) {
+        if let Some(policies) = self.read.try_lock().ok().and_then(|read| known(&read, version)) {
             return Ok(policies);
         }
-        aside(|| self.read_policies(state, version, known))
-    }
-
-    fn read_policies(
-        &self,
-        state: &State,
-        version: u64,
-        known: impl Fn(&Option<(u64, Arc<Policies>)>) -> Option<Arc<Policies>>,
-    ) -> Result<Arc<Policies>, String> {
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(policies) = known(&read) {
-            return Ok(policies);
-        }
-        let texts = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
-        let policies = Policies::read(texts).map(Arc::new).map_err(|error| error.to_string())?;
-        *read = Some((version, Arc::clone(&policies)));
-        Ok(policies)
+        aside(|| {
+            let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(policies) = known(&read, version) {
+                return Ok(policies);
+            }
+            let texts = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
+            let policies = Policies::read(texts).map(Arc::new).map_err(|error| error.to_string())?;
+            *read = Some((version, Arc::clone(&policies)));
+            Ok(policies)
+        })
     }
 }
 

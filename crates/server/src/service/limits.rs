@@ -158,3 +158,21 @@ impl Drop for StreamPermit {
 fn lock(by_token: &ByToken) -> MutexGuard<'_, BTreeMap<TokenName, usize>> {
     by_token.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copies_of_a_consumer_each_have_a_stream_and_one_more_while_they_come_back() {
+        let limit = StreamLimit::new(&Limits { streams: 100, streams_per_token: 2, ..Limits::default() });
+        let token = "shop".parse().unwrap();
+        let open = |copies, most: usize| {
+            let permits: Vec<_> = std::iter::from_fn(|| limit.acquire(&token, copies).ok()).collect();
+            assert_eq!(permits.len(), most, "{copies} copies");
+        };
+        open(0, 2);
+        open(5, 10);
+        assert_eq!(limit.open(), 0, "a permit that is dropped counts no more");
+    }
+}

@@ -1,5 +1,5 @@
-//! Judges leases again while they last: when policies or templates have changed, or what is known of their identities, and now and then, for time is
-//! a reason too. The leader does so; what would not be renewed ends.
+//! Judges leases again while they last: when policies or templates have changed, or what is known of their identities, and now and
+//! then, for time is a reason too. The leader does so; what would not be renewed ends, and what nobody was shown.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use model::{
     time::{Span, Time},
 };
 
-use super::context::ServiceContext;
+use super::{context::ServiceContext, pace::Pace};
 
 /// How often time alone is a reason.
 const EVERY: Duration = Duration::from_secs(30);
@@ -74,7 +74,9 @@ fn check_lent(state: &State, id: GrantId, now: Time) -> Result<(), String> {
 async fn judge(context: &ServiceContext, state: &State) {
     let now = context.consensus.now();
     let open: Vec<GrantId> = state.open_leases().map(|(id, _)| id).collect();
+    let mut pace = Pace::new();
     for id in open {
+        pace.part_done().await;
         let Some(lease) = state.grants().get(&id) else { continue };
         let judged = context.judge.allows(state, lease, now).and_then(|()| check_lent(state, id, now));
         let Err(reason) = judged else { continue };

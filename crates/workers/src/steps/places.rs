@@ -11,11 +11,17 @@ use tokio::time::timeout;
 use super::{Tools, cut, done, joined, rotation::candidate, wait};
 use crate::{
     apart,
-    fault::Fault,
+    fault::{Fault, without_place},
     secret::Login,
     target::{Place, Probe, Provider, Severed},
     task::{Check, OpenedVersion, Rotation, Task},
 };
+
+/// Tries at the address that consumers are given. What stands there may take a moment to hear of a new password.
+const TRIES_FOR_CONSUMERS: u32 = 3;
+const BETWEEN_TRIES: Duration = Duration::from_millis(400);
+/// After a refusal there, while the application may be without a login.
+const TRIED_AGAIN_AFTER: Span = Span(500);
 
 /// The places of a target, by what it says itself within `within`.
 ///
@@ -30,12 +36,6 @@ pub async fn list_places(check: Check, tools: Arc<dyn Tools>, within: Duration) 
     };
     apart::run(secrets, list).await?
 }
-
-/// Tries at the address that consumers are given. What stands there may take a moment to hear of a new password.
-const TRIES_FOR_CONSUMERS: u32 = 3;
-const BETWEEN_TRIES: Duration = Duration::from_millis(400);
-/// After a refusal there, while the application may be without a login.
-const TRIED_AGAIN_AFTER: Span = Span(500);
 
 /// Proves that a candidate is honoured, also where consumers are sent.
 pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
@@ -105,7 +105,7 @@ pub(super) fn severed(retiring: &[OpenedVersion], severed: &Severed, unseen: Opt
         let at = |(place, why): &(String, String)| AtPlace {
             place: place.clone(),
             found: Standing::NotReached,
-            note: format!("what was open may go on: {}", alone(place, why)),
+            note: format!("what was open may go on: {}", without_place(why, place)),
         };
         severed.missed.iter().map(move |it| Sight { version, at: at(it) }).collect::<Vec<_>>()
     };
@@ -169,11 +169,6 @@ fn sight(held: &OpenedVersion, place: String, probe: Probe) -> Sight {
         Probe::Unknown(fault) => (Standing::NotReached, fault.message),
         Probe::Unasked(why) => (Standing::CannotBeAsked, why),
     };
-    let note = alone(&place, &note).to_owned();
+    let note = without_place(&note, &place).to_owned();
     Sight { version: held.number, at: AtPlace { place, found, note } }
-}
-
-/// What was said of a place, without its name.
-fn alone<'a>(place: &str, said: &'a str) -> &'a str {
-    said.strip_prefix(place).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(said)
 }

@@ -195,3 +195,24 @@ pub fn connect(
 fn refused(target: &Target, error: &ParamError) -> Fault {
     Fault::permanent(format!("target `{}`: {error}", target.name))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stores_log_in_with_the_files_that_a_node_allows() {
+        let folder = tempfile::tempdir().unwrap();
+        let place = |name: &str| folder.path().join(name);
+        std::fs::create_dir(place("tokens")).unwrap();
+        for file in ["tokens/a", "root.key"] {
+            std::fs::write(place(file), "x").unwrap();
+        }
+        std::os::unix::fs::symlink(place("root.key"), place("tokens/b")).unwrap();
+        let allowed = |node: &NodeSettings, file: &str| node.check_store_file(&place(file)).is_ok();
+        assert!(allowed(&NodeSettings::default(), "root.key"));
+        let node = NodeSettings { store_files: Some(vec![place("tokens")]), ..NodeSettings::default() };
+        assert!(allowed(&node, "tokens/a") && !allowed(&node, "root.key"));
+        assert!(!allowed(&node, "tokens/../root.key") && !allowed(&node, "tokens/b"), "nor by a detour");
+    }
+}

@@ -114,6 +114,28 @@ pub struct Severed {
     pub missed: Vec<(String, String)>,
 }
 
+impl Severed {
+    /// Notes that a place did not answer.
+    pub(super) fn miss(&mut self, place: String, fault: &Fault) {
+        let why = fault.without(&place).to_owned();
+        self.missed.push((place, why));
+    }
+}
+
+/// From how many were cut at each place.
+impl FromIterator<(String, Result<u64, Fault>)> for Severed {
+    fn from_iter<I: IntoIterator<Item = (String, Result<u64, Fault>)>>(cut: I) -> Self {
+        let mut all = Self::default();
+        for (place, cut) in cut {
+            match cut {
+                Ok(count) => all.count += count,
+                Err(fault) => all.miss(place, &fault),
+            }
+        }
+        all
+    }
+}
+
 impl From<u64> for Severed {
     fn from(count: u64) -> Self {
         Self { count, missed: Vec::new() }

@@ -352,10 +352,47 @@ fn each_step_of_break_glass_is_told_though_it_all_happens_at_once() {
 #[test]
 fn who_has_left_has_no_token_and_no_login() {
     let mut machine = machine();
+    let token = |text: &str, role: Role| IssueToken {
+        name: name(text),
+        principal: text.into(),
+        role,
+        consumer: None,
+        hash: [1; 32],
+        expires: None,
+        reason: String::new(),
+        environments: vec![],
+        owners: vec![],
+        identity: None,
+    };
+    machine.ok(token("alice", Role::Admin));
     machine.ok(request());
     machine.ok_by("bob", ApproveGrant { id: GrantId(1) });
     let left = RecordDeparture { owner: "Alice".into(), has_left: true, reason: "left the company".into() };
+    machine.refused_by("bob", Code::LastAdmin, left.clone());
+    machine.ok(token("bob", Role::Admin));
     machine.ok_by("bob", left);
     assert!(machine.state.has_left("alice"));
+    let revoked = |text: &str| machine.state.tokens().get(&name(text)).unwrap().revoked.is_some();
+    assert!(revoked("alice") && !revoked("bob"));
     assert!(machine.state.grants().get(&GrantId(1)).unwrap().ended.is_some());
+}
+
+#[test]
+fn a_token_of_a_workload_without_an_end_is_found() {
+    let mut machine = machine();
+    let token = IssueToken {
+        name: name("job"),
+        principal: "job".into(),
+        role: Role::Workload,
+        consumer: None,
+        hash: [1; 32],
+        expires: None,
+        reason: String::new(),
+        environments: vec![],
+        owners: vec![],
+        identity: Some(name("orders")),
+    };
+    machine.ok(token);
+    let [found] = &of(&machine, Kind::TokenUnending)[..] else { panic!("one") };
+    assert_eq!(found.next, "revolve token issue NEW-NAME --role workload --identity orders --ttl 90d");
 }

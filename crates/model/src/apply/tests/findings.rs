@@ -5,16 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Machine,
     lease::{ask, issue, lease, machine, make, template},
-    machine::{START, consumer, identity, target},
+    machine::{START, adopt, consumer, credential, identity, target},
     name,
 };
 use crate::{
     caps,
     command::{
-        ApproveGrant, CloseFinding, IssueLease, PutLeaseTemplate, PutTarget, RaiseLevel, RecordDeparture,
-        RecordRead, RenewLease, RequestGrant, RevealGrant, UnlockIdentity,
+        ApproveGrant, CloseFinding, IssueLease, LockIdentity, PutCredential, PutIdentity, PutLeaseTemplate,
+        PutTarget, RaiseLevel, RecordDeparture, RecordRead, RenewLease, RequestGrant, RevealGrant,
+        UnlockIdentity,
     },
     condition::{Condition, Kind},
+    credential::Strategy,
     level::Level,
     name::{FindingId, GrantId},
     notification::{Notification, Selector},
@@ -119,10 +121,43 @@ fn a_burst_locks_until_a_person_says_why() {
     assert!(lease(&machine, first).ended.is_some(), "all of its leases end");
     machine.refused(Code::IdentityLocked, issue("t"));
     assert_eq!(objects(&machine, Kind::LeaseBurst), ["identity/report"]);
-    machine.wait(Span::minutes(1));
-    machine.refused(Code::IdentityLocked, issue("t"));
+    machine.wait(Span::seconds(1));
     machine.ok(UnlockIdentity { name: name("report"), reason: "a loop, mended".into() });
-    ask(&mut machine, issue("t"));
+    machine.wait(Span::seconds(1));
+    // What it did before was looked at, and counts no more.
+    for _ in 0..3 {
+        ask(&mut machine, issue("t"));
+    }
+    machine.refused(Code::LeaseBurst, issue("t"));
+}
+
+#[test]
+fn a_consumer_that_reads_logins_of_two_environments_is_found() {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(PutIdentity { environment: "staging".into(), ..identity("trial") });
+    let strategy = Strategy::SingleUser { username: "trial".into() };
+    let adopt = Some(adopt(&strategy));
+    machine.ok(PutCredential { identity: name("trial"), adopt, ..credential("trial-db", strategy) });
+    machine.ok(consumer("api", false));
+    for read in ["orders-db", "trial-db"] {
+        assert_eq!(objects(&machine, Kind::EnvironmentsMixed), [""; 0]);
+        machine.ok(RecordRead { credential: name(read), version: 1, reader: Some(name("api")) });
+    }
+    let [found] = &found(&machine, Kind::EnvironmentsMixed)[..] else { panic!("one") };
+    assert_eq!(found.text, "consumer `api` reads `orders-db` of production and `trial-db` of staging");
+}
+
+#[test]
+fn a_login_that_was_never_changed_is_told_while_its_identity_is_locked() {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(credential("orders-db", Strategy::SingleUser { username: "orders".into() }));
+    assert_eq!(objects(&machine, Kind::EndOutstanding), [""; 0]);
+    machine.ok(LockIdentity { name: name("orders"), reason: "odd calls".into() });
+    assert_eq!(objects(&machine, Kind::EndOutstanding), ["credential/orders-db/end"]);
+    machine.ok(UnlockIdentity { name: name("orders"), reason: "a drill".into() });
+    assert_eq!(objects(&machine, Kind::EndOutstanding), [""; 0]);
 }
 
 #[test]

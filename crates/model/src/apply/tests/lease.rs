@@ -8,6 +8,7 @@ use crate::{
     command::{
         EndLeases, IssueLease, IssueToken, LiftRevocation, PutIdentity, PutLeaseTemplate, RaiseLevel,
         RemoveIdentity, RemoveLeaseTemplate, RemoveTarget, RenewLease, RenewToken, RequestGrant, RevealGrant,
+        ShowLease,
     },
     event::{EventKind, ReasonCode, Subject},
     grant::{Grant, GrantStage},
@@ -100,6 +101,21 @@ fn it_is_made_at_once_dies_with_its_task_and_nobody_reviews_it() {
     assert_eq!((over.stage, over.sealed), (GrantStage::Reviewed, None));
     assert_eq!(machine.feed(), [EventKind::GrantEnded]);
     assert_eq!(machine.ok(by_task("nightly")), Applied::Unchanged);
+}
+
+#[test]
+fn a_login_that_nobody_was_shown_is_known() {
+    let mut machine = machine();
+    let (shown, lost) = (ask(&mut machine, issue("t")), ask(&mut machine, issue("t")));
+    machine.ok_by("report", ShowLease { id: shown });
+    let unshown = |machine: &Machine, then| machine.state.unshown_leases(then).collect::<Vec<_>>();
+    assert_eq!(unshown(&machine, machine.now), [], "its node may be about to show it");
+    machine.wait(Span::seconds(1));
+    assert_eq!(unshown(&machine, machine.now), [lost]);
+    machine.refused_by("report", Code::AlreadyRevealed, RevealGrant { id: lost });
+    machine.ok(EndLeases { id: Some(lost), ..by_task("") });
+    assert_eq!(unshown(&machine, machine.now), []);
+    machine.refused_by("report", Code::WrongStage, ShowLease { id: lost });
 }
 
 #[test]

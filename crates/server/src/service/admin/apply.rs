@@ -26,7 +26,7 @@ use crate::{
     error::CallError,
     service::{call::Call, pace::Pace},
 };
-use plan::{Planned, at_place, plan};
+use plan::{Given, Planned, at_place, plan};
 
 /// Most commands of one call under way at the same time.
 const AT_ONCE: usize = 256;
@@ -201,7 +201,7 @@ fn brief_change(planned: Planned, applied: &Applied) -> v1::ResourceChange {
         kind: v1::ResourceKind::from(planned.kind).into(),
         name: planned.name,
         action: action.into(),
-        secret_changed: planned.secret_changed,
+        secret_changed: planned.secret == Given::Another,
         ..Default::default()
     }
 }

@@ -112,22 +112,18 @@ fn check_meant(state: &State, command: &EndLeases) -> Result<(), CallError> {
             && (step.is_empty() || *step == lease.step)
             && identity.as_ref().is_none_or(|name| *name == lease.identity)
     };
-    if let Some(id) = id {
-        let found = state.grants().get(id).and_then(|row| row.lease.as_ref());
-        return match found {
-            Some(lease) if is_meant(lease) => Ok(()),
-            _ => Err(CallError::refused(
-                Code::UnknownLease,
-                format!("there is no lease {id} of this identity"),
-            )),
-        };
-    }
     let known = task.parse().ok().and_then(|name| state.tasks().get(&name));
     let is_task = known.is_some_and(|task| identity.as_ref().is_none_or(|name| *name == task.identity));
-    if is_task || state.has_leased(is_meant) {
+    let is_known = match id {
+        Some(id) => state.grants().get(id).and_then(|row| row.lease.as_ref()).is_some_and(is_meant),
+        None => is_task || state.has_leased(is_meant),
+    };
+    if is_known {
         return Ok(());
     }
+    let id = id.map(|id| id.to_string()).unwrap_or_default();
     let given = [
+        ("id", id.as_str()),
         ("task", task.as_str()),
         ("step", step),
         ("identity", identity.as_ref().map_or("", |it| it.as_str())),

@@ -29,23 +29,32 @@ pub(super) async fn start(
     call.note_object("task", &request.name);
     if request.parent.is_empty() {
         own_identity(call, &mut request.identity)?;
+        prove_person(call, &mut request.on_behalf_of);
     } else {
         // Who does a task may hand a part of it on, to whomever.
         let state = call.current_state().await?;
-        own_task(call, &state, &api::parse("parent", &request.parent)?)?;
+        let whole = own_task(call, &state, &api::parse("parent", &request.parent)?)?;
+        if whole.on_behalf_of.strip_suffix(UNPROVEN) == Some(&request.on_behalf_of) {
+            request.on_behalf_of.clone_from(&whole.on_behalf_of);
+        }
     }
     if request.identity.is_empty() {
         return Err(
             FieldError::new("identity", "say whose it is (`--identity`): your token is for none").into()
         );
     }
-    // The name of a person counts where that person starts the task; anybody else only says so.
-    let is_proven = call.caller.role != Role::Workload && call.caller.principal == request.on_behalf_of;
-    if !request.on_behalf_of.is_empty() && !is_proven {
-        request.on_behalf_of.push_str(UNPROVEN);
-    }
     call.propose(StartTask::try_from(request)?).await?;
     Ok(v1::StartTaskResponse {})
+}
+
+/// The name of a person counts where that person starts the task; anybody else only says so.
+fn prove_person(call: &Call, name: &mut String) {
+    let caller = &call.caller;
+    if caller.role != Role::Workload && call.local_state().is_same_person(&caller.principal, name) {
+        name.clone_from(&caller.principal);
+    } else if !name.is_empty() {
+        name.push_str(UNPROVEN);
+    }
 }
 
 /// Answers with all logins of the step, or with none.

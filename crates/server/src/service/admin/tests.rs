@@ -2,6 +2,7 @@
 
 mod detours;
 mod keys;
+mod leases;
 mod lists;
 mod notifications;
 

@@ -60,7 +60,7 @@ async fn users(State(context): Context, request: Request) -> Response {
         match *request.method() {
             Method::GET => {
                 let asked = Asked::new(&context, request, Action::Read).await?;
-                let state = asked.call.local_state();
+                let state = asked.checked(asked.call.current_state().await)?;
                 let found = wanted(&state, &asked.query)?;
                 let shown: Vec<Value> = found.iter().map(|name| shown(&state, &asked.issuer, name)).collect();
                 let count = shown.len();
@@ -72,9 +72,13 @@ async fn users(State(context): Context, request: Request) -> Response {
             Method::POST => {
                 let mut asked = Asked::new(&context, request, Action::ManageIdentity).await?;
                 let body = std::mem::take(&mut asked.body);
-                let name = body.get("userName").and_then(Value::as_str).unwrap_or_default().to_owned();
-                set(&asked, &name, active(&body)?).await?;
-                Ok(json(StatusCode::CREATED, &shown(&asked.call.local_state(), &asked.issuer, &name)))
+                let name = body.get("userName").and_then(Value::as_str).map(str::trim);
+                let Some(name) = name.filter(|name| !name.is_empty()) else {
+                    return Err(Problem::malformed("`userName` is missing"));
+                };
+                set(&asked, name, active(&body)?).await?;
+                let state = asked.checked(asked.call.current_state().await)?;
+                Ok(json(StatusCode::CREATED, &shown(&state, &asked.issuer, name)))
             }
             _ => Err(Problem::method("GET, POST")),
         }
@@ -104,7 +108,8 @@ async fn user(State(context): Context, Path(id): Path<String>, request: Request)
             }
             _ => return Err(Problem::method("GET, PUT, PATCH, DELETE")),
         }
-        Ok(json(StatusCode::OK, &shown(&asked.call.local_state(), &asked.issuer, &name)))
+        let state = asked.checked(asked.call.current_state().await)?;
+        Ok(json(StatusCode::OK, &shown(&state, &asked.issuer, &name)))
     };
     finished(answered.await)
 }
@@ -183,7 +188,7 @@ fn patched(body: &Map<String, Value>) -> Result<Option<bool>, Problem> {
 }
 
 async fn set(asked: &Asked, name: &str, active: Option<bool>) -> Result<(), Problem> {
-    let state = asked.call.local_state();
+    let state = asked.checked(asked.call.current_state().await)?;
     let Some(active) = active.filter(|active| *active == state.has_left(name)) else { return Ok(()) };
     let reason = "the directory says so".to_owned();
     let command = RecordDeparture { owner: name.to_owned(), has_left: !active, reason };
@@ -219,6 +224,10 @@ mod tests {
 
         assert_eq!(api.ask("auditor", "DELETE", &path, None).await.0, StatusCode::FORBIDDEN);
         assert_eq!(api.ask("", "GET", &path, None).await.0, StatusCode::UNAUTHORIZED);
+        assert_eq!(
+            api.ask("operator", "POST", "/v1/scim/Users", Some(json!({}))).await.0,
+            StatusCode::BAD_REQUEST
+        );
         let (status, wrong) = api.ask("operator", "PATCH", &path, changes(json!(3))).await;
         assert_eq!((status, &wrong["schemas"][0]), (StatusCode::BAD_REQUEST, &json!(ERROR)));
     }

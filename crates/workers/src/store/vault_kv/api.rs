@@ -340,3 +340,16 @@ fn errors(reply: &Reply) -> String {
     let Errors { errors } = reply.json().unwrap_or_default();
     if errors.is_empty() { "no reason is given".to_owned() } else { errors.join("; ") }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_not_taken_for_a_token() {
+        assert!(is_jwt("eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJ4In0.c2lnbmVk_-0"));
+        for other in ["", "a.b", "a.b.c.d", "a..c", "4fd1a7=", "-----BEGIN PRIVATE KEY-----"] {
+            assert!(!is_jwt(other), "{other}");
+        }
+    }
+}

@@ -163,14 +163,7 @@ impl Server {
         let all = self.connector.servers().iter().chain(&found);
         let meant: Vec<&Endpoint> = all.filter(|server| places.contains(&server.to_string())).collect();
         let cut = join_all(meant.iter().map(|server| self.cut_at(server, username))).await;
-        let mut severed = Severed::default();
-        for (server, cut) in meant.iter().zip(cut) {
-            match cut {
-                Ok(count) => severed.count += count,
-                Err(fault) => severed.missed.push((server.to_string(), fault.message)),
-            }
-        }
-        Ok(severed)
+        Ok(meant.iter().map(ToString::to_string).zip(cut).collect())
     }
 
     /// Cuts the sessions of a user at each server. Of those that are declared, the ones that do not answer are told.

@@ -348,8 +348,7 @@ impl Provider for Server {
             match cut {
                 Ok(count) => severed.count += count,
                 Err(fault) if at > 0 || (do_others_answer && fault.class == FailureClass::Unreachable) => {
-                    let why = servers::reason(&fault, &place);
-                    severed.missed.push((place, why));
+                    severed.miss(place, &fault);
                 }
                 Err(fault) => return Err(fault),
             }
@@ -361,14 +360,7 @@ impl Provider for Server {
         let name = ending.login.principal.as_str();
         let is_meant = |place: &str| places.iter().any(|it| it == place);
         let cut = self.at_those(is_meant, |client| async move { roles::sever(&client, name).await }).await?;
-        let mut severed = Severed::default();
-        for (place, cut) in cut {
-            match cut {
-                Ok(count) => severed.count += count,
-                Err(fault) => severed.missed.push((place.clone(), servers::reason(&fault, &place))),
-            }
-        }
-        Ok(severed)
+        Ok(cut.into_iter().collect())
     }
 
     async fn unseen(&self) -> Result<Option<String>, Fault> {

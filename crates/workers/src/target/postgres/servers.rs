@@ -184,7 +184,7 @@ impl Server {
                     followers.readers.extend(more.readers);
                     None
                 }
-                Err(fault) => Some(reason(&fault, &name)),
+                Err(fault) => Some(fault.without(&name).to_owned()),
             };
             places.push(server(name, hindrance));
         }
@@ -226,12 +226,6 @@ impl Server {
         }
         found
     }
-}
-
-/// What went wrong at a server, for a text that names it already.
-pub fn reason(fault: &Fault, place: &str) -> String {
-    let rest = fault.message.strip_prefix(place).and_then(|rest| rest.strip_prefix(": "));
-    rest.unwrap_or(&fault.message).to_owned()
 }
 
 async fn followers(client: &Client) -> Result<Followers, Fault> {

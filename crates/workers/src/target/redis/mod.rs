@@ -340,14 +340,7 @@ impl Provider for Redises {
         let servers: Vec<Server> =
             all.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
         let cut = Self::at_each(&servers, |server| change::cut(server, &ending.login.principal)).await;
-        let mut severed = Severed::default();
-        for (server, cut) in servers.iter().zip(cut) {
-            match cut {
-                Ok(count) => severed.count += count,
-                Err(fault) => severed.missed.push((server.endpoint.to_string(), fault.message)),
-            }
-        }
-        Ok(severed)
+        Ok(servers.iter().map(|server| server.endpoint.to_string()).zip(cut).collect())
     }
 
     async fn sever(&self, ending: &Ending<'_>) -> Result<Severed, Fault> {
@@ -356,18 +349,9 @@ impl Provider for Redises {
         if cut.iter().all(Result::is_err) {
             return cut.into_iter().collect::<Result<Vec<u64>, _>>().map(|_| Severed::default());
         }
-        let mut all = Severed::default();
-        for (server, cut) in servers.iter().zip(cut) {
-            match cut {
-                Ok(count) => all.count += count,
-                Err(fault) if server.is_awaited() => {
-                    all.missed.push((server.endpoint.to_string(), fault.message))
-                }
-                // It is told by `unseen`.
-                Err(_) => {}
-            }
-        }
-        Ok(all)
+        // What is not awaited and does not answer is told by `unseen`.
+        let told = servers.iter().zip(cut).filter(|(server, cut)| cut.is_ok() || server.is_awaited());
+        Ok(told.map(|(server, cut)| (server.endpoint.to_string(), cut)).collect())
     }
 
     async fn unseen(&self) -> Result<Option<String>, Fault> {

@@ -8,7 +8,7 @@ use model::{
 };
 use workers::{notify, store, target};
 
-use super::Planned;
+use super::{Given, Planned};
 use crate::{auth::permission::Action, error::CallError, service::call::Call};
 
 /// Where secrets would go by a declaration.
@@ -24,12 +24,13 @@ pub(super) fn check(call: &Call, before: &State, planned: &[(Planned, Command)])
         return Ok(());
     }
     for (one, command) in planned {
+        let knows_secret = one.secret == Given::Known;
         let detour = if let Command::PutTarget(put) = command {
-            of_target(before, put, one.knows_secret)
+            of_target(before, put, knows_secret)
         } else if let Command::PutStore(put) = command {
-            of_store(before, put, one.knows_secret)
+            of_store(before, put, knows_secret)
         } else if let Command::PutNotification(put) = command {
-            of_notification(before, put, one.knows_secret)
+            of_notification(before, put, knows_secret)
         } else {
             None
         };

@@ -60,12 +60,18 @@ pub(super) struct Planned {
     pub(super) timing: Option<Timing>,
     /// The jitter of a schedule.
     pub(super) delay: Span,
-    /// Whether a secret was given that differs from the stored one.
-    pub(super) secret_changed: bool,
-    /// Whether the stored secret was given once more: whoever knows it may say where it goes.
-    pub(super) knows_secret: bool,
+    pub(super) secret: Given,
     /// The user as whom a password that is taken over has logged in.
     pub(super) logged_in: Option<String>,
+}
+
+/// The secret that came with a declaration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Given {
+    Nothing,
+    /// The one that is stored: whoever knows it may say where it goes.
+    Known,
+    Another,
 }
 
 struct Parser<'a> {
@@ -75,8 +81,6 @@ struct Parser<'a> {
     targets: BTreeMap<TargetName, Target>,
     /// The credentials in the request, with the values that are new: its webhooks may sign with them.
     credentials: BTreeMap<CredentialName, (TargetName, SecretString)>,
-    /// Whether the resource that is read came with the secret that is stored.
-    knows_secret: bool,
 }
 
 /// The commands in the order in which they are to be proposed.
@@ -104,36 +108,22 @@ pub(super) async fn plan(
             .into());
         }
     }
-    let mut parser =
-        Parser { call, state, targets: BTreeMap::new(), credentials: BTreeMap::new(), knows_secret: false };
+    let mut parser = Parser { call, state, targets: BTreeMap::new(), credentials: BTreeMap::new() };
     let mut planned = Vec::with_capacity(ordered.len());
     let mut pace = Pace::new();
     for ((kind, name), (place, resource)) in ordered {
         call.note_object(kind.as_str(), &name);
         let place = format!("{place} ({kind} `{name}`)");
         let labels = labels(state, kind, &name, &resource);
-        parser.knows_secret = false;
         let read = parser.read(resource).map_err(|error| at_place(error, &place));
-        let (command, timing, secret_changed) = read?;
+        let (command, timing, secret) = read?;
         let delay = if let Command::PutSchedule(put) = &command {
             jitter(put.name.as_str(), put.jitter)
         } else {
             Span(0)
         };
         let is_new = !kind.contains(state, &name)?;
-        let knows_secret = parser.knows_secret;
-        let one = Planned {
-            place,
-            kind,
-            name,
-            labels,
-            is_new,
-            timing,
-            delay,
-            secret_changed,
-            knows_secret,
-            logged_in: None,
-        };
+        let one = Planned { place, kind, name, labels, is_new, timing, delay, secret, logged_in: None };
         planned.push((one, command));
         pace.part_done().await;
     }
@@ -156,7 +146,7 @@ pub(super) fn at_place(error: CallError, place: &str) -> CallError {
     }
 }
 
-type ParsedResource = (Command, Option<Timing>, bool);
+type ParsedResource = (Command, Option<Timing>, Given);
 
 impl Parser<'_> {
     fn read(&mut self, resource: v1::Resource) -> Result<ParsedResource, CallError> {
@@ -176,7 +166,7 @@ impl Parser<'_> {
                 let old = wire.name.parse().ok().and_then(|name| self.state.schedules().get(&name));
                 let put = api::document::schedule::declared(&wire, old, floor, self.call.now())?;
                 let timing = put.timing.clone();
-                Ok((put.into(), Some(timing), false))
+                Ok((put.into(), Some(timing), Given::Nothing))
             }
         }
     }
@@ -191,7 +181,7 @@ impl Parser<'_> {
             }
             None => {}
         }
-        Ok((put.into(), None, false))
+        Ok((put.into(), None, Given::Nothing))
     }
 
     fn check_issuer(&self, issuer: &str, keys: &str) -> Result<(), FieldError> {
@@ -206,7 +196,7 @@ impl Parser<'_> {
     fn sign_in(&self, wire: v1::SignIn) -> Result<ParsedResource, CallError> {
         let put = PutSignIn::try_from(wire)?;
         self.check_issuer(&put.issuer, &put.keys)?;
-        Ok((put.into(), None, false))
+        Ok((put.into(), None, Given::Nothing))
     }
 
     /// One that cannot be read would forbid everything.
@@ -216,7 +206,7 @@ impl Parser<'_> {
             Policies::read([(put.name.as_str(), put.text.as_str())])
                 .map_err(|error| FieldError::new("policy", error))?;
         }
-        Ok((put.into(), None, false))
+        Ok((put.into(), None, Given::Nothing))
     }
 
     fn target(&mut self, mut wire: v1::Target) -> Result<ParsedResource, CallError> {
@@ -229,12 +219,12 @@ impl Parser<'_> {
         self.targets.insert(put.name.clone(), put.clone());
         let kept = self.state.targets().get(&put.name).and_then(|row| row.admin.as_ref());
         let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
-        put.admin = self.seal_if_changed(&text, kept, &associated::target(&put.name))?;
-        let changed = put.admin.is_some();
-        Ok((put.into(), None, changed))
+        let (sealed, given) = self.seal_if_changed(&text, kept, &associated::target(&put.name))?;
+        put.admin = sealed;
+        Ok((put.into(), None, given))
     }
 
-    fn store(&mut self, mut wire: v1::Store) -> Result<ParsedResource, CallError> {
+    fn store(&self, mut wire: v1::Store) -> Result<ParsedResource, CallError> {
         let access = as_json(&mem::take(&mut wire.access));
         let mut put = PutStore::try_from(wire)?;
         let kind = store::kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
@@ -243,12 +233,12 @@ impl Parser<'_> {
             kind.check_access(&access).map_err(|error| FieldError::new("access", error))?;
         }
         let kept = self.state.stores().get(&put.name).and_then(|row| row.access.as_ref());
-        put.access = self.seal_if_changed(&access, kept, &associated::store(&put.name))?;
-        let changed = put.access.is_some();
-        Ok((put.into(), None, changed))
+        let (sealed, given) = self.seal_if_changed(&access, kept, &associated::store(&put.name))?;
+        put.access = sealed;
+        Ok((put.into(), None, given))
     }
 
-    fn notification(&mut self, mut wire: v1::Notification) -> Result<ParsedResource, CallError> {
+    fn notification(&self, mut wire: v1::Notification) -> Result<ParsedResource, CallError> {
         let access = mem::take(&mut wire.access).into_iter().map(|(name, secret)| (name, secret.into()));
         let access = Material::new(access);
         let mut put = PutNotification::try_from(wire)?;
@@ -260,9 +250,9 @@ impl Parser<'_> {
             notify::check_access(kind, &access).map_err(|error| FieldError::new("access", error))?;
         }
         let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
-        put.access = self.seal_if_changed(&text, kept, &associated::notification(&put.name))?;
-        let changed = put.access.is_some();
-        Ok((put.into(), None, changed))
+        let (sealed, given) = self.seal_if_changed(&text, kept, &associated::notification(&put.name))?;
+        put.access = sealed;
+        Ok((put.into(), None, given))
     }
 
     /// What its role would be refused as for break-glass, is not leased either.
@@ -274,7 +264,7 @@ impl Parser<'_> {
             let lending = Target { break_glass_roles: vec![put.role.clone()], ..target.clone() };
             kind.check(&lending).map_err(|error| FieldError::new("role", error))?;
         }
-        Ok((put.into(), None, false))
+        Ok((put.into(), None, Given::Nothing))
     }
 
     fn credential(&mut self, mut wire: v1::Credential) -> Result<ParsedResource, CallError> {
@@ -295,10 +285,10 @@ impl Parser<'_> {
             }
         }
         put.adopt = self.adopt(&put, &password)?;
-        let changed = put.adopt.is_some();
-        let value = if changed { password } else { SecretString::default() };
+        let is_new = put.adopt.is_some();
+        let value = if is_new { password } else { SecretString::default() };
         self.credentials.insert(put.name.clone(), (put.target.clone(), value));
-        Ok((put.into(), None, changed))
+        Ok((put.into(), None, if is_new { Given::Another } else { Given::Nothing }))
     }
 
     fn consumer(&self, wire: v1::Consumer) -> Result<ParsedResource, CallError> {
@@ -309,7 +299,7 @@ impl Parser<'_> {
             self.check_signing(&webhook.sign_with)
                 .map_err(|error| FieldError::new("webhook.signWith", error))?;
         }
-        Ok((put.into(), None, false))
+        Ok((put.into(), None, Given::Nothing))
     }
 
     /// Refuses a credential whose value, or the next one, cannot sign for a webhook.
@@ -367,13 +357,13 @@ impl Parser<'_> {
 
     /// None when there is no secret or it is the stored one: sealed again it would look like a change.
     fn seal_if_changed(
-        &mut self,
+        &self,
         given: &SecretString,
         kept: Option<&Sealed>,
         place: &[u8],
-    ) -> Result<Option<Sealed>, CallError> {
+    ) -> Result<(Option<Sealed>, Given), CallError> {
         if given.expose_secret().is_empty() {
-            return Ok(None);
+            return Ok((None, Given::Nothing));
         }
         let keys = &self.call.context.keys;
         let same = |kept: &Sealed| {
@@ -383,10 +373,9 @@ impl Parser<'_> {
             })
         };
         if kept.is_some_and(same) {
-            self.knows_secret = true;
-            return Ok(None);
+            return Ok((None, Given::Known));
         }
-        Ok(Some(keys.seal(self.state, given, place)?))
+        Ok((Some(keys.seal(self.state, given, place)?), Given::Another))
     }
 }
 

@@ -1,0 +1,55 @@
+use super::*;
+
+async fn with_template(node: &Node) {
+    apply(node, everything(), false).await.unwrap();
+    let template = v1::LeaseTemplate {
+        name: "read".into(),
+        target: "db".into(),
+        role: "readers".into(),
+        max_ttl_ms: 3_600_000,
+        identities: vec!["orders".into()],
+        ..Default::default()
+    };
+    let request = v1::ApplyRequest { resources: vec![template.into()], ..Default::default() };
+    node.admin().apply(node.request("admin", request)).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_name_of_a_person_counts_where_that_person_starts_the_task() {
+    let node = Node::start();
+    with_template(&node).await;
+    let start = async |name: &str, on_behalf_of: &str, parent: &str| {
+        let logins = vec![v1::TaskLogin { target: "db".into(), role: "readers".into() }];
+        let request = v1::StartTaskRequest {
+            name: name.into(),
+            identity: "orders".into(),
+            steps: vec![v1::TaskStep { name: "load".into(), logins }],
+            parent: parent.into(),
+            on_behalf_of: on_behalf_of.into(),
+            lasts_ms: 0,
+        };
+        node.admin().start_task(node.request("admin", request)).await.unwrap();
+        let state = node.context.consensus.local();
+        state.tasks().get(&name.parse().unwrap()).unwrap().on_behalf_of.clone()
+    };
+    assert_eq!(start("own", "Admin", "").await, "admin");
+    assert_eq!(start("claimed", "ada@corp", "").await, "ada@corp (unproven)");
+    assert_eq!(start("plain", "", "").await, "");
+}
+
+#[tokio::test]
+async fn a_lease_that_there_is_not_does_not_end() {
+    let node = Node::start();
+    with_template(&node).await;
+    for (id, identity) in [("lease-7", ""), ("lease-7", "orders")] {
+        let request = v1::EndLeasesRequest {
+            id: id.into(),
+            identity: identity.into(),
+            reason: "done".into(),
+            ..Default::default()
+        };
+        let refused = node.admin().end_leases(node.request("operator", request)).await.unwrap_err();
+        assert_eq!(reason(&refused), "unknown_lease");
+        assert!(refused.message().contains("`lease-7`"), "{refused:?}");
+    }
+}
