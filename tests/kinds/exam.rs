@@ -2,15 +2,16 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc, time::Duration};
 
+use harness::eventually;
 use model::{
     credential::Strategy,
     target::{SecretPolicy, Target},
 };
 use secrecy::SecretString;
 use workers::{
-    Material, RealTools,
+    Login, Material, RealTools,
     exam::{Application, Exam, Finding, Outage, Verdict},
-    target::NodeSettings,
+    target::{Installing, NodeSettings, Probe, Rights},
 };
 
 const README: &str = include_str!("../../README.md");
@@ -59,6 +60,43 @@ impl Examined<'_> {
         assert!(!found.iter().any(|login| Some(login) == admin), "{found:?}");
     }
 
+    /// A login is seen with its session and rights, which no new password changes, and it is closed by somebody who lacks its password.
+    async fn watch_and_close(&self, exam: &Exam<'_>, rights_before: &Rights) {
+        let provider = exam.tools.provider(&exam.target, exam.access.as_ref()).unwrap();
+        let user = self.strategy.usernames()[0];
+        let random = |name: &str| Login::new(name, exam.tools.password(&exam.target.secrets));
+        let login = random(user);
+        provider.install(&Installing::first(&login)).await.unwrap();
+        eventually("the login to work", exam.within, async || provider.probe(&login).await == Probe::Live)
+            .await;
+        if let Some(application) = self.application.filter(|_| TELLING.contains(&self.kind)) {
+            let _open = eventually("a session", exam.within, async || application.open(&login).await).await;
+            eventually("the session to show", exam.within, async || {
+                provider
+                    .sessions()
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .iter()
+                    .any(|it| it.user == user && !it.client.is_empty())
+            })
+            .await;
+            assert!(!rights_before[user].is_empty());
+            assert_eq!(&self.rights(exam).await, rights_before);
+        }
+        provider.close_user(&random(user)).await.unwrap();
+        eventually("its refusal", exam.within, async || {
+            matches!(provider.probe(&login).await, Probe::Refused(_))
+        })
+        .await;
+        provider.close_user(&random(&self.params["admin_user"])).await.unwrap_err();
+    }
+
+    async fn rights(&self, exam: &Exam<'_>) -> Rights {
+        let names = self.strategy.usernames().into_iter().chain(self.role).map(str::to_owned).collect();
+        exam.tools.provider(&exam.target, exam.access.as_ref()).unwrap().rights(&names).await.unwrap()
+    }
+
     /// Runs the examination, and fails with everything that was found when one check fails.
     pub async fn pass(&self) -> Vec<Finding> {
         self.pass_with(self.password.map(|password| SecretString::from(password).into())).await
@@ -80,9 +118,13 @@ impl Examined<'_> {
             within: Duration::from_secs(30),
         };
         self.find_accounts(&exam).await;
+        let rights = self.rights(&exam).await;
         let found = exam.run(&mut |finding| println!("{finding:?}")).await;
         let failed = |finding: &Finding| matches!(finding.verdict, Verdict::Failed(_));
         assert!(!found.iter().any(failed), "{found:#?}");
+        if TELLING.contains(&self.kind) || self.kind == "ldap" {
+            self.watch_and_close(&exam, &rights).await;
+        }
         found
     }
 }

@@ -311,3 +311,44 @@ async fn a_workload_with_a_certificate_of_another_authority_needs_no_secret_eith
     let error = String::from_utf8_lossy(&other.stderr).into_owned();
     assert!(!other.status.success() && error.contains("no identity has the certificate"), "{error}");
 }
+
+#[tokio::test]
+async fn changes_by_hand_are_found_and_a_lock_ends_logins_that_were_never_rotated() {
+    let stage = stage().await;
+    let admin = stage.postgres.admin().await;
+    let before = "ALTER ROLE app_a LOGIN PASSWORD 'from-before'; ALTER ROLE app_b LOGIN PASSWORD 'from-before'; \
+        CREATE TABLE salaries (amount int)";
+    admin.batch_execute(before).await.unwrap();
+    let own = v1::Credential { identity: IDENTITY.into(), ..credential(&alternating_users()) };
+    declare(&stage, vec![own.into()]).await;
+    let found = async || {
+        assert!(stage.cluster.cli(["target", "check", TARGET]).status.success());
+        let all = stage.client.list_findings(v1::ListFindingsRequest::default()).await.unwrap().findings;
+        all.into_iter().map(|it| it.text).collect::<Vec<_>>().join("\n")
+    };
+    assert_eq!(found().await, "");
+    admin
+        .batch_execute(&format!("GRANT SELECT ON salaries TO {GROUP}; CREATE ROLE backdoor LOGIN"))
+        .await
+        .unwrap();
+    let text = found().await;
+    for said in
+        ["`app_a` at `orders` has gained SELECT on ", "salaries", "`backdoor` at `orders` is a new login"]
+    {
+        assert!(text.contains(said), "{text}");
+    }
+
+    let logins = ["app_a", "app_b"].map(|user| Login {
+        version: 0,
+        username: user.into(),
+        password: "from-before".into(),
+    });
+    let session = logins[1].session(&stage.postgres).await;
+    let since = Instant::now();
+    let lock = v1::LockIdentityRequest { name: IDENTITY.into(), reason: "odd calls".into() };
+    stage.client.lock_identity(lock).await.unwrap();
+    for login in &logins {
+        dead(&stage, login, since).await;
+    }
+    eventually("its session to be cut", WITHIN, async || !alive(&session).await).await;
+}

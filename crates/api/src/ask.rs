@@ -342,7 +342,7 @@ asked! {
         principal: Option<String>,
         /// For role `consumer`: whom it speaks for
         consumer: Option<String>,
-        /// How long it works; until it is revoked unless given
+        /// How long it works, at most 2 years, or 5 with a reason; until it is unused for 90 days unless given
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
         ttl: Option<Span> = ttl_ms,
         reason: Option<String>,

@@ -49,7 +49,7 @@ released! {
         /// For role `consumer`: whom it speaks for.
         #[prost(string, tag = "4")]
         consumer: String,
-        /// 0 for one that does not expire.
+        /// 0 for one that works while it is used, for 2 years at most.
         #[prost(uint64, tag = "5")]
         ttl_ms: u64,
     }

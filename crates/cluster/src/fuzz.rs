@@ -112,6 +112,7 @@ mod tests {
             review_by: Time(2_000_000_000_000),
             authentication: None,
             autonomy: model::identity::Autonomy::default(),
+            hours: None,
         };
         let stamped = |at, command: Command| Stamped { at: Time(at), actor: "system".into(), command };
         vec![stamped(1, Tick {}.into()), stamped(2, identity.into()), stamped(3, Tick {}.into())]

@@ -182,3 +182,27 @@ pub const BACKUP_OLD_AFTER: Span = Span::days(8);
 pub const FIRST_BACKUP_WITHIN: Span = Span::days(1);
 /// How long after its end a grant should have been reviewed.
 pub const GRANT_REVIEWED_WITHIN: Span = Span::days(1);
+/// How long a token without a lifetime of its own works after its last use.
+pub const TOKEN_IDLE: Span = Span::days(90);
+/// How often its use is noted.
+pub const TOKEN_USE_NOTED_EVERY: Span = Span::days(1);
+/// Longest lifetime of a token, however much it is used.
+pub const TOKEN_MAX: Span = Span::days(731);
+/// The same for a token whose issuer gives a lifetime and a reason.
+pub const TOKEN_EXCEPTED_MAX: Span = Span::days(1_827);
+/// How long a token may be without an end before that is found.
+pub const UNENDING_TOKEN_FOR: Span = Span::days(7);
+/// An exception that ends later than this is found.
+pub const EXCEPTION_MAX: Span = Span::days(367);
+/// Most accounts of one target that one command reports.
+pub const ACCOUNTS_REPORTED: usize = 64;
+/// Most rights of one account that are compared one by one; of more, the count is.
+pub const ACCOUNT_RIGHTS: usize = 1_024;
+/// Most addresses that are kept of the sessions of one account.
+pub const ACCOUNT_CLIENTS: usize = 8;
+/// An identity is unusually busy with this many times the leases of its busiest minute …
+pub const UNUSUAL_FACTOR: u32 = 10;
+/// … and at least this many.
+pub const UNUSUAL_FROM: u32 = 20;
+/// How long the busiest minute counts.
+pub const HABIT_LASTS: Span = Span::days(35);

@@ -291,8 +291,9 @@ commands! {
     211 "identity.unlock" lock::UnlockIdentity;
     212 "identity.review" standing::ReviewIdentity;
     213 "identity.risk" standing::SetRisk;
-    214 "owner.leave" standing::RecordDeparture;
+    214 "owner.leave" departure::RecordDeparture;
     220 "finding.close" condition::CloseFinding;
+    230 "target.watch" watch::RecordAccounts;
 }
 
 pub use crate::{

@@ -28,6 +28,7 @@ pub mod sealed;
 pub mod table;
 pub mod time;
 pub mod timing;
+pub mod watch;
 
 mod apply;
 mod index;
@@ -35,7 +36,7 @@ mod load;
 mod state;
 mod view;
 
-pub use access::{certificate, decision, token};
+pub use access::{certificate, decision, departure, token};
 pub use cluster::{key, membership, node, signing, zones};
 pub use feed::{event, lock, receipt, silence, turn};
 pub use index::Reviewed;

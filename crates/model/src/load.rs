@@ -74,6 +74,7 @@ mod tests {
             review_by: Time(review_by),
             authentication: None,
             autonomy: Autonomy::default(),
+            hours: None,
         };
         Record {
             table: Identity::TAG,

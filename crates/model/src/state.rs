@@ -13,6 +13,7 @@ use crate::{
     condition::Finding,
     consumer::Consumer,
     credential::{Credential, Version},
+    departure::Departure,
     event::{Event, Revocation},
     grant::Grant,
     growth::Grown,
@@ -32,7 +33,7 @@ use crate::{
     schedule::Schedule,
     sign_in::SignIn,
     signing::SigningKey,
-    standing::{Departure, Standing},
+    standing::Standing,
     store::Store,
     table::{Digest, LoadError, Record, RecordRef, Row, Table},
     target::Target,
@@ -40,6 +41,7 @@ use crate::{
     template::LeaseTemplate,
     time::Time,
     token::Token,
+    watch::{Account, Habit},
     zones::ZoneRules,
 };
 
@@ -211,6 +213,9 @@ tables! {
     pub asked: Asked;
     /// By number.
     pub signing_keys: SigningKey;
+    /// What targets have shown of their accounts, by target and name.
+    pub accounts: Account;
+    habits: Habit;
 }
 
 impl State {

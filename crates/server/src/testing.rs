@@ -253,6 +253,7 @@ impl Node {
             environments: environments.iter().map(ToString::to_string).collect(),
             owners: Vec::new(),
             identity: None,
+            terms: Default::default(),
         };
         self.cluster.apply("test", command.into()).unwrap();
         self.tokens.lock().unwrap().insert(name.to_owned(), bearer.to_text().expose_secret().to_owned());
@@ -286,6 +287,7 @@ pub(crate) fn declare(cluster: &FakeCluster, keys: &Keyring, names: impl IntoIte
         review_by: Time(5_000_000_000_000),
         authentication: None,
         autonomy: model::identity::Autonomy::default(),
+        hours: None,
     }
     .into());
     put(PutTarget {

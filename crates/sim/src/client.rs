@@ -123,6 +123,7 @@ impl Client {
             review_by: Time::MAX,
             authentication: None,
             autonomy: model::identity::Autonomy::default(),
+            hours: None,
         }
         .into()
     }

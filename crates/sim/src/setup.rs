@@ -42,6 +42,7 @@ pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
             review_by: Time::MAX,
             authentication: None,
             autonomy: model::identity::Autonomy::default(),
+            hours: None,
         }
         .into(),
         PutTarget {

@@ -35,5 +35,7 @@ pub use fault::{Effect, Fault};
 pub use root_key::RootKey;
 pub use seal::{DataKey, Seal};
 pub use secret::{Login, Material, Password};
-pub use steps::{RealTools, Tools, check, list_logins, list_places, look_at_stores, perform, try_login};
+pub use steps::{
+    RealTools, Tools, check, list_logins, list_places, look_at_stores, perform, survey, try_login,
+};
 pub use task::Task;

@@ -86,6 +86,8 @@ pub struct Rotation {
     pub current: Option<OpenedVersion>,
     /// The versions that must die; `Retire`, `Sever` and `ProveRefused` read them.
     pub retiring: Vec<OpenedVersion>,
+    /// Users that must be closed although no version has their password.
+    pub inherited: Vec<String>,
     /// The version that must go on living at the target while others are ended: the candidate once it is installed,
     /// or the active version when another is revoked. `None` when nothing is to be left alive.
     pub survivor: Option<OpenedVersion>,

@@ -13,7 +13,11 @@ use model::{
     time::Time,
 };
 
-use super::{Date, Moment, Summary, Timestamp, Tone, field::document};
+use super::{
+    Date, Moment, Summary, Timestamp, Tone,
+    field::document,
+    template::{WindowSpec, window},
+};
 use crate::{
     FieldError,
     field_error::{word, words},
@@ -44,6 +48,9 @@ document! {
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schemars(extend("enum" = words(&AUTONOMY)))]
         autonomy: Option<String>,
+        /// When it is at work; sessions and leases at other times are found
+        #[serde(skip_serializing_if = "Option::is_none")]
+        hours: Option<WindowSpec>,
     }
 }
 
@@ -134,6 +141,7 @@ impl TryFrom<v1::Identity> for PutIdentity {
                 authorities: it.authorities,
             }),
             autonomy: autonomy(&wire.autonomy, Autonomy::Scripted)?,
+            hours: wire.hours.as_ref().map(|it| window("hours", it).map(Box::new)).transpose()?,
         })
     }
 }
@@ -155,6 +163,7 @@ impl From<&Identity> for v1::Identity {
                 certificate: it.certificate,
                 authorities: it.authorities,
             }),
+            hours: row.hours.as_deref().map(v1::Timing::from),
             autonomy: match row.autonomy {
                 Autonomy::Scripted => String::new(),
                 it @ (Autonomy::SemiAutonomous | Autonomy::Autonomous) => it.as_str().to_owned(),

@@ -13,6 +13,9 @@ document! {
         /// The revision of the last event, where the cluster was asked
         #[serde(skip_serializing_if = "Option::is_none")]
         revision: Option<u64> = (|wire: &v1::GetLedgerResponse| Some(wire.revision)),
+        /// What `revolve ledger verify --key` checks signatures with, where the cluster was asked
+        #[serde(skip_serializing_if = "Option::is_none")]
+        public_key: Option<String>,
     }
 }
 

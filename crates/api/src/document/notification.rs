@@ -93,7 +93,7 @@ impl JsonSchema for Event {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "enum": condition::Kind::ALL.map(condition::Kind::as_str) })
+        json_schema!({ "enum": condition::Kind::ALL.map(condition::Kind::as_str).as_slice() })
     }
 }
 

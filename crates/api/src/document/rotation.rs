@@ -64,6 +64,7 @@ pub struct Triggered {
 pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
     let (cause, schedule, due_ms) = match &row.cause {
         Cause::Due { schedule, at } => ("due", schedule.to_string(), at.0),
+        Cause::Departure => ("departure", String::new(), 0),
         Cause::Triggered { schedule } => ("triggered", schedule.to_string(), 0),
         Cause::Revoked => ("revoked", String::new(), 0),
     };

@@ -77,14 +77,14 @@ document! {
 /// An instant after which every window opens once more.
 const LONG_AGO: Time = Time(1_600_000_000_000);
 
-fn window(wire: &v1::Timing) -> Result<Timing, FieldError> {
+pub(super) fn window(field: &str, wire: &v1::Timing) -> Result<Timing, FieldError> {
     let every_minute = wire.cron.trim_start().starts_with("* ");
     if !every_minute {
         let problem =
             "begins with `*`, for every minute of the hours that follow, as in `* 8-17 * * mon-fri`";
-        return Err(FieldError::new("window.cron", problem).with_code(Code::InvalidTiming));
+        return Err(FieldError::new("cron", problem).within(field).with_code(Code::InvalidTiming));
     }
-    schedule::timing(wire, timing::PERIOD_FLOOR, LONG_AGO).map_err(|error| error.within("window"))
+    schedule::timing(wire, timing::PERIOD_FLOOR, LONG_AGO).map_err(|error| error.within(field))
 }
 
 #[derive(Deserialize)]
@@ -121,7 +121,7 @@ impl TryFrom<v1::LeaseTemplate> for PutLeaseTemplate {
             identities: parse_all("identities", &wire.identities)?,
             at_once: wire.at_once,
             per_minute: wire.per_minute,
-            window: wire.window.as_ref().map(window).transpose()?,
+            window: wire.window.as_ref().map(|it| window("window", it)).transpose()?,
             autonomy: autonomy(&wire.autonomy, Autonomy::Autonomous)?,
             exception: wire.exception.map(Exception::from),
         })

@@ -85,7 +85,7 @@ pub struct Review {
 
 #[derive(Debug, Subcommand)]
 pub enum Owner {
-    /// Nobody answers for their identities any more; without another owner these have no leases after 14 days
+    /// End their tokens and break-glass logins, and rotate what they know; their identities need another owner within 14 days
     Leave {
         /// As identities name them
         #[arg(value_parser = text())]
@@ -150,9 +150,10 @@ pub async fn owner(app: &App, verb: Owner) -> Outcome {
     let client = app.client()?;
     client.record_departure(RecordDepartureRequest { owner: owner.clone(), returned, reason }).await?;
     let all = list::all(&client, Kind::Identity).await?.into_iter().filter_map(|it| it.kind);
-    let is_theirs = |it: &Wire| matches!(it, Wire::Identity(identity) if identity.owner == owner);
+    let is_theirs = |it: &Wire| matches!(it, Wire::Identity(identity) if identity.owner.to_lowercase() == owner.to_lowercase());
     let own = all.filter(is_theirs).count();
-    let next = if returned { "" } else { "; see `revolve finding list --kind owner-gone`" };
+    let next =
+        if returned { "" } else { "; `revolve finding list` shows what has ended and what is left to do" };
     app.output.note(&format!("`{owner}` is the owner of {own} identities{next}"));
     Ok(Exit::Done)
 }

@@ -14,7 +14,7 @@ use api::{
 };
 use clap::{Args, Subcommand};
 use model::ledger::{LedgerEntry, LedgerHead};
-use server::ledger_file::{self, Line};
+use server::ledger_file::{self, Line, PublicKey};
 
 use crate::{
     app::App,
@@ -30,8 +30,11 @@ pub enum Verb {
     Verify {
         /// The file or folder
         path: PathBuf,
+        /// The cluster's public key, from `revolve ledger head`: also check that the cluster wrote the file
+        #[arg(long, allow_hyphen_values = true)]
+        key: Option<PublicKey>,
     },
-    /// The end of the ledger
+    /// The end of the ledger, and the key that signs it
     Head,
 }
 
@@ -51,7 +54,7 @@ pub struct Export {
 pub async fn run(app: &App, verb: Verb) -> Outcome {
     match verb {
         Verb::Export(args) => export(app, args).await,
-        Verb::Verify { path } => verify(app, &path),
+        Verb::Verify { path, key } => verify(app, &path, key.as_ref()),
         Verb::Head => {
             let answer = app.client()?.get_ledger(GetLedgerRequest {}).await?;
             app.output.screen(&ShownHead::from(&answer))?;
@@ -91,19 +94,46 @@ async fn export(app: &App, args: Export) -> Outcome {
     }
 }
 
-fn verify(app: &App, path: &Path) -> Outcome {
+fn verify(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
     let unreadable = || format!("`{}` cannot be read", path.display());
     let (head, problem) = last_sound(ledger_file::read(path).with_context(unreadable)?);
     let head = head.unwrap_or_default();
     let hash = Hex(head.hash.to_vec());
-    app.output.screen(&ShownHead { sequence: head.sequence, hash, revision: None })?;
+    app.output.screen(&ShownHead { sequence: head.sequence, hash, revision: None, public_key: None })?;
     match problem {
-        None => Ok(Exit::Done),
+        None => check_origin(app, path, key),
         Some(problem) => Err(CommandError::failed(
             format!("the ledger is broken behind entry {}: {problem}", head.sequence),
             "what comes before is sound; take the rest from another copy",
         )),
     }
+}
+
+/// Anybody can make a sound chain: the signature says that the cluster did.
+fn check_origin(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
+    let Some(key) = key else {
+        if path.is_file() {
+            app.output.note("the chain is sound; add --key to check that the cluster wrote it");
+        }
+        return Ok(Exit::Done);
+    };
+    if path.is_dir() {
+        return Err(CommandError::usage(
+            "a data folder has no signatures",
+            "leave out --key, or name an export",
+        ));
+    }
+    ledger_file::check_signed(File::open(path)?, key).map_err(|error| {
+        CommandError::failed(
+            format!("`{}` is not shown to be the cluster's: {error}", path.display()),
+            "export it anew; a file from before a change of the root key needs the key of that time",
+        )
+    })?;
+    let first = ledger_file::read(path)?.next().transpose()?.map_or(0, |entry| entry.sequence);
+    app.output.note(&format!(
+        "the cluster has signed it from entry {first} on; `revolve ledger head` shows whether entries follow"
+    ));
+    Ok(Exit::Done)
 }
 
 /// The last entry up to which the chain is sound, and what is wrong behind it.

@@ -13,7 +13,7 @@ use api::{
 };
 use clap::{Subcommand, builder::PossibleValuesParser};
 use client::v1::{ListTokensRequest, RevokeTokenRequest};
-use model::token::Role;
+use model::{caps, time::Time, token::Role};
 use secrecy::ExposeSecret;
 
 use super::text;
@@ -62,7 +62,7 @@ pub struct Issue {
     /// For role workload: as which identity it has leases
     #[arg(long, value_parser = text(), required_if_eq("role", "workload"))]
     identity: Option<String>,
-    /// How long it works, such as 90d [default: until revoked]
+    /// How long it works, such as 90d; at most 2 years, or 5 with --reason [default: until unused for 90 days, at most 2 years]
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
     ttl: Option<Span>,
     /// For operator and approver: change nothing outside of this environment; may be repeated
@@ -133,6 +133,10 @@ async fn issue(app: &App, it: Issue) -> Outcome {
             "whoever has it acts as `{name}`: give all tokens of one person the same --principal, or they could approve what they \
              have asked for themselves"
         ));
+    }
+    let ends = Time(answer.expires_ms);
+    if ttl.is_some_and(|ttl| ttl.0 > caps::TOKEN_MAX.0) {
+        app.output.note(&format!("it ends at {ends}: tokens last at most 2 years, or 5 with --reason"));
     }
     let issued = IssuedToken { name, token: answer.token.into(), expires: Timestamp(answer.expires_ms) };
     match (file, out) {

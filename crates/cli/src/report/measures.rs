@@ -45,6 +45,7 @@ pub const NAMES: [&str; 16] = [
 ];
 
 /// Everything that is declared, and what was found.
+#[derive(Default)]
 struct Estate {
     identities: Vec<v1::Identity>,
     credentials: Vec<v1::Credential>,
@@ -183,7 +184,13 @@ impl Estate {
             ),
             ("breakglass", self.breakglass()),
             ("anomalies", {
-                let odd = self.count(&["credential-reused", "lease-off-schedule", "lease-burst"]);
+                let odd = self.count(&[
+                    "credential-reused",
+                    "lease-off-schedule",
+                    "lease-burst",
+                    "use-off-hours",
+                    "use-unusual",
+                ]);
                 let found = format!("{odd} times a login was used twice, at the wrong time or too often");
                 measure(odd == 0, found, "revolve finding list")
             }),
@@ -222,9 +229,12 @@ impl Estate {
             }),
             ("revocations", {
                 let open = self.revocations.iter().filter(|it| !it.acked).count();
-                let found =
-                    format!("{} revocations, {open} not enforced everywhere yet", self.revocations.len());
-                measure(open == 0, found, "revolve revocation list")
+                let alive = self.count(&["end-outstanding", "secret-exposed"]);
+                let found = format!(
+                    "{} revocations, {open} not enforced everywhere yet; {alive} logins should have ended and have not",
+                    self.revocations.len()
+                );
+                measure(open + alive == 0, found, "revolve revocation list")
             }),
             ("audit", {
                 let found = format!(
@@ -246,5 +256,26 @@ impl Estate {
             recent.count()
         );
         Measure { good: waiting == 0 && routine == 0, found, evidence: "revolve breakglass list" }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::condition;
+
+    use super::*;
+
+    fn names(estate: &Estate, good: bool) -> Vec<&'static str> {
+        estate.measures().into_iter().filter(|(_, it)| it.good == good).map(|(name, _)| name).collect()
+    }
+
+    #[test]
+    fn every_measure_can_fail_and_can_hold() {
+        let audit = v1::VerifyAuditResponse { intact: true, ..Default::default() };
+        assert_eq!(names(&Estate { policies: 1, leases: 1, audit, ..Estate::default() }, true), NAMES);
+        let finding = |kind: condition::Kind| v1::Finding { kind: kind.to_string(), ..Default::default() };
+        let findings = condition::Kind::ALL.map(finding).into();
+        let bad = Estate { findings, identities: vec![v1::Identity::default()], ..Estate::default() };
+        assert_eq!(names(&bad, false), NAMES);
     }
 }

@@ -7,6 +7,7 @@ use crate::output::{Output, Screen};
 impl Screen for LedgerHead {
     fn screen(&self, _output: &Output) -> String {
         let revision = self.revision.map(|revision| format!("revision  {revision}\n")).unwrap_or_default();
-        format!("entry     {}\nhash      {}\n{revision}", self.sequence, self.hash)
+        let key = self.public_key.as_ref().map(|key| format!("key       {key}\n")).unwrap_or_default();
+        format!("entry     {}\nhash      {}\n{revision}{key}", self.sequence, self.hash)
     }
 }

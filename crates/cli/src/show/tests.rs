@@ -178,7 +178,10 @@ fn issued(book: &mut Book) {
     let issued = IssuedCertificate { serial: "0a".into(), expires: Timestamp(NOW), ca, certificate, key };
     book.whole("IssuedCertificate", &issued);
     for revision in [None, Some(7)] {
-        book.whole("LedgerHead", &LedgerHead { sequence: 3, hash: Hex(vec![1, 2]), revision });
+        book.whole(
+            "LedgerHead",
+            &LedgerHead { public_key: None, sequence: 3, hash: Hex(vec![1, 2]), revision },
+        );
     }
 }
 

@@ -138,6 +138,7 @@ mod tests {
             review_by: Time(number),
             authentication: None,
             autonomy: model::identity::Autonomy::default(),
+            hours: None,
         };
         // As a table writes it: without the last fields while they say nothing.
         let mut value = postcard::to_stdvec(&identity).unwrap();

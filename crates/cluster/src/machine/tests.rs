@@ -70,6 +70,7 @@ fn put(name: &str) -> Stamped {
         review_by: Time(4_000_000_000_000),
         authentication: None,
         autonomy: model::identity::Autonomy::default(),
+        hours: None,
     };
     Stamped { at: Time(1_000), actor: "test".into(), command: command.into() }
 }
@@ -403,6 +404,7 @@ fn a_state_and_its_index_are_read_together() {
                 review_by: Time(4_000_000_000_000),
                 authentication: None,
                 autonomy: model::identity::Autonomy::default(),
+                hours: None,
             };
             state
                 .apply(&Stamped { at: Time(number), actor: "test".into(), command: command.into() })

@@ -216,6 +216,7 @@ pub fn put(name: &str) -> Command {
         review_by: Time(4_000_000_000_000),
         authentication: None,
         autonomy: model::identity::Autonomy::default(),
+        hours: None,
     }
     .into()
 }

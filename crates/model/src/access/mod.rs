@@ -2,6 +2,7 @@
 
 pub mod certificate;
 pub mod decision;
+pub mod departure;
 mod record;
 pub mod scope;
 pub mod token;

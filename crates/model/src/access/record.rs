@@ -52,7 +52,7 @@ impl Apply for RecordRead {
         format!("version {}", self.version)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         let version = state.known_version(&self.credential, self.version)?;
         if state.restoration.get(&0).is_some_and(|row| row.accepted_loss.is_some()) {
             state.check_confirmed("the secret may have been replaced by one that is lost")?;
@@ -66,8 +66,9 @@ impl Apply for RecordRead {
             let identity = row.identity.clone();
             state.note_use(&identity);
         }
-        if let Some(reader) = &self.reader {
-            state.note_reader(&self.credential, reader);
+        match &self.reader {
+            Some(reader) => state.note_reader(&self.credential, reader),
+            None => state.note_read_by(&self.credential, self.version, actor),
         }
         Ok(Applied::Unchanged)
     }

@@ -6,11 +6,12 @@ use crate::{
     State,
     apply::{Apply, check, refuse},
     caps,
+    condition::Kind,
     growth::Grown,
     level::Level,
     name::{ConsumerName, IdentityName, TokenName},
     outcome::{Applied, Outcome},
-    refusal::Code,
+    refusal::{Code, Refusal},
     table::Row,
     time::Time,
 };
@@ -42,6 +43,19 @@ pub struct Token {
     pub renewed: Option<Time>,
     /// The identity as which its holder has leases.
     pub identity: Option<IdentityName>,
+    pub terms: Terms,
+}
+
+/// What else decides how long a token works.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Terms {
+    /// It ends when its issuer said.
+    #[default]
+    Fixed,
+    /// Each use moves its end on, up to [`caps::TOKEN_MAX`].
+    Sliding,
+    /// A workload got it for a proof with this SHA-256, which it showed from this address.
+    Exchanged { proof: [u8; 32], from: String },
 }
 
 impl Row for Token {
@@ -57,6 +71,7 @@ impl Row for Token {
             .with(2, &self.owners)
             .with(2, &self.renewed)
             .with(2, &self.identity)
+            .with(3, &self.terms)
     }
 }
 
@@ -67,10 +82,22 @@ impl Token {
         self.revoked.is_none() && self.expires.is_none_or(|end| now < end)
     }
 
+    /// Whether it is an admin's, and works for as long as somebody uses it.
+    pub(crate) fn is_lasting_admin(&self, now: Time) -> bool {
+        self.role == Role::Admin
+            && self.is_live(now)
+            && (self.expires.is_none() || self.terms == Terms::Sliding)
+    }
+
     /// Until when it would work if it were renewed at `now`. The token of a consumer, or one that a workload got for its own proof, is
     /// renewed in the last third of its time, for as long as it was issued for.
     #[must_use]
     pub fn renewal(&self, now: Time) -> Option<Time> {
+        if self.terms == Terms::Sliding {
+            let renewed = now.plus(caps::TOKEN_IDLE).min(self.issued.plus(caps::TOKEN_MAX));
+            let is_due = now.since(self.renewed.unwrap_or(self.issued)) >= caps::TOKEN_USE_NOTED_EVERY;
+            return (is_due && self.is_live(now) && Some(renewed) > self.expires).then_some(renewed);
+        }
         let renewed_for = match self.role {
             Role::Consumer => caps::TOKEN_RENEWED_FOR,
             Role::Workload if self.is_exchanged() => caps::LEASE_IN_ALL,
@@ -166,6 +193,7 @@ pub struct IssueToken {
     pub owners: Vec<String>,
     /// The identity as which its holder has leases.
     pub identity: Option<IdentityName>,
+    pub terms: Terms,
 }
 
 /// Lets a token that is about to end work on.
@@ -187,6 +215,7 @@ impl Apply for IssueToken {
             .with(2, &self.environments)
             .with(2, &self.owners)
             .with(2, &self.identity)
+            .with(3, &self.terms)
     }
 
     fn object(&self) -> String {
@@ -205,31 +234,7 @@ impl Apply for IssueToken {
         if state.tokens.contains(&self.name) {
             return refuse(Code::AlreadyExists, format!("a token named `{}` exists or existed", self.name));
         }
-        match (&self.consumer, self.role) {
-            (Some(consumer), Role::Consumer) => drop(state.known_consumer(consumer)?.name.clone()),
-            (None, Role::Admin | Role::Operator | Role::Approver | Role::Auditor | Role::Workload) => {}
-            (None, Role::Consumer) => {
-                return refuse(
-                    Code::ConsumerBinding,
-                    "a token with role `consumer` must speak for one consumer",
-                );
-            }
-            (Some(_), role) => {
-                let message = format!("a token with role `{}` does not speak for a consumer", role.as_str());
-                return refuse(Code::ConsumerBinding, message);
-            }
-        }
-        match (&self.identity, self.role) {
-            (Some(identity), Role::Workload) => drop(state.known_identity(identity)?.name.clone()),
-            (None, Role::Workload) => {
-                return refuse(Code::IdentityBinding, "a token with role `workload` must name its identity");
-            }
-            (Some(_), role) => {
-                let message = format!("a token with role `{}` is for no identity", role.as_str());
-                return refuse(Code::IdentityBinding, message);
-            }
-            (None, _) => {}
-        }
+        self.check_binding(state)?;
         let is_limited = !self.environments.is_empty() || !self.owners.is_empty();
         if is_limited && !matches!(self.role, Role::Operator | Role::Approver) {
             let message = format!(
@@ -260,13 +265,69 @@ impl Apply for IssueToken {
             owners: self.owners.clone(),
             renewed: None,
             identity: self.identity.clone(),
+            terms: self.terms.clone(),
         };
+        state.note_proof(&token);
         state.tokens.put(self.name.clone(), token);
         Ok(Applied::Changed)
     }
 }
 
+impl IssueToken {
+    /// Consumers and workloads name whom they stand for, and no other role does.
+    fn check_binding(&self, state: &State) -> Result<(), Refusal> {
+        match (&self.consumer, self.role) {
+            (Some(consumer), Role::Consumer) => drop(state.known_consumer(consumer)?.name.clone()),
+            (None, Role::Admin | Role::Operator | Role::Approver | Role::Auditor | Role::Workload) => {}
+            (None, Role::Consumer) => {
+                return refuse(
+                    Code::ConsumerBinding,
+                    "a token with role `consumer` must speak for one consumer",
+                );
+            }
+            (Some(_), role) => {
+                let message = format!("a token with role `{}` does not speak for a consumer", role.as_str());
+                return refuse(Code::ConsumerBinding, message);
+            }
+        }
+        match (&self.identity, self.role) {
+            (Some(identity), Role::Workload) => drop(state.known_identity(identity)?.name.clone()),
+            (None, Role::Workload) => {
+                return refuse(Code::IdentityBinding, "a token with role `workload` must name its identity");
+            }
+            (Some(_), role) => {
+                let message = format!("a token with role `{}` is for no identity", role.as_str());
+                return refuse(Code::IdentityBinding, message);
+            }
+            (None, _) => {}
+        }
+        Ok(())
+    }
+}
+
 impl State {
+    /// Notices a proof that is shown from a second address while the token for the first one works.
+    fn note_proof(&mut self, token: &Token) {
+        let (Terms::Exchanged { proof, from }, Some(identity)) = (&token.terms, &token.identity) else {
+            return;
+        };
+        let before = self.tokens.range(..token.name.clone()).rev().take(caps::EXCHANGED_LOOKED_AT);
+        let behind = self.tokens.range(token.name.clone()..).take(caps::EXCHANGED_LOOKED_AT);
+        let other = before.chain(behind).find_map(|(_, row)| match &row.terms {
+            Terms::Exchanged { proof: same, from: other } if same == proof && other != from => Some(other),
+            Terms::Exchanged { .. } | Terms::Fixed | Terms::Sliding => None,
+        });
+        if let Some(other) = other {
+            let text = format!("one proof of identity `{identity}` was shown from {other} and from {from}");
+            self.note_finding(
+                Kind::CredentialReused,
+                format!("identity/{identity}"),
+                text,
+                self.owners_of([identity]),
+            );
+        }
+    }
+
     /// Removes tokens that workloads got for their own proof, or people by signing in, once they have ended: there is one for each time.
     fn forget_exchanged_tokens(&mut self) {
         let now = self.now();
@@ -323,10 +384,8 @@ impl Apply for RevokeToken {
             return Ok(Applied::Unchanged);
         }
         let is_admin = |token: &Token| token.role == Role::Admin && token.is_live(now);
-        let others = state
-            .tokens
-            .values()
-            .any(|other| other.name != self.name && is_admin(other) && other.expires.is_none());
+        let others =
+            state.tokens.values().any(|other| other.name != self.name && other.is_lasting_admin(now));
         if is_admin(token) && !others {
             let message = format!("`{}` is the last admin token that does not expire", self.name);
             return refuse(Code::LastAdmin, message);

@@ -17,7 +17,7 @@ use crate::{
     notification::Selector,
     rotation::{Rotation, Stage},
     time::{Span, Time},
-    token::{Role, Token},
+    token::Token,
 };
 
 /// Looks for what holds at one instant, within a selection.
@@ -55,6 +55,10 @@ impl<'a> Search<'a> {
             | Kind::CredentialReused
             | Kind::LeaseOffSchedule
             | Kind::LeaseBurst
+            | Kind::PersonLeft
+            | Kind::UseOffHours
+            | Kind::UseUnusual
+            | Kind::LoginUnmanaged
             | Kind::CredentialShared => Box::new(self.happened(kind)),
             Kind::StandingAccess => Box::new(self.standing_access()),
             Kind::OwnerGone => Box::new(self.owners_gone()),
@@ -65,8 +69,13 @@ impl<'a> Search<'a> {
             Kind::OldLoginUsed => Box::new(self.rotations().filter_map(move |row| self.old_login_used(row))),
             Kind::StoreOutdated => Box::new(self.wrong_stores()),
             Kind::EnvironmentsMixed => Box::new(self.environments_mixed()),
-            Kind::BreakglassUsed => Box::new(self.grants().flat_map(move |row| self.came_in(row))),
+            Kind::BreakglassUsed => {
+                Box::new(self.grants().flat_map(move |row| self.came_in(row)).chain(self.happened(kind)))
+            }
             Kind::TokenUnending => Box::new(self.tokens_unending()),
+            Kind::SecretExposed => Box::new(self.exposed()),
+            Kind::ExceptionUnbounded => Box::new(self.exceptions_unbounded()),
+            Kind::BreakglassQuiet => Box::new(self.grants().filter_map(move |row| self.too_quiet(row))),
         }
     }
 
@@ -225,18 +234,6 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn tokens_unending(self) -> impl Iterator<Item = Condition> + 'a {
-        let live = self.state.tokens.values().filter(|row| row.revoked.is_none() && row.expires.is_none());
-        live.filter(move |row| row.role == Role::Workload && self.has_person(&row.principal)).map(|row| {
-            let text = format!("token `{}` of a workload never ends", row.name);
-            let identity = row.identity.as_ref().map_or("NAME", |identity| identity.as_str());
-            let next =
-                format!("revolve token issue NEW-NAME --role workload --identity {identity} --ttl 90d");
-            let object = format!("token/{}", row.name);
-            Condition::new(Kind::TokenUnending, object, row.issued, text, next).of([row.principal.clone()])
-        })
-    }
-
     fn certificates_ending(self) -> impl Iterator<Item = Condition> + 'a {
         // Of several under one name the last one counts.
         let mut last: BTreeMap<&CertificateName, &Certificate> = BTreeMap::new();
@@ -369,7 +366,7 @@ impl<'a> Search<'a> {
     }
 
     /// Who comes in has a name, and neither an environment nor a target.
-    fn has_person(self, name: &str) -> bool {
+    pub(super) fn has_person(self, name: &str) -> bool {
         let Selector { environments, targets, .. } = self.selector;
         environments.is_empty() && targets.is_empty() && self.selector.has_owner(name)
     }

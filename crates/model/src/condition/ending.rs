@@ -10,8 +10,8 @@ use super::{
 use crate::{
     attempt::{AtPlace, Retry},
     credential::Version,
-    event::Subject,
     grant::{Grant, GrantStage},
+    name::TargetName,
     rotation::{Rotation, Stage},
     schedule::OverlapEnd,
 };
@@ -21,29 +21,7 @@ impl<'a> Search<'a> {
     pub(super) fn ends_outstanding(self) -> impl Iterator<Item = Condition> + 'a {
         let rotations = self.rotations().filter_map(move |row| self.version_lives_on(row));
         let grants = self.grants().filter_map(move |row| self.grant_lives_on(row));
-        rotations.chain(grants).chain(self.never_changed())
-    }
-
-    /// Logins of locked identities whose passwords nobody here has ever known: no hold ends them.
-    fn never_changed(self) -> impl Iterator<Item = Condition> + 'a {
-        let rows =
-            self.state.credentials.values().filter(|row| row.current.is_none() && row.rotation.is_none());
-        rows.filter(move |row| self.state.is_locked(&row.identity)).filter_map(move |row| {
-            let (owner, name) = (self.owner_of(&row.name)?, &row.name);
-            let of_it = Subject::Identity(row.identity.clone());
-            let holds = self.state.revocations.values().filter(|it| it.lifted.is_none() && it.subject == of_it);
-            let since = holds.map(|it| it.at).max().unwrap_or_default();
-            let users: Vec<String> = row.strategy.usernames().into_iter().map(quoted).collect();
-            let text = format!(
-                "identity `{}` is locked, and `{}` of `{name}` at `{}` may still log in: Revolve has never changed its password. Lock it \
-                 there",
-                row.identity,
-                users.join("`, `"),
-                row.target
-            );
-            let (object, next) = (format!("credential/{name}/end"), format!("revolve credential get {name}"));
-            Some(Condition::new(Kind::EndOutstanding, object, since, text, next).of([owner]))
-        })
+        rotations.chain(grants).chain(self.happened(Kind::EndOutstanding))
     }
 
     fn version_lives_on(self, row: &Rotation) -> Option<Condition> {
@@ -66,9 +44,13 @@ impl<'a> Search<'a> {
             row.retiring.iter().map(|number| format!("`{}@{number}`", row.credential)).collect();
         let has = if versions.len() == 1 { "has" } else { "have" };
         let text = format!(
-            "{} {has} not ended everywhere, and Revolve tries again: {}",
+            "{} {has} not ended everywhere, and Revolve tries again: {}{}",
             versions.join(", "),
-            quoted(&why)
+            quoted(&why),
+            self.sessions_left(
+                &self.state.credentials.get(&row.credential)?.target,
+                ending().map(|it| &it.principal)
+            )
         );
         let (id, next) = (row.id, format!("revolve rotation get {}", row.id));
         let object = format!("rotation/{id}/end");
@@ -82,14 +64,30 @@ impl<'a> Search<'a> {
         let owners = self.owners_at(&row.target)?;
         let since = row.ended.as_ref().map_or(row.requested, |(_, at)| *at);
         let text = format!(
-            "the login of {} at `{}` has not ended, and is tried again: {}",
+            "the login of {} at `{}` has not ended, and is tried again: {}{}",
             row.id,
             row.target,
-            quoted(&why)
+            quoted(&why),
+            self.sessions_left(&row.target, &row.principal)
         );
-        let next = format!("revolve breakglass get {}", row.id);
+        let next = if row.lease.is_some() {
+            format!("revolve target check {}", row.target)
+        } else {
+            format!("revolve breakglass get {}", row.id)
+        };
         let object = format!("grant/{}/end", row.id);
         Some(Condition::new(Kind::EndOutstanding, object, since, text, next).of(owners))
+    }
+
+    /// From where these users were connected when the target was last asked, as the end of a sentence.
+    fn sessions_left<'u>(self, target: &TargetName, users: impl IntoIterator<Item = &'u String>) -> String {
+        let rows =
+            users.into_iter().filter_map(|user| self.state.accounts.get(&(target.clone(), user.clone())));
+        let clients: BTreeSet<&str> = rows.flat_map(|row| &row.clients).map(String::as_str).collect();
+        if clients.is_empty() {
+            return "; open sessions may go on".to_owned();
+        }
+        format!("; sessions from {} may go on", quoted(&Vec::from_iter(clients).join(", ")))
     }
 
     pub(super) fn old_login_used(self, row: &Rotation) -> Option<Condition> {

@@ -7,8 +7,10 @@ use crate::{
     State,
     apply::{Apply, check, refuse},
     caps,
+    consumer::Subscription,
+    growth::Grown,
     level::Level,
-    name::FindingId,
+    name::{FindingId, IdentityName, TargetName},
     outcome::{Applied, Outcome},
     refusal::Code,
     table::Row,
@@ -29,11 +31,18 @@ pub struct Finding {
     pub owners: Vec<String>,
     /// How often it has happened.
     pub count: u32,
+    /// Where it happened and to whom, for notifications that select by these.
+    pub target: Option<TargetName>,
+    pub identity: Option<IdentityName>,
 }
 
 impl Row for Finding {
     type Key = FindingId;
     const TAG: u8 = 77;
+
+    fn grown(&self) -> Grown {
+        Grown::default().with(3, &self.target).with(3, &self.identity)
+    }
 }
 
 /// Says that somebody has looked at a finding.
@@ -64,21 +73,67 @@ impl Apply for CloseFinding {
 }
 
 impl State {
+    pub(crate) fn finding(&self, kind: Kind, object: &str) -> Option<&Finding> {
+        self.findings.values().find(|row| row.kind == kind && row.object == object)
+    }
+
+    /// Closes a finding whose cause is dealt with.
+    pub(crate) fn forget_finding(&mut self, kind: Kind, object: &str) {
+        if let Some(id) = self.finding(kind, object).map(|row| row.id) {
+            self.findings.remove(&id);
+        }
+    }
+
+    /// Keeps what happened at a target. Without an identity it concerns the owners of all credentials and consumers there.
+    pub(crate) fn note_finding_at(
+        &mut self,
+        target: &TargetName,
+        identity: Option<&IdentityName>,
+        kind: Kind,
+        object: &str,
+        text: String,
+    ) {
+        let mut owners = self.owners_of(identity);
+        if identity.is_none() {
+            let there = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
+            owners =
+                [self.owners_of(there.map(|row| &row.identity)), self.consumer_owners_at(target)].concat();
+            owners.sort();
+            owners.dedup();
+            owners.truncate(caps::LIST);
+        }
+        self.note_finding(kind, object.to_owned(), text, owners);
+        if let Some(id) = self.finding(kind, object).map(|row| row.id) {
+            self.findings
+                .update(&id, |row| (row.target, row.identity) = (Some(target.clone()), identity.cloned()));
+        }
+    }
+
+    /// Who answers for the consumers of a target.
+    pub(super) fn consumer_owners_at(&self, target: &TargetName) -> Vec<String> {
+        let reads = |it: &Subscription| {
+            it.targets.contains(target)
+                || self.index.credentials_at(target).any(|name| it.covers_credential(name, target))
+        };
+        self.consumers.values().filter(|it| reads(&it.subscription)).map(|it| it.owner.clone()).collect()
+    }
+
     /// Keeps what was noticed. The same of the same object is one finding until somebody has looked at it.
     pub(crate) fn note_finding(&mut self, kind: Kind, object: String, text: String, owners: Vec<String>) {
         if self.level() < Level::SECOND {
             return;
         }
-        let is_same = |row: &&Finding| row.kind == kind && row.object == object;
-        let known = self.findings.values().find(is_same).cloned();
-        if let Some(known) = known {
+        if let Some(known) = self.finding(kind, &object).cloned() {
             let again = Finding { text, count: known.count.saturating_add(1), ..known };
             self.findings.put(again.id, again);
             return;
         }
         self.facts.findings += 1;
         let (id, since) = (FindingId(self.facts.findings), self.now());
-        self.findings.put(id, Finding { id, kind, object, since, text, owners, count: 1 });
+        self.findings.put(
+            id,
+            Finding { id, kind, object, since, text, owners, count: 1, target: None, identity: None },
+        );
         let surplus = self.findings.len().saturating_sub(caps::FINDINGS);
         let oldest: Vec<_> = self.findings.keys().take(surplus).copied().collect();
         for id in oldest {

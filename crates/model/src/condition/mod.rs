@@ -17,6 +17,7 @@ use crate::{
 mod derive;
 mod ending;
 mod finding;
+mod lifetime;
 mod reach;
 
 pub use finding::{CloseFinding, Finding};
@@ -91,13 +92,27 @@ kinds! {
     EnvironmentsMixed = "environments-mixed", "consumers read logins of several environments";
     /// Somebody was let in by break-glass, has seen the login, or is out again.
     BreakglassUsed = "breakglass-used", "people came in by break-glass";
-    /// The token of a workload has no end.
-    TokenUnending = "token-unending", "tokens of workloads never end";
+    /// A token has no end, or one beyond the longest lifetime.
+    TokenUnending = "token-unending", "tokens never end";
+    /// Somebody has left who had access.
+    PersonLeft = "person-left", "people have left";
+    /// Somebody who has left knows a value that still works.
+    SecretExposed = "secret-exposed", "secrets are known to people who have left";
+    /// An identity was active outside its declared hours.
+    UseOffHours = "use-off-hours", "logins were used outside their hours";
+    /// An identity had far more leases in a minute than it usually has.
+    UseUnusual = "use-unusual", "identities had far more leases than usual";
+    /// A login was made at a target, and no credential has it.
+    LoginUnmanaged = "login-unmanaged", "logins were made by hand";
+    /// An exception or a review date lies too far ahead to bind anybody.
+    ExceptionUnbounded = "exception-unbounded", "exceptions end too late";
+    /// Fewer than two notifications tell of a break-glass grant.
+    BreakglassQuiet = "breakglass-quiet", "grants are told on fewer than two channels";
 }
 
 impl Kind {
     /// What is found of logins, machine identities and break-glass.
-    pub const OF_IDENTITIES: [Self; 14] = [
+    pub const OF_IDENTITIES: [Self; 16] = [
         Self::EndOutstanding,
         Self::OldLoginUsed,
         Self::PrivilegeGrown,
@@ -106,7 +121,9 @@ impl Kind {
         Self::LeaseBurst,
         Self::CredentialShared,
         Self::EnvironmentsMixed,
-        Self::TokenUnending,
+        Self::SecretExposed,
+        Self::UseOffHours,
+        Self::UseUnusual,
         Self::StandingAccess,
         Self::OwnerGone,
         Self::IdentityUnused,
@@ -117,34 +134,7 @@ impl Kind {
     /// For how long it must hold before anybody is told: a node that is started again is no news.
     #[must_use]
     pub const fn patience(self) -> Span {
-        match self {
-            Self::NodeAway => caps::NODE_AWAY_TOLD_AFTER,
-            Self::GrantWaiting
-            | Self::ReceiptOverdue
-            | Self::RotationQuarantined
-            | Self::RotationByHand
-            | Self::LoginRefused
-            | Self::AccessEnding
-            | Self::BackupOld
-            | Self::ReviewOverdue
-            | Self::ConsumerSilent
-            | Self::PrivilegeGrown
-            | Self::CredentialReused
-            | Self::LeaseOffSchedule
-            | Self::LeaseBurst
-            | Self::CredentialShared
-            | Self::StandingAccess
-            | Self::OwnerGone
-            | Self::IdentityUnused
-            | Self::BreakglassRoutine
-            | Self::RotationMissing
-            | Self::EndOutstanding
-            | Self::OldLoginUsed
-            | Self::StoreOutdated
-            | Self::EnvironmentsMixed
-            | Self::BreakglassUsed
-            | Self::TokenUnending => Span(0),
-        }
+        if matches!(self, Self::NodeAway) { caps::NODE_AWAY_TOLD_AFTER } else { Span(0) }
     }
 }
 

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Condition, Kind, derive::Search, quoted};
 use crate::{
     caps,
-    consumer::Consumer,
-    grant::Grant,
+    grant::{Grant, GrantStage},
     identity::Identity,
     name::{ConsumerName, CredentialName, IdentityName, TargetName, TemplateName},
+    notification::Notification,
     time::Time,
 };
 
@@ -17,9 +17,18 @@ impl<'a> Search<'a> {
     pub(super) fn happened(self, kind: Kind) -> impl Iterator<Item = Condition> + 'a {
         let rows = self.state.findings.values().filter(move |row| row.kind == kind);
         rows.filter_map(move |row| {
-            let is_selected = self.selector.is_empty()
-                || row.owners.iter().any(|owner| self.selector.has_owner(owner))
-                    && self.selector.targets.is_empty();
+            let identity = row.identity.as_ref().and_then(|name| self.state.identities.get(name));
+            let is_selected = match (identity, &row.target) {
+                (Some(identity), Some(target)) => {
+                    self.has_identity(identity) && self.selector.has_target(target)
+                }
+                (None, Some(target)) => self.owners_at(target).is_some(),
+                (_, None) => {
+                    self.selector.is_empty()
+                        || row.owners.iter().any(|owner| self.selector.has_owner(owner))
+                            && self.selector.targets.is_empty()
+                }
+            };
             let times = if row.count > 1 { format!(" ({} times)", row.count) } else { String::new() };
             let text = format!("{}{times}", quoted(&row.text));
             let next = format!("revolve finding close {} --reason REASON", row.id);
@@ -59,12 +68,7 @@ impl<'a> Search<'a> {
             return Vec::new();
         };
         let Some(mut owners) = self.owners_at(&row.target) else { return Vec::new() };
-        let there: Vec<&CredentialName> = self.state.index.credentials_at(&row.target).collect();
-        let reads = |it: &&Consumer| {
-            let covers = |name: &&CredentialName| it.subscription.covers_credential(name, &row.target);
-            it.subscription.targets.contains(&row.target) || there.iter().any(covers)
-        };
-        owners.extend(self.state.consumers.values().filter(reads).map(|it| it.owner.clone()));
+        owners.extend(self.state.consumer_owners_at(&row.target));
         let (id, who, target) = (row.id, quoted(&row.requester), &row.target);
         let why = format!("{} ({})", quoted(&row.reason), quoted(&row.ticket));
         let role = quoted(&row.role);
@@ -81,6 +85,40 @@ impl<'a> Search<'a> {
             Condition::new(Kind::BreakglassUsed, object, since, text, next).of(owners.iter().cloned())
         });
         told.collect()
+    }
+
+    /// Break-glass is to reach two channels, so that one that is down or muted hides nothing.
+    pub(super) fn too_quiet(self, row: &Grant) -> Option<Condition> {
+        let owners = (row.lease.is_none() && row.stage == GrantStage::Active)
+            .then(|| self.owners_at(&row.target))??;
+        let tells = |it: &&Notification| {
+            (it.events.is_empty() || it.events.contains(&Kind::BreakglassUsed))
+                && Search { selector: &it.selector, ..self }.owners_at(&row.target).is_some()
+        };
+        let channels = self.state.notifications.values().filter(tells).count();
+        let text =
+            format!("break-glass {} at `{}` is told on {channels} of two channels", row.id, row.target);
+        let next = "declare a notification with the event `breakglass-used`".to_owned();
+        let object = format!("grant/{}/channels", row.id);
+        (channels < 2)
+            .then(|| Condition::new(Kind::BreakglassQuiet, object, row.requested, text, next).of(owners))
+    }
+
+    /// Values that still work, and that somebody knows who has left.
+    pub(super) fn exposed(self) -> impl Iterator<Item = Condition> + 'a {
+        let rows = (!self.state.departures.is_empty()).then(|| self.state.credentials.values());
+        rows.into_iter().flatten().filter_map(move |row| {
+            let (left, name) = (self.state.exposed_to(row)?, &row.name);
+            let (now, next) = match row.rotation {
+                Some(id) => (format!("{id} replaces it"), format!("revolve rotation get {id}")),
+                None => (
+                    "no rotation is under way".to_owned(),
+                    format!("revolve revocation create credential {name} --reason-code key-compromise --reason REASON"),
+                ),
+            };
+            let text = format!("{} has left and knows a value of `{name}` that still works; {now}", quoted(&left.owner));
+            Some(Condition::new(Kind::SecretExposed, format!("credential/{name}"), left.at, text, next).of([self.owner_of(name)?]))
+        })
     }
 
     /// Consumers that have read logins of several environments: whoever breaks into one has the other.
@@ -193,7 +231,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn selected(self, name: &IdentityName) -> Option<&'a Identity> {
+    pub(super) fn selected(self, name: &IdentityName) -> Option<&'a Identity> {
         let row = self.state.identities.get(name)?;
         (self.has_identity(row) && self.selector.targets.is_empty()).then_some(row)
     }

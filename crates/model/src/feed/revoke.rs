@@ -127,15 +127,26 @@ impl State {
         if let Subject::Credentials(names) = &command.subject {
             check::count("credentials", names.len(), caps::LIST)?;
         }
-        let versions = self.live_versions(&command.subject)?;
+        let mut versions = self.live_versions(&command.subject)?;
         let unwanted = self.unwanted_repairs(command);
+        let mut inherited = self.inherited_by(command);
         let is_hold = command.code == ReasonCode::Hold;
         let repeats = |row: &&Revocation| {
             row.subject == command.subject
                 && row.lifted.is_none()
                 && (row.code == ReasonCode::Hold) == is_hold
         };
-        let standing = self.revocations.values().rev().find(repeats);
+        let standing = self.revocations.values().rev().find(repeats).cloned();
+        // The same revocation has closed them before, unless the credential is newer.
+        inherited.retain(|(name, _)| {
+            let last = self.versions_of(name).next_back();
+            standing.is_none()
+                || last.is_none_or(|version| version.revoked_revision.is_none())
+                || versions.contains_key(name)
+        });
+        for (name, users) in &inherited {
+            versions.entry(name.clone()).or_insert_with(|| self.add_inherited_versions(name, users));
+        }
         // An identity that has no credential of its own is kept from leases.
         let (leases, may_lease) = if let Subject::Identity(name) = &command.subject {
             (self.leases_of(name), self.may_lease(name))
@@ -147,13 +158,13 @@ impl State {
             versions.is_empty() && unwanted.is_empty() && !bars && !(always && standing.is_none());
         let told = match standing {
             Some(standing) if nothing_new || is_hold && leases.is_empty() => {
-                return Ok(Applied::Revoked { id: standing.id, revisions: standing.revisions.clone() });
+                return Ok(Applied::Revoked { id: standing.id, revisions: standing.revisions });
             }
             None if nothing_new => {
                 let message = format!("{} has no version that is still honoured", command.subject);
                 return refuse(Code::NothingToRevoke, message);
             }
-            Some(standing) if versions.is_empty() => standing.revisions.clone(),
+            Some(standing) if versions.is_empty() => standing.revisions,
             Some(_) | None => Vec::new(),
         };
         let (id, revisions) = self.state_revocation(actor, command, &versions, told);
@@ -161,6 +172,9 @@ impl State {
             for (credential, numbers) in versions {
                 self.retire_now(&credential, numbers, command.code);
             }
+        }
+        for (credential, users) in inherited {
+            self.close_inherited(&credential, users);
         }
         for rotation in unwanted {
             self.redirect(rotation, Order::RevokeOnly, "nothing is to follow, by a further revocation");

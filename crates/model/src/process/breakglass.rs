@@ -224,6 +224,7 @@ impl Apply for ReviewGrant {
         state.move_grant(&mut grant, GrantEvent::Reviewed)?;
         grant.review = Some(Review { by: actor.to_owned(), at: state.now(), note: self.note.clone() });
         state.write_grant(grant);
+        state.forget_use_of(self.id);
         Ok(Applied::Changed)
     }
 }

@@ -128,6 +128,7 @@ impl Apply for IssueLease {
             ..asked
         });
         state.note_use(&self.identity);
+        state.note_lease(&self.identity, &self.target);
         Ok(Applied::Requested(id))
     }
 

@@ -20,6 +20,7 @@ mod attempts;
 mod breakglass;
 pub mod by_hand;
 pub mod grant;
+mod inherited;
 pub mod lease;
 mod overlap;
 mod owed;
@@ -29,6 +30,7 @@ pub mod task;
 mod work;
 
 pub use attempts::{Begin, Finish};
+pub use inherited::INHERITED;
 pub use work::Work;
 
 /// What an attempt is made for.

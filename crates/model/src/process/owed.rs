@@ -57,6 +57,7 @@ impl State {
             overlap_min: Span(0),
             held_until: None,
             used_by: String::new(),
+            inherited: Vec::new(),
             ..rotation.clone()
         };
         beside.progress.retry = beside.progress.retry.waiting(self.now(), super::rotate::next_round(1));

@@ -129,6 +129,7 @@ impl State {
             held_until: None,
             is_acknowledged: false,
             used_by: String::new(),
+            inherited: Vec::new(),
         };
         if rotation.retiring.is_empty() && order == Order::OverlapFirst {
             for stage in [Stage::Drain, Stage::Retire, Stage::Sever, Stage::ProveRefused] {
@@ -172,7 +173,11 @@ impl State {
                     version.sealed = Some(sealed.clone());
                 })
             }
-            StepOutcome::Done { .. } | StepOutcome::Seen { .. } => self.take_effect(&mut rotation, stage),
+            StepOutcome::Done { .. } => self.take_effect(&mut rotation, stage),
+            StepOutcome::Seen { places, .. } => {
+                self.note_unclosed(&rotation, places);
+                self.take_effect(&mut rotation, stage);
+            }
             StepOutcome::InUse { by, .. } => rotation.used_by = clip(by, caps::TEXT_BYTES).to_owned(),
             StepOutcome::Failed { .. }
             | StepOutcome::Unknown { .. }
@@ -271,6 +276,9 @@ impl State {
         if stage.is_terminal() {
             self.forget_rotations(&credential);
         }
+        if stage == Stage::Settled {
+            self.rotate_if_exposed(&credential);
+        }
     }
 
     /// A repair has come to its end: versions that were not revoked and are not the new one go the ordinary way.
@@ -315,22 +323,7 @@ impl State {
     }
 
     fn add_candidate(&mut self, rotation: &mut Rotation, principal: &str, sealed: Option<Sealed>) {
-        let number = self.next_version(&rotation.credential);
-        let version = Version {
-            credential: rotation.credential.clone(),
-            number,
-            state: VersionState::Prepared,
-            principal: principal.to_owned(),
-            sealed,
-            created: self.now(),
-            verified: None,
-            revoked: None,
-            refused: None,
-            revoked_revision: None,
-            places: Vec::new(),
-        };
-        self.versions.put((rotation.credential.clone(), number), version);
-        rotation.to = Some(number);
+        rotation.to = Some(self.add_version(&rotation.credential, principal, sealed));
     }
 
     fn take_effect(&mut self, rotation: &mut Rotation, stage: Stage) {
@@ -345,6 +338,7 @@ impl State {
                 version.revoked.get_or_insert(now);
             }),
             Stage::ProveRefused => {
+                self.finish_inherited(rotation);
                 self.destroy_retired(rotation);
                 self.owe_ends(rotation);
             }

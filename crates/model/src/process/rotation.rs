@@ -61,6 +61,8 @@ pub struct Rotation {
     pub is_acknowledged: bool,
     /// Who was seen to use the old version since the new one was published, for people; empty for nobody.
     pub used_by: String,
+    /// Users that a revocation closes although no version has their password.
+    pub inherited: Vec<String>,
 }
 
 impl Row for Rotation {
@@ -73,6 +75,7 @@ impl Row for Rotation {
             .with(2, &self.held_until)
             .with(3, &self.is_acknowledged)
             .with(3, &self.used_by)
+            .with(3, &self.inherited)
     }
 }
 
@@ -128,6 +131,8 @@ pub enum Cause {
         schedule: ScheduleName,
     },
     Revoked,
+    /// Somebody who knows the value has left.
+    Departure,
 }
 
 /// The order in which a rotation goes through its stages.

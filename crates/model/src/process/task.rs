@@ -113,6 +113,9 @@ impl Apply for StartTask {
 
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         state.known_identity(&self.identity)?;
+        if state.level() >= Level::THIRD && state.is_locked(&self.identity) {
+            return refuse(Code::IdentityLocked, format!("identity `{}` is on hold", self.identity));
+        }
         check::optional_text("onBehalfOf", &self.on_behalf_of)?;
         check::span("lasts", self.lasts, Span(0), caps::TASK_MAX)?;
         self.check_steps(state)?;

@@ -251,6 +251,7 @@ impl Apply for PutCredential {
         state.index.add_credential(&credential);
         let applied = put(&mut state.credentials, self.name.clone(), credential);
         state.select_again(&self.name);
+        state.note_managed(&self.target, &self.strategy);
         Ok(applied)
     }
 }

@@ -9,12 +9,15 @@ use crate::{
     access::scope::Scope,
     apply::{Apply, check, refuse},
     caps,
+    condition::Kind,
     growth::Grown,
+    level::Level,
     name::IdentityName,
     outcome::{Applied, Outcome},
     refusal::{Code, Refusal},
     table::Row,
     time::{Span, Time},
+    timing::Timing,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +37,8 @@ pub struct Identity {
     pub authentication: Option<Authentication>,
     /// How much it decides by itself, which limits its leases.
     pub autonomy: Autonomy,
+    /// The minutes in which it is at work; use at other times is found. Boxed, for few have it.
+    pub hours: Option<Box<Timing>>,
 }
 
 /// How much an identity decides by itself.
@@ -90,9 +95,20 @@ pub struct Authentication {
 }
 
 impl Identity {
+    /// In what it may do more than `old`, or be used by others.
+    fn grows_from(&self, old: &Self) -> Option<&'static str> {
+        let proof = |it: &Self| it.authentication.clone().map(|it| (it.issuer, it.claims, it.certificate));
+        let changes = [
+            (self.autonomy < old.autonomy, "longer leases, by a lower `autonomy`"),
+            (proof(old).zip(proof(self)).is_some_and(|(old, new)| old != new), "another proof"),
+            (old.hours.is_some() && self.hours != old.hours, "other `hours`"),
+        ];
+        changes.into_iter().find_map(|(is_so, what)| is_so.then_some(what))
+    }
+
     /// The fields that came after its release.
     fn later(&self) -> Grown {
-        Grown::default().with(2, &self.authentication).with(2, &self.autonomy)
+        Grown::default().with(2, &self.authentication).with(2, &self.autonomy).with(3, &self.hours)
     }
 }
 
@@ -131,7 +147,7 @@ impl Apply for PutIdentity {
         vec![Scope::Declared(self), Scope::Identity(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         check::text("owner", &self.owner, Code::OwnerRequired)?;
         if self.owner.contains([',', ';']) {
             return refuse(Code::OwnerRequired, format!("`{}` names more than one owner", self.owner));
@@ -148,8 +164,13 @@ impl Apply for PutIdentity {
         if self.review_by <= state.now() {
             return refuse(Code::ReviewDateRequired, "`reviewBy` is missing or lies in the past");
         }
-        if old.is_none() {
-            state.watch_identity(&self.name);
+        match old.map(|old| self.grows_from(old)) {
+            None => state.watch_identity(&self.name),
+            Some(Some(more)) if state.level() >= Level::THIRD => {
+                let text = format!("{actor} gives identity `{}` {more}", self.name);
+                state.note_finding(Kind::PrivilegeGrown, self.object(), text, state.owners_of([&self.name]));
+            }
+            Some(_) => {}
         }
         state.write_identity(identity);
         Ok(Applied::Changed)
@@ -209,6 +230,7 @@ impl Apply for RemoveIdentity {
             state.index.remove_identity(&row);
         }
         state.standings.remove(&self.name);
+        state.habits.remove(&self.name);
         Ok(Applied::Changed)
     }
 }

@@ -173,12 +173,7 @@ impl Apply for PutNotification {
     const SINCE: Level = Level::SECOND;
 
     fn level(&self) -> Level {
-        use condition::Kind::{
-            BreakglassUsed, EndOutstanding, EnvironmentsMixed, OldLoginUsed, StoreOutdated, TokenUnending,
-        };
-        const NEW: [condition::Kind; 6] =
-            [EndOutstanding, OldLoginUsed, StoreOutdated, EnvironmentsMixed, BreakglassUsed, TokenUnending];
-        let is_new = NEW.iter().any(|kind| self.events.contains(kind));
+        let is_new = self.events.iter().any(|kind| *kind >= condition::Kind::EndOutstanding);
         if is_new { Level::THIRD } else { Self::SINCE }
     }
 

@@ -1,7 +1,7 @@
 //! What is known of an identity beside what is declared of it: when it was last at work, whether anything speaks against it, what its
-//! last review said, and whether its owner is still there.
+//! last review said, and who has read its secrets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,15 +11,14 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     condition::Kind,
-    grant::{Grant, GrantEnd},
+    growth::Grown,
     identity::Identity,
     level::Level,
-    name::{ConsumerName, CredentialName, IdentityName, TokenName},
+    name::{ConsumerName, CredentialName, IdentityName},
     outcome::{Applied, Outcome},
-    refusal::{Code, Refusal},
+    refusal::Code,
     table::Row,
     time::{Span, Time},
-    token::{Role, Token},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,11 +33,17 @@ pub struct Standing {
     pub review: Option<Review>,
     /// The consumer that reads each of its credentials.
     pub readers: BTreeMap<CredentialName, ConsumerName>,
+    /// The people who have read each of its credentials, in lower case, and the newest version that they saw.
+    pub read_by: BTreeMap<CredentialName, BTreeMap<String, u32>>,
 }
 
 impl Row for Standing {
     type Key = IdentityName;
     const TAG: u8 = 75;
+
+    fn grown(&self) -> Grown {
+        Grown::default().with(3, &self.read_by)
+    }
 }
 
 /// How much speaks against an identity, as those say who watch it.
@@ -87,22 +92,6 @@ pub struct Answers {
     pub used: String,
 }
 
-/// An owner who has left.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Departure {
-    pub owner: String,
-    pub at: Time,
-    /// Who said so.
-    pub by: String,
-    pub reason: String,
-}
-
-impl Row for Departure {
-    /// The owner in lower case.
-    type Key = String;
-    const TAG: u8 = 76;
-}
-
 /// Says that an identity is needed until another day, and answers the questions that belong to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReviewIdentity {
@@ -116,14 +105,6 @@ pub struct ReviewIdentity {
 pub struct SetRisk {
     pub name: IdentityName,
     pub risk: Risk,
-    pub reason: String,
-}
-
-/// Says that an owner has left, or is back.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordDeparture {
-    pub owner: String,
-    pub has_left: bool,
     pub reason: String,
 }
 
@@ -185,70 +166,7 @@ impl Apply for SetRisk {
     }
 }
 
-impl Apply for RecordDeparture {
-    const SINCE: Level = Level::SECOND;
-
-    fn object(&self) -> String {
-        format!("owner/{}", self.owner)
-    }
-
-    fn detail(&self) -> String {
-        format!("{}: {}", if self.has_left { "has left" } else { "is back" }, self.reason)
-    }
-
-    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        check::text("owner", &self.owner, Code::OwnerRequired)?;
-        check::text("reason", &self.reason, Code::TextRequired)?;
-        let key = self.owner.to_lowercase();
-        if !self.has_left {
-            let removed = state.departures.remove(&key);
-            return Ok(if removed.is_some() { Applied::Changed } else { Applied::Unchanged });
-        }
-        if state.departures.contains(&key) {
-            return Ok(Applied::Unchanged);
-        }
-        check::count("owners who have left", state.departures.len() + 1, caps::DEPARTURES)?;
-        if state.level() >= Level::THIRD {
-            state.shut_out(&self.owner, actor)?;
-        }
-        let (owner, reason) = (self.owner.clone(), self.reason.clone());
-        let departure = Departure { owner, at: state.now(), by: actor.to_owned(), reason };
-        state.departures.put(key, departure);
-        Ok(Applied::Changed)
-    }
-}
-
 impl State {
-    /// Whether this person has left.
-    #[must_use]
-    pub fn has_left(&self, principal: &str) -> bool {
-        !self.departures.is_empty() && self.departures.contains(&principal.to_lowercase())
-    }
-
-    /// Ends the tokens of a person, and the break-glass logins that they have asked for.
-    fn shut_out(&mut self, person: &str, actor: &str) -> Result<(), Refusal> {
-        let now = self.now();
-        let is_theirs = |token: &Token| token.is_live(now) && self.is_same_person(&token.principal, person);
-        let names: BTreeSet<TokenName> =
-            self.tokens.values().filter(|row| is_theirs(row)).map(|row| row.name.clone()).collect();
-        let lasts = |row: &Token| row.role == Role::Admin && row.is_live(now) && row.expires.is_none();
-        let stays = self.tokens.values().any(|row| lasts(row) && !names.contains(&row.name));
-        if !stays && self.tokens.values().any(lasts) {
-            let message = format!("`{person}` has the last admin token that does not expire");
-            return refuse(Code::LastAdmin, message);
-        }
-        for name in names {
-            self.tokens.update(&name, |token| token.revoked = Some(now));
-        }
-        let asked = |row: &&Grant| row.lease.is_none() && self.is_same_person(&row.requester, person);
-        let grants: Vec<Grant> = self.grants.values().filter(asked).cloned().collect();
-        for grant in grants {
-            // What is over cannot end once more.
-            drop(self.finish_early(grant, GrantEnd::Ended { by: actor.to_owned() }));
-        }
-        Ok(())
-    }
-
     /// What is known of an identity beside what is declared.
     #[must_use]
     pub fn standing_of(&self, identity: &IdentityName) -> Standing {
@@ -283,6 +201,20 @@ impl State {
         if self.level() >= Level::SECOND && is_news {
             self.change_standing(name, |row| row.used = Some(now));
         }
+    }
+
+    /// Notes that a person has seen a version, for the day on which they leave.
+    pub(crate) fn note_read_by(&mut self, credential: &CredentialName, version: u32, person: &str) {
+        let Some(row) = self.credentials.get(credential).filter(|_| self.level() >= Level::THIRD) else {
+            return;
+        };
+        let oldest =
+            self.versions_of(credential).find(|it| it.state.is_live()).map_or(version, |it| it.number);
+        self.change_standing(&row.identity.clone(), |row| {
+            let people = row.read_by.entry(credential.clone()).or_default();
+            people.retain(|_, seen| *seen >= oldest);
+            people.insert(person.to_lowercase(), version);
+        });
     }
 
     /// Notes who reads a credential, and notices when it is another than before.

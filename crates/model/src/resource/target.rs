@@ -194,6 +194,7 @@ impl Apply for RemoveTarget {
         if let Some(row) = state.targets.remove(&self.name) {
             state.index.remove_target(&row);
         }
+        state.forget_accounts(&self.name);
         Ok(Applied::Changed)
     }
 }

@@ -67,9 +67,7 @@ impl LeaseTemplate {
 
     /// Whether leases are issued at `now`.
     pub(crate) fn is_open(&self, clock: Clock<'_>, now: Time) -> bool {
-        let Some(window) = &self.window else { return true };
-        let minute = Time(now.0 - now.0 % 60_000);
-        window.next_by(clock, Time(minute.0.saturating_sub(1))) == Some(minute)
+        self.window.as_ref().is_none_or(|window| window.has_minute(clock, now))
     }
 
     fn check_identity(&self, state: &State, name: &IdentityName) -> Result<(), Refusal> {
@@ -90,8 +88,19 @@ impl LeaseTemplate {
         Ok(())
     }
 
+    /// What a new template adds for identities that are set up already: they were at work, or are older than an hour.
+    fn adds_to(&self, state: &State) -> Option<String> {
+        let is_set_up = |name: &&IdentityName| {
+            let standing = state.standing_of(name);
+            standing.used.is_some() || state.now().since(standing.since) > Span::hours(1)
+        };
+        let names: Vec<_> = self.identities.iter().filter(is_set_up).map(IdentityName::as_str).collect();
+        (state.level() >= Level::THIRD && !names.is_empty())
+            .then(|| format!("role `{}` for {}", self.role, names.join(", ")))
+    }
+
     /// In what this allows more than `old`.
-    fn grows_from(&self, old: &Self) -> Option<String> {
+    fn grows_from(&self, old: &Self, level: Level) -> Option<String> {
         let mut more = Vec::new();
         if (&self.target, &self.role) != (&old.target, &old.role) {
             more.push(format!(
@@ -106,6 +115,17 @@ impl LeaseTemplate {
         if !others.is_empty() {
             more.push(format!("also for {}", others.join(", ")));
         }
+        let is_raised = |new: u32, old: u32| old > 0 && (new == 0 || new > old);
+        let excepted = |it: &Self| it.exception.as_ref().map(|it| it.ends);
+        let limits = [
+            (is_raised(self.at_once, old.at_once), "more at once"),
+            (is_raised(self.per_minute, old.per_minute), "more in a minute"),
+            (old.window.is_some() && self.window != old.window, "at other times"),
+            (self.autonomy > old.autonomy, "for more autonomous identities"),
+            (excepted(self) > excepted(old), "by an exception that ends later"),
+        ];
+        let lifted = limits.into_iter().filter(|(is_so, _)| *is_so && level >= Level::THIRD);
+        more.extend(lifted.map(|(_, what)| what.to_owned()));
         (!more.is_empty()).then(|| more.join("; "))
     }
 }
@@ -145,7 +165,8 @@ impl Apply for PutLeaseTemplate {
         if old.is_none() {
             check::count("templates", state.templates.len() + 1, caps::TEMPLATES)?;
         }
-        if let Some(more) = old.and_then(|old| self.grows_from(old)) {
+        let more = old.map_or_else(|| self.adds_to(state), |old| self.grows_from(old, state.level()));
+        if let Some(more) = more {
             let text = format!("{actor} lets template `{}` lease more at `{target}`: {more}", self.name);
             state.note_finding(Kind::PrivilegeGrown, self.object(), text, state.owners_of(&self.identities));
         }
@@ -165,7 +186,7 @@ impl Apply for RemoveLeaseTemplate {
         state.templates.get(&self.name).map_or_else(Vec::new, |row| row.scopes(state))
     }
 
-    /// Leases that there are go on to their end, and are not renewed.
+    /// The leader ends its leases when it judges them again.
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         match state.templates.remove(&self.name) {
             Some(_) => Ok(Applied::Changed),

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    State,
     attempt::{AtPlace, Standing},
     growth::Grown,
     name::CredentialName,
@@ -61,6 +62,33 @@ impl Version {
     #[must_use]
     pub fn is_owed_an_end(&self) -> bool {
         self.state == VersionState::Revoked && self.unreached().next().is_some()
+    }
+}
+
+impl State {
+    /// Adds the next version of a credential, as prepared, and returns its number.
+    pub(crate) fn add_version(
+        &mut self,
+        credential: &CredentialName,
+        principal: &str,
+        sealed: Option<Sealed>,
+    ) -> u32 {
+        let number = self.next_version(credential);
+        let version = Version {
+            credential: credential.clone(),
+            number,
+            state: VersionState::Prepared,
+            principal: principal.to_owned(),
+            sealed,
+            created: self.now(),
+            verified: None,
+            revoked: None,
+            refused: None,
+            revoked_revision: None,
+            places: Vec::new(),
+        };
+        self.versions.put((credential.clone(), number), version);
+        number
     }
 }
 

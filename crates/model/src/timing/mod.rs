@@ -162,6 +162,12 @@ impl TimingError {
 }
 
 impl Timing {
+    /// Whether it names the minute in which `at` lies.
+    pub(crate) fn has_minute(&self, clock: Clock<'_>, at: Time) -> bool {
+        let minute = Time(at.0 - at.0 % 60_000);
+        self.next_by(clock, Time(minute.0.saturating_sub(1))) == Some(minute)
+    }
+
     /// Every `period`, at `phase` after its whole multiples since the Unix epoch. The fires do not drift and
     /// do not depend on when the schedule was made.
     ///

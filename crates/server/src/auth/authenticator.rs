@@ -1,13 +1,20 @@
 //! Finds out who calls, from the bearer token of the request.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    convert::Infallible,
+    net::IpAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use model::{
     State,
+    command::RenewToken,
     name::{ConsumerName, IdentityName, TokenName},
     refusal::Code,
     time::Time,
-    token::{Role, Token},
+    token::{Role, Terms, Token},
 };
 use tls::Chain;
 use tokio::sync::Semaphore;
@@ -25,6 +32,8 @@ pub(crate) const ANONYMOUS: &str = "anonymous";
 /// How many calls with a token that this node does not know may ask the cluster at the same time. They have a limit of their own,
 /// so that a flood of them keeps no known caller out.
 const UNKNOWN_TOKEN_LOOKUPS: usize = 64;
+/// How soon after its use a token is renewed.
+const RENEWED_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
@@ -86,11 +95,40 @@ pub(crate) struct Authenticator {
     consensus: Arc<dyn Consensus>,
     shared_read: Arc<SharedRead>,
     unknown_lookups: Semaphore,
+    /// Tokens whose use moves their end on, until that is committed.
+    used: Mutex<BTreeSet<TokenName>>,
 }
 
 impl Authenticator {
     pub(crate) fn new(consensus: Arc<dyn Consensus>, shared_read: Arc<SharedRead>) -> Self {
-        Self { consensus, shared_read, unknown_lookups: Semaphore::new(UNKNOWN_TOKEN_LOOKUPS) }
+        Self {
+            consensus,
+            shared_read,
+            unknown_lookups: Semaphore::new(UNKNOWN_TOKEN_LOOKUPS),
+            used: Mutex::default(),
+        }
+    }
+
+    /// Notes the use of a token that lives by being used.
+    pub(crate) fn note_use(&self, token: &Token) {
+        if token.terms == Terms::Sliding && token.renewal(self.consensus.now()).is_some() {
+            self.used.lock().unwrap_or_else(PoisonError::into_inner).insert(token.name.clone());
+        }
+    }
+
+    /// Commits the renewals of used tokens, so that no call waits for one. The next use makes up for one that fails.
+    pub(crate) async fn renew_used(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(RENEWED_WITHIN).await;
+            let used = std::mem::take(&mut *self.used.lock().unwrap_or_else(PoisonError::into_inner));
+            for name in used {
+                if let Err(error) =
+                    self.consensus.propose("system".to_owned(), RenewToken { name }.into()).await
+                {
+                    tracing::debug!(%error, "a token in use is not renewed yet");
+                }
+            }
+        }
     }
 
     /// The caller, from `authorization: Bearer …`.
@@ -128,6 +166,7 @@ impl Authenticator {
         let find_in = |state: &State| {
             let token = state.tokens().get(bearer.name());
             let token = bearer.matches(token.map(|token| &token.hash)).then_some(token).flatten()?;
+            self.note_use(token);
             Some((Caller::new(token), token.is_live(self.consensus.now())))
         };
         if let Some(caller) = find_in(&self.consensus.local()) {

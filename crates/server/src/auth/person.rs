@@ -43,6 +43,7 @@ pub(crate) async fn sign_in(context: &ServiceContext, proof: &str) -> Option<Res
             identity: None,
             lasts: row.lasts,
             reason: subject(proof),
+            terms: model::token::Terms::Fixed,
         };
         issue(context, format!("sign-in/{}", row.name), wanted).await
     };

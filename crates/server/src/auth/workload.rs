@@ -8,16 +8,18 @@ use model::{
     State,
     command::IssueToken,
     identity::{Authentication, Identity},
+    level::Level,
     name::IdentityName,
     time::{Span, Time},
-    token::{EXCHANGED, Role},
+    token::{EXCHANGED, Role, Terms},
 };
 use secrecy::SecretString;
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 use tls::Chain;
 
 use super::{
-    authenticator::ANONYMOUS,
+    authenticator::{ANONYMOUS, ClientAddress},
     bearer_token::BearerToken,
     issuer::{Trusted, refused, verify},
     permission::Action,
@@ -38,13 +40,16 @@ pub(crate) async fn exchange(
     context: &ServiceContext,
     proof: &str,
     wanted: Option<&str>,
+    from: Option<&ClientAddress>,
 ) -> Result<Exchanged, CallError> {
     let _permit =
         context.issuers.exchanging.try_acquire().map_err(|_| CallError::Overloaded("proofs of workloads"))?;
     let state = context.shared_read.read().await?.state;
     let identity = identify(context, &state, proof, wanted).await;
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
-    issue_for(context, &identity, subject(proof)).await
+    // What is signed, without the signature: a thief can write some signatures in a second way.
+    let signed = proof.rsplit_once('.').map_or(proof, |(signed, _)| signed);
+    issue_for(context, &identity, subject(proof), terms(&state, signed.as_bytes(), from)).await
 }
 
 /// The same for the certificate that the connection came with (RFC 8705).
@@ -52,13 +57,24 @@ pub(crate) async fn exchange_certificate(
     context: &ServiceContext,
     chain: &Chain,
     wanted: Option<&str>,
+    from: Option<&ClientAddress>,
 ) -> Result<Exchanged, CallError> {
     let state = context.shared_read.read().await?.state;
     let own = context.tls.authorities_pem();
     let identity = certified(&state, chain, &own, wanted, context.consensus.now());
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
     let facts = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
-    issue_for(context, &identity, format!("certificate {}", facts.serial)).await
+    issue_for(context, &identity, format!("certificate {}", facts.serial), terms(&state, &chain.leaf, from))
+        .await
+}
+
+fn terms(state: &State, proof: &[u8], from: Option<&ClientAddress>) -> Terms {
+    match from.filter(|_| state.level() >= Level::THIRD) {
+        Some(ClientAddress(from)) => {
+            Terms::Exchanged { proof: Sha256::digest(proof).into(), from: from.to_string() }
+        }
+        None => Terms::Fixed,
+    }
 }
 
 /// The refusal is audited here; whoever asked is answered as OAuth has it.
@@ -70,6 +86,7 @@ async fn issue_for(
     context: &ServiceContext,
     identity: &IdentityName,
     reason: String,
+    terms: Terms,
 ) -> Result<Exchanged, CallError> {
     let wanted = Wanted {
         beginning: EXCHANGED,
@@ -78,6 +95,7 @@ async fn issue_for(
         identity: Some(identity.clone()),
         lasts: model::caps::EXCHANGED_TOKEN,
         reason,
+        terms,
     };
     issue(context, identity.to_string(), wanted).await
 }
@@ -91,6 +109,7 @@ pub(super) struct Wanted {
     pub(super) identity: Option<IdentityName>,
     pub(super) lasts: Span,
     pub(super) reason: String,
+    pub(super) terms: Terms,
 }
 
 pub(super) async fn issue(
@@ -98,7 +117,7 @@ pub(super) async fn issue(
     actor: String,
     wanted: Wanted,
 ) -> Result<Exchanged, CallError> {
-    let Wanted { beginning, principal, role, identity, lasts, reason } = wanted;
+    let Wanted { beginning, principal, role, identity, lasts, reason, terms } = wanted;
     let expires = context.consensus.now().plus(lasts);
     let name = format!("{beginning}{:013}.{:08x}", expires.0, rand::random::<u32>());
     let bearer = BearerToken::generate(api::parse("name", &name)?);
@@ -113,6 +132,7 @@ pub(super) async fn issue(
         environments: Vec::new(),
         owners: Vec::new(),
         identity,
+        terms,
     };
     let outcome = context.consensus.propose(actor, command.into()).await?;
     outcome.map_err(CallError::RefusedByModel)?;

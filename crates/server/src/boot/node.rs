@@ -191,7 +191,9 @@ fn spawn_services(
     tasks.spawn(tls.clone().watch_revocations(cluster.clone(), shutdown.clone()));
     tasks.spawn(tls.clone().invite_workloads(cluster.clone(), shutdown.clone()));
     let reach = Reach::new(node.config.webhooks.allow.clone());
-    let limits = Limits { period_floor: node.config.schedule_floor(), reach, ..Limits::default() };
+    let watch_every = Duration::from_millis(node.config.limits.watch_every_ms);
+    let limits =
+        Limits { period_floor: node.config.schedule_floor(), reach, watch_every, ..Limits::default() };
     let info = NodeInfo { cluster: node.cluster.clone(), settings: node.config.without_secrets() };
     let keys = Arc::clone(&node.keys);
     let context = ServiceContext::new(cluster, keys, node.tools(), tls, limits, Some(info), shutdown.clone());

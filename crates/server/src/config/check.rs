@@ -84,6 +84,13 @@ impl Config {
         if !(1..=MAX_CONCURRENT_STEPS).contains(&limits.concurrent_steps) {
             return wrong("limits.concurrent_steps", &limits.concurrent_steps, "write 1 to 10000");
         }
+        if !(1_000..=86_400_000).contains(&limits.watch_every_ms) {
+            return wrong(
+                "limits.watch_every_ms",
+                &limits.watch_every_ms,
+                "write 1000 to 86400000, which is a day",
+            );
+        }
         if limits.snapshot_every_entries == 0 {
             return wrong("limits.snapshot_every_entries", &0, "write at least 1");
         }

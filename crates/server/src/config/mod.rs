@@ -199,6 +199,8 @@ pub struct Limits {
     pub snapshot_every_entries: u64,
     /// Entries that stay in the log nevertheless, for nodes that were away for a short time.
     pub kept_entries: u64,
+    /// How often the leader asks each target for its sessions, logins and rights.
+    pub watch_every_ms: u64,
 }
 
 impl Default for Limits {
@@ -209,6 +211,7 @@ impl Default for Limits {
             concurrent_steps: 64,
             snapshot_every_entries: usual.snapshot_every,
             kept_entries: usual.kept_entries,
+            watch_every_ms: 30_000,
         }
     }
 }
@@ -271,6 +274,7 @@ impl Config {
             "limits": {
                 "scheduleFloorMs": limits.schedule_floor_ms,
                 "concurrentSteps": limits.concurrent_steps,
+                "watchEveryMs": limits.watch_every_ms,
                 "snapshotEveryEntries": limits.snapshot_every_entries,
                 "keptEntries": limits.kept_entries,
             },

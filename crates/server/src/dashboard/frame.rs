@@ -104,7 +104,13 @@ fn whole(status: StatusCode, title: &str, inner: &Markup) -> Response {
             }
         }
     };
-    (status, [(header::CONTENT_TYPE, "text/html; charset=utf-8")], page.into_string()).into_response()
+    (status, [(header::CONTENT_TYPE, "text/html; charset=utf-8")], with_marks_shown(&page.into_string()))
+        .into_response()
+}
+
+/// Replaces the characters that hide or reorder text: an approver decides by what a reason looks like.
+fn with_marks_shown(page: &str) -> String {
+    page.replace(|c| matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'), "\u{fffd}")
 }
 
 /// What changes by itself: it is renewed while the page is open. Nobody fills in anything here.

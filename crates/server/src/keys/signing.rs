@@ -27,6 +27,11 @@ impl Keyring {
         Ok(compact(&head, claims, |signed| key.sign(signed).as_ref().to_vec()))
     }
 
+    /// What signs entries of the ledger, under the active root key.
+    pub(crate) fn ledger_signer(&self, state: &State) -> Result<LedgerSigner, KeyError> {
+        Ok(LedgerSigner(key_pair(self.root_keys(state).first().ok_or(KeyError::NotYet)?)))
+    }
+
     /// The public keys as a JWK set (RFC 7517): one for each root key, also while one is being replaced, and the one that signs with RSA.
     pub(crate) fn verification_keys(&self, state: &State) -> Value {
         let keys = self.root_keys(state).into_iter().map(|root| {
@@ -34,6 +39,18 @@ impl Keyring {
             json!({ "kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": id(&key), "x": public(&key) })
         });
         json!({ "keys": keys.chain(self.rsa_key(state)).collect::<Vec<_>>() })
+    }
+}
+
+pub(crate) struct LedgerSigner(Ed25519KeyPair);
+
+impl LedgerSigner {
+    pub(crate) fn sign(&self, hash: &[u8; 32]) -> Vec<u8> {
+        self.0.sign(&crate::ledger_file::signed_form(hash)).as_ref().to_vec()
+    }
+
+    pub(crate) fn public_key(&self) -> String {
+        public(&self.0)
     }
 }
 

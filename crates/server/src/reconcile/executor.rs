@@ -140,6 +140,7 @@ fn first_token(token: &BootstrapToken) -> Command {
         environments: Vec::new(),
         owners: Vec::new(),
         identity: None,
+        terms: Default::default(),
     }
     .into()
 }

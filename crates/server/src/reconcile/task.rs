@@ -155,6 +155,7 @@ fn rotation(
             .collect::<Result<_, _>>()?,
         survivor,
         placements: placements(state, secrets, credential)?,
+        inherited: rotation.inherited.clone(),
         recorded: recorded(state, name),
         needed_until: needed_until(state, name),
         published: published(state, rotation),

@@ -368,6 +368,7 @@ mod tests {
                 review_by: Time::MAX,
                 authentication: None,
                 autonomy: model::identity::Autonomy::default(),
+                hours: None,
             }
             .into(),
             PutTarget {

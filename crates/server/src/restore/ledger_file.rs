@@ -7,7 +7,11 @@ use std::{
 };
 
 use api::v1;
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
+};
 use model::ledger::LedgerEntry;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +41,9 @@ pub struct Line {
     pub previous: String,
     pub hash: String,
     pub body: String,
+    /// Of the hash, in base64. It covers the entries before too. Older programs wrote none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub signature: String,
 }
 
 impl From<v1::LedgerEntry> for Line {
@@ -54,6 +61,7 @@ impl From<v1::LedgerEntry> for Line {
             previous: STANDARD.encode(entry.previous),
             hash: STANDARD.encode(entry.hash),
             body: STANDARD.encode(entry.body),
+            signature: STANDARD.encode(entry.signature),
         }
     }
 }
@@ -111,11 +119,56 @@ pub fn read(path: &Path) -> io::Result<Entries> {
 
 /// Ignores a byte-order mark and empty lines.
 pub fn read_from(source: impl io::Read) -> impl Iterator<Item = io::Result<LedgerEntry>> {
+    read_lines(source, |line| line.entry())
+}
+
+/// The public key of a cluster, as `revolve ledger head` shows it.
+#[derive(Clone, Debug)]
+pub struct PublicKey([u8; 32]);
+
+impl std::str::FromStr for PublicKey {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let bytes = URL_SAFE_NO_PAD.decode(text.trim()).ok().and_then(|bytes| bytes.try_into().ok());
+        bytes.map(Self).ok_or("a key has 43 characters, as `revolve ledger head` shows them")
+    }
+}
+
+/// What is signed of an entry. No JWS begins so, though the same key signs those.
+pub(crate) fn signed_form(hash: &[u8; 32]) -> Vec<u8> {
+    [b"revolve-ledger:".as_slice(), hash].concat()
+}
+
+/// Checks that no line leaves anything out, and that `key` has signed the last one. With a sound chain that covers them all.
+pub fn check_signed(source: impl io::Read, key: &PublicKey) -> io::Result<()> {
+    let wrong = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
+    let mut lines = read_lines(source, |mut line| {
+        let (entry, signature) = (line.entry()?, std::mem::take(&mut line.signature));
+        if line != Line::from(api::document::ledger::to_wire(&entry)) {
+            return Err(wrong("it does not say all that the entry holds, or a newer program wrote it"));
+        }
+        Ok((entry.hash, signature))
+    });
+    let (hash, signature) =
+        lines.try_fold(None, |_, line| line.map(Some))?.ok_or_else(|| wrong("it has no entry"))?;
+    if signature.is_empty() {
+        return Err(wrong("its last entry has no signature"));
+    }
+    let signature = STANDARD.decode(signature).map_err(invalid_data)?;
+    let checked = UnparsedPublicKey::new(&ED25519, key.0).verify(&signed_form(&hash), &signature);
+    checked.map_err(|_| wrong("this key has not signed its last entry"))
+}
+
+fn read_lines<T>(
+    source: impl io::Read,
+    take: impl Fn(Line) -> io::Result<T>,
+) -> impl Iterator<Item = io::Result<T>> {
     let lines = (1..).zip(BufReader::new(source).lines());
     let is_said =
         |(_, line): &(u64, io::Result<String>)| line.as_ref().map_or(true, |line| !trimmed(line).is_empty());
-    lines.filter(is_said).map(|(number, line)| {
-        let read = || serde_json::from_str::<Line>(trimmed(&line?)).map_err(invalid_data)?.entry();
+    lines.filter(is_said).map(move |(number, line)| {
+        let read = || take(serde_json::from_str(trimmed(&line?)).map_err(invalid_data)?);
         read().map_err(|error| io::Error::new(error.kind(), format!("line {number}: {error}")))
     })
 }

@@ -283,3 +283,31 @@ async fn a_record_that_cannot_be_read_is_refused_with_its_line() {
     let source = std::error::Error::source(&refused).unwrap().to_string();
     assert!(refused.to_string().contains("notes.txt") && source.contains("line 1"), "{refused}: {source}");
 }
+
+#[tokio::test]
+async fn a_chain_that_was_built_anew_lacks_the_signature_of_the_cluster() {
+    let scene = Scene::with_credentials();
+    let signer = |root| Keyring::new(vec![root]).ledger_signer(&model::State::default()).unwrap();
+    let (own, forger) = (signer(RootKey::generate()), signer(RootKey::generate()));
+    let entries = scene.alone.ledger(0, 0).await.unwrap();
+    let export = |sign: &dyn Fn(&[u8; 32]) -> Vec<u8>| {
+        let wire = |entry: &LedgerEntry| api::v1::LedgerEntry {
+            signature: sign(&entry.hash),
+            ..api::document::ledger::to_wire(entry)
+        };
+        let lines = entries.iter().map(|entry| json!(ledger_file::Line::from(wire(entry))).to_string());
+        lines.collect::<Vec<_>>().join("\r\n")
+    };
+    let check = |text: &str| ledger_file::check_signed(text.as_bytes(), &own.public_key().parse().unwrap());
+    let good = export(&|hash| own.sign(hash));
+    check(&good).unwrap();
+    for (text, why) in [
+        (export(&|hash| forger.sign(hash)), "has not signed"),
+        (export(&|_| own.sign(&entries[0].hash)), "has not signed"),
+        (export(&|_| Vec::new()), "no signature"),
+        (good.replacen("\"actor\":\"test\"", "\"actor\":\"\"", 1), "does not say all"),
+        (String::new(), "no entry"),
+    ] {
+        assert!(check(&text).unwrap_err().to_string().contains(why), "{why}");
+    }
+}

@@ -14,7 +14,7 @@ use super::{
     feed_batches::FeedBatches,
     judge::Judge,
     limits::{ConcurrencyLimit, Limits, Load, StreamLimit},
-    rejudge,
+    rejudge, watch,
 };
 use crate::{
     auth::{
@@ -106,6 +106,8 @@ impl ServiceContext {
             self.batches.run(&self.shutdown),
             webhooks::run(self),
             rejudge::run(self),
+            self.shutdown.run_until_cancelled(self.authenticator.renew_used()),
+            self.shutdown.run_until_cancelled(watch::run(self)),
         );
     }
 

@@ -31,6 +31,8 @@ pub(crate) struct Limits {
     pub(crate) feed_linger: Duration,
     /// Where webhooks may be.
     pub(crate) reach: Reach,
+    /// How often each target is asked for its sessions and rights.
+    pub(crate) watch_every: Duration,
 }
 
 impl Default for Limits {
@@ -45,6 +47,7 @@ impl Default for Limits {
             send_timeout: Duration::from_secs(10),
             feed_linger: Duration::from_millis(2),
             reach: Reach::default(),
+            watch_every: Duration::from_millis(crate::config::Limits::default().watch_every_ms),
         }
     }
 }

@@ -12,3 +12,4 @@ pub(crate) mod metrics;
 pub(crate) mod pace;
 mod rejudge;
 pub(crate) mod stream;
+mod watch;

@@ -3,7 +3,10 @@
 use std::{future, pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt as _, stream};
-use model::State;
+use model::{
+    State, caps,
+    time::{Span, Time},
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
@@ -116,12 +119,7 @@ async fn token_death(call: &Call) -> CallError {
         if let Err(error) = check_token(call, &call.local_state()) {
             return error;
         }
-        let expiry = async {
-            match call.caller.expires {
-                Some(at) => tokio::time::sleep(runtime::duration(at.since(call.now()))).await,
-                None => future::pending().await,
-            }
-        };
+        let expiry = tokio::time::sleep(runtime::duration(note_use(call)));
         tokio::select! {
             changed = progress.changed() => if changed.is_err() {
                 return CallError::ShuttingDown;
@@ -130,6 +128,17 @@ async fn token_death(call: &Call) -> CallError {
         }
         tokio::time::sleep(TOKEN_CHECK_PAUSE).await;
     }
+}
+
+/// An open stream uses its token. Returns when to look at it again.
+fn note_use(call: &Call) -> Span {
+    let state = call.local_state();
+    let token = state.tokens().get(&call.caller.token);
+    if let Some(token) = token {
+        call.context.authenticator.note_use(token);
+    }
+    let end = token.map_or(call.caller.expires, |token| token.expires).unwrap_or(Time::MAX);
+    end.since(call.now()).min(caps::TOKEN_USE_NOTED_EVERY)
 }
 
 /// A token that this node does not know yet was found through the leader, so it cannot be dead here.

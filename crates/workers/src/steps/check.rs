@@ -1,8 +1,12 @@
 //! Checks outside of a rotation: what is missing at a target, and whether a login works.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use model::{attempt::Liveness, target::BY_HAND};
+use model::{
+    attempt::Liveness,
+    target::BY_HAND,
+    watch::{Accounts, Survey},
+};
 use tokio::time::timeout;
 
 use super::Tools;
@@ -41,6 +45,30 @@ pub async fn list_logins(
         Ok(found)
     };
     apart::run(secrets, list).await?
+}
+
+/// The sessions at a target. With `watched`, its logins too, and the rights of these users and roles. None where its kind does not tell.
+///
+/// # Errors
+/// When the target does not answer.
+pub async fn survey(
+    check: Check,
+    watched: Option<BTreeSet<String>>,
+    tools: Arc<dyn Tools>,
+    within: Duration,
+) -> Result<Option<Survey>, Fault> {
+    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let secrets = check.secrets();
+    let look = async move {
+        let provider = tools.provider(&check.target, check.access.as_ref())?;
+        let Some(sessions) = provider.sessions().await? else { return Ok(None) };
+        let Some(watched) = watched else { return Ok(Some(Survey { sessions, accounts: None })) };
+        let logins =
+            provider.list_logins().await?.into_iter().filter(|name| !name.starts_with(TEMPORARY_PREFIX));
+        let accounts = Accounts { logins: logins.collect(), rights: provider.rights(&watched).await? };
+        Ok(Some(Survey { sessions, accounts: Some(accounts) }))
+    };
+    apart::run(secrets, async move { timeout(within, look).await.map_err(silent)? }).await?
 }
 
 async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<Obstacle>, Fault> {

@@ -3,6 +3,7 @@
 
 mod check;
 mod grant;
+mod inherited;
 mod places;
 mod rotation;
 mod stores;
@@ -21,7 +22,7 @@ use rand::{
 };
 use tokio::time::timeout;
 
-pub use check::{check, list_logins, try_login};
+pub use check::{check, list_logins, survey, try_login};
 pub use places::list_places;
 pub use stores::{Mend, StoreLook, look_at_stores};
 

@@ -6,7 +6,7 @@ use model::{
     time::Span,
 };
 
-use super::{Tools, cut, done, joined, no_such_step, places, wait};
+use super::{Tools, cut, done, inherited, joined, no_such_step, places, wait};
 use crate::{
     bundle::Bundle,
     crash::crash_point,
@@ -33,8 +33,14 @@ pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) ->
         Step::Probe => Ok(probe(task, rotation, tools, provider).await),
         Step::Verify => places::verify(rotation, provider).await,
         Step::Publish => publish(task, rotation, tools).await,
-        Step::Retire => retire(rotation, provider).await.map(done),
-        Step::Sever => sever(rotation, provider).await,
+        Step::Retire => {
+            let known = done(retire(rotation, provider).await?);
+            inherited::end(task, rotation, tools, provider, known).await
+        }
+        Step::Sever => {
+            let known = sever(rotation, provider).await?;
+            inherited::end(task, rotation, tools, provider, known).await
+        }
         Step::ProveRefused => {
             let proven = places::prove_refused(task, tools, &rotation.retiring, provider).await;
             if let Some(survivor) = rotation.survivor.as_ref().map(|held| &held.login)
@@ -87,7 +93,7 @@ async fn unrecorded(
     Ok(there)
 }
 
-async fn take_back_unrecorded(
+pub(super) async fn take_back_unrecorded(
     rotation: &Rotation,
     account: &str,
     provider: &dyn Provider,

@@ -26,7 +26,7 @@ use model::{attempt::FailureClass, credential::Strategy, target::Target};
 pub(crate) use network::{CA_FILE, client_config, client_config_as, is_loopback, trusted};
 pub use obstacle::{Obstacle, Wanted, Weight, pass};
 pub use provider::{
-    Ending, Installing, Place, PlaceKind, Probe, Provider, Severed, TEMPORARY_PREFIX, Temporary, Use,
+    Ending, Installing, Place, PlaceKind, Probe, Provider, Rights, Severed, TEMPORARY_PREFIX, Temporary, Use,
     Verified,
 };
 

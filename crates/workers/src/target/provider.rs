@@ -1,7 +1,9 @@
 //! The verbs of a target. It consists of places: wherever a login is honoured. A verb acts at each place that answers.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use async_trait::async_trait;
-use model::{attempt::Liveness, target::SecretPolicy, time::Time};
+use model::{attempt::Liveness, target::SecretPolicy, time::Time, watch::Session};
 
 use super::{Obstacle, Wanted};
 use crate::{
@@ -153,6 +155,9 @@ pub enum Use {
     Seen(String),
 }
 
+/// What users and roles may do, by their names: one right in each text, and never a hash of a password.
+pub type Rights = BTreeMap<String, BTreeSet<String>>;
+
 /// A login to be cut off, and the one of the same credential that must go on, if any.
 #[derive(Clone, Copy, Debug)]
 pub struct Ending<'a> {
@@ -191,6 +196,16 @@ pub trait Provider: Send + Sync {
     /// The users that may log in, without the administrative one and the target's own.
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         Err(Fault::permanent("this kind of target does not tell its users"))
+    }
+
+    /// The open sessions at each server that answers. None where the target does not tell.
+    async fn sessions(&self) -> Result<Option<Vec<Session>>, Fault> {
+        Ok(None)
+    }
+
+    /// What these users and roles may do, as far as they exist.
+    async fn rights(&self, _names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        Ok(Rights::new())
     }
 
     /// Attempts a login on a connection of its own.
@@ -242,6 +257,11 @@ pub trait Provider: Send + Sync {
     /// [`Provider::probe_everywhere`].
     async fn retire(&self, ending: &Ending<'_>) -> Result<String, Fault>;
 
+    /// Ends every password of a user, though none is known. `stand_in` has the name, and a password that nobody has.
+    async fn close_user(&self, _stand_in: &Login) -> Result<String, Fault> {
+        Err(unknown_password())
+    }
+
     /// Cuts the sessions opened with a login at each place that answers, and returns once they are gone.
     async fn sever(&self, ending: &Ending<'_>) -> Result<Severed, Fault>;
 
@@ -260,6 +280,33 @@ pub trait Provider: Send + Sync {
 
     /// Removes a temporary user; what it owns goes to `role`.
     async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault>;
+}
+
+/// What several servers have listed. It fails only if none answers.
+pub(super) fn from_all_that_answer<T>(
+    answers: impl IntoIterator<Item = Result<Vec<T>, Fault>>,
+) -> Result<Vec<T>, Fault> {
+    let (lists, faults): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
+    match faults.into_iter().next() {
+        Some(fault) if lists.is_empty() => fault,
+        Some(_) | None => Ok(lists.into_iter().flatten().flatten().collect()),
+    }
+}
+
+pub(super) fn unknown_password() -> Fault {
+    Fault::permanent("this target ends only passwords that Revolve knows")
+}
+
+/// Closes a user at a target where [`Provider::retire`] without a survivor ends all its passwords.
+pub(super) async fn close_user(
+    provider: &dyn Provider,
+    stand_in: &Login,
+    is_admin: bool,
+) -> Result<String, Fault> {
+    if is_admin {
+        return Err(Fault::permanent("it is the administrative user and cannot end itself"));
+    }
+    provider.retire(&Ending { login: stand_in, survivor: None }).await
 }
 
 /// Several fresh logins in a row, then one with a wrong password: a target that takes any password proves nothing. A password

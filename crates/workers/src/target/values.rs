@@ -2,8 +2,12 @@
 
 use model::{credential::Strategy, target::Target};
 
-use super::{Capabilities, Ending, Origin};
-use crate::params::{Form, Param, ParamError, Params};
+use super::{Capabilities, Ending, Installing, Origin, Provider, provider::unknown_password};
+use crate::{
+    fault::Fault,
+    params::{Form, Param, ParamError, Params},
+    secret::Login,
+};
 
 pub(super) const VALUE: Param = Param::default(
     "value",
@@ -59,6 +63,15 @@ impl Values {
 
     pub(super) const fn capabilities(self) -> Capabilities {
         Capabilities { origin: self.origin, tells_sessions_apart: self.has_many, ends_by_itself: true }
+    }
+
+    /// Where an account has one value, another one takes the place of the unknown, and is ended.
+    pub(super) async fn close_user(self, provider: &dyn Provider, stand_in: &Login) -> Result<String, Fault> {
+        if self.has_many {
+            return Err(unknown_password());
+        }
+        provider.install(&Installing::first(stand_in)).await?;
+        provider.retire(&Ending { login: stand_in, survivor: None }).await
     }
 
     /// Why there is nothing to end, where a newer value has taken the place of the old.

@@ -23,6 +23,7 @@ fn long_record(name: &str, length: usize) -> Record {
         review_by: Time(0),
         authentication: None,
         autonomy: model::identity::Autonomy::default(),
+        hours: None,
     };
     // As a table writes it: without the last fields while they say nothing.
     let mut value = postcard::to_stdvec(&identity).unwrap();

@@ -14,7 +14,7 @@ use crate::{
     token::Role,
 };
 
-fn token(text: &str, role: Role) -> IssueToken {
+pub(super) fn token(text: &str, role: Role) -> IssueToken {
     IssueToken {
         name: name(text),
         principal: text.to_owned(),
@@ -26,6 +26,7 @@ fn token(text: &str, role: Role) -> IssueToken {
         environments: Vec::new(),
         owners: Vec::new(),
         identity: None,
+        terms: Default::default(),
     }
 }
 

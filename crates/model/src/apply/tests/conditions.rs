@@ -29,7 +29,7 @@ use crate::{
     token::Role,
 };
 
-fn notification(text: &str) -> PutNotification {
+pub(super) fn notification(text: &str) -> PutNotification {
     PutNotification {
         name: name(text),
         owner: "ann".into(),
@@ -42,7 +42,7 @@ fn notification(text: &str) -> PutNotification {
     }
 }
 
-fn request() -> RequestGrant {
+pub(super) fn request() -> RequestGrant {
     RequestGrant {
         target: name("db"),
         role: "reader".into(),
@@ -250,6 +250,7 @@ fn consumers_reviews_and_ends_are_found_when_their_time_has_come() {
         environments: vec![],
         owners: vec![],
         identity: None,
+        terms: Default::default(),
     };
     let tokens = [token("job", Span::hours(1)), token("ci", Span::days(90))];
     tokens.into_iter().for_each(|token| drop(machine.ok(token)));
@@ -363,6 +364,7 @@ fn who_has_left_has_no_token_and_no_login() {
         environments: vec![],
         owners: vec![],
         identity: None,
+        terms: Default::default(),
     };
     machine.ok(token("alice", Role::Admin));
     machine.ok(request());
@@ -391,8 +393,9 @@ fn a_token_of_a_workload_without_an_end_is_found() {
         environments: vec![],
         owners: vec![],
         identity: Some(name("orders")),
+        terms: Default::default(),
     };
     machine.ok(token);
     let [found] = &of(&machine, Kind::TokenUnending)[..] else { panic!("one") };
-    assert_eq!(found.next, "revolve token issue NEW-NAME --role workload --identity orders --ttl 90d");
+    assert_eq!(found.next, "revolve token issue NEW-NAME --role workload --identity orders");
 }

@@ -11,9 +11,8 @@ use super::{
 use crate::{
     caps,
     command::{
-        ApproveGrant, CloseFinding, IssueLease, LockIdentity, PutCredential, PutIdentity, PutLeaseTemplate,
-        PutTarget, RaiseLevel, RecordDeparture, RecordRead, RenewLease, RequestGrant, RevealGrant,
-        UnlockIdentity,
+        ApproveGrant, CloseFinding, IssueLease, PutCredential, PutIdentity, PutLeaseTemplate, PutTarget,
+        RaiseLevel, RecordDeparture, RecordRead, RenewLease, RequestGrant, RevealGrant, UnlockIdentity,
     },
     condition::{Condition, Kind},
     credential::Strategy,
@@ -146,18 +145,6 @@ fn a_consumer_that_reads_logins_of_two_environments_is_found() {
     }
     let [found] = &found(&machine, Kind::EnvironmentsMixed)[..] else { panic!("one") };
     assert_eq!(found.text, "consumer `api` reads `orders-db` of production and `trial-db` of staging");
-}
-
-#[test]
-fn a_login_that_was_never_changed_is_told_while_its_identity_is_locked() {
-    let mut machine = Machine::with_target();
-    machine.ok(RaiseLevel { to: Level::NEWEST });
-    machine.ok(credential("orders-db", Strategy::SingleUser { username: "orders".into() }));
-    assert_eq!(objects(&machine, Kind::EndOutstanding), [""; 0]);
-    machine.ok(LockIdentity { name: name("orders"), reason: "odd calls".into() });
-    assert_eq!(objects(&machine, Kind::EndOutstanding), ["credential/orders-db/end"]);
-    machine.ok(UnlockIdentity { name: name("orders"), reason: "a drill".into() });
-    assert_eq!(objects(&machine, Kind::EndOutstanding), [""; 0]);
 }
 
 #[test]

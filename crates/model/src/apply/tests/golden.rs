@@ -29,6 +29,7 @@ use crate::{
     condition,
     consumer::{Channel, Consumer, Webhook},
     credential::{Credential, Exception, Placement, Strategy, Version, VersionState},
+    departure::Departure,
     event::{About, Event, EventKind, ReasonCode, Revocation, Subject},
     grant::{Grant, GrantEnd, GrantStage},
     identity::{Autonomy, Identity},
@@ -48,7 +49,7 @@ use crate::{
     sign_in::SignIn,
     signals::{Delivery, StreamChange, StreamSettings, StreamStatus},
     signing::SigningKey,
-    standing::{Answers, Departure, Risk, Standing},
+    standing::{Answers, Risk, Standing},
     state::Meta,
     store::Store,
     table::Row,
@@ -58,6 +59,7 @@ use crate::{
     time::{Span, Time},
     timing::Timing,
     token::{Role, Token},
+    watch,
 };
 
 #[test]
@@ -99,12 +101,14 @@ fn tables_keep_their_numbers() {
         Departure::TAG,
         condition::Finding::TAG,
         Asked::TAG,
+        watch::Account::TAG,
+        watch::Habit::TAG,
     ];
     assert_eq!(
         tags,
         [
             0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40,
-            33, 71, 72, 73, 74, 75, 76, 77, 78
+            33, 71, 72, 73, 74, 75, 76, 77, 78, 79, 80
         ]
     );
 }
@@ -192,6 +196,7 @@ fn enums_with_content_keep_their_numbers() {
         Cause::Due { schedule: name("s"), at: Time(1) },
         Cause::Triggered { schedule: name("s") },
         Cause::Revoked,
+        Cause::Departure,
     ]);
     assert_numbered(&[
         Subject::Credential(name("c")),

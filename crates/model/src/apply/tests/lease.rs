@@ -245,6 +245,7 @@ fn tokens_of_workloads_name_an_identity_and_go_when_they_have_ended() {
         environments: Vec::new(),
         owners: Vec::new(),
         identity: Some(name("report")),
+        terms: Default::default(),
     };
     let soon = machine.now.0 + 1_000;
     machine.refused(Code::IdentityBinding, IssueToken { identity: None, ..token("a", soon) });

@@ -27,6 +27,7 @@ fn token(text: &str, reason: &str) -> IssueToken {
         environments: Vec::new(),
         owners: Vec::new(),
         identity: None,
+        terms: Default::default(),
     }
 }
 

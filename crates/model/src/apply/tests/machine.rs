@@ -288,6 +288,7 @@ pub(super) fn identity(text: &str) -> PutIdentity {
         review_by: START.plus(Span::days(365)),
         authentication: None,
         autonomy: Autonomy::default(),
+        hours: None,
     }
 }
 

@@ -27,6 +27,7 @@ fn limited(environments: &[&str], owners: &[&str]) -> IssueToken {
         environments: list(environments),
         owners: list(owners),
         identity: None,
+        terms: Default::default(),
     }
 }
 

@@ -242,6 +242,7 @@ fn tokens_for_a_proof_last_minutes_and_a_lock_leaves_nothing() {
         environments: Vec::new(),
         owners: Vec::new(),
         identity: Some(name("report")),
+        terms: Default::default(),
     };
     machine.ok(token);
     machine.refused(Code::IdentityLocked, issue("t"));

@@ -69,6 +69,7 @@ fn a_waiver_comes_from_another_and_ends() {
         environments: Vec::new(),
         owners: Vec::new(),
         identity: None,
+        terms: Default::default(),
     });
     machine.refused_by("eve", Code::OwnWaiver, waive(0, Span::days(1)));
     machine.ok_by("bob", waive(1, Span::days(1)));
@@ -100,6 +101,7 @@ fn a_token_of_a_consumer_works_on_when_it_is_renewed_in_its_last_third() {
         environments: Vec::new(),
         owners: Vec::new(),
         identity: None,
+        terms: Default::default(),
     };
     let renew = |text: &str| RenewToken { name: name(text) };
     let end = Some(machine.now.plus(Span::days(90)));

@@ -140,6 +140,7 @@ fn a_limited_token_signs_with_what_is_within_its_limits_alone() {
         environments: Vec::new(),
         owners: vec![owner.clone()],
         identity: None,
+        terms: Default::default(),
     });
     let token = machine.state.tokens().get(&name("ops")).unwrap().clone();
     let credentials = [name("orders-db")].into();

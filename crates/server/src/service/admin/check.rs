@@ -18,7 +18,14 @@ use workers::{
 };
 
 use super::resource;
-use crate::{error::CallError, reconcile::task, service::call::Call};
+use crate::{
+    error::CallError,
+    reconcile::task,
+    service::{
+        call::Call,
+        watch::{self, Depth},
+    },
+};
 
 /// Time limit for one target.
 const TIMEOUT: Duration = Duration::from_secs(9);
@@ -60,8 +67,16 @@ pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
         }
         workers::list_places(asked.clone(), tools(), TIMEOUT).await.unwrap_or_default()
     };
-    let (places, checked, in_stores) = tokio::join!(
+    let watch = async {
+        if kind == Kind::Target {
+            watch::look(&call.context, &asked.target.name, Depth::Everything, TIMEOUT).await
+        } else {
+            Ok(())
+        }
+    };
+    let (places, watched, checked, in_stores) = tokio::join!(
         places,
+        watch,
         workers::check(asked.clone(), tools(), TIMEOUT),
         look_at_stores(call, &state, kind, name)
     );
@@ -69,7 +84,10 @@ pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
     let mut obstacles: Vec<_> = match checked {
         Ok(obstacles) => {
             record_login_check(call, &state, kind, name, &obstacles, in_stores.in_words()).await?;
-            obstacles.iter().map(to_wire).collect()
+            let unseen = watched
+                .err()
+                .map(|why| Obstacle::notice(format!("its sessions and rights are not watched: {why}")));
+            obstacles.iter().chain(&unseen).map(to_wire).collect()
         }
         Err(fault) => vec![unreachable(&fault)],
     };

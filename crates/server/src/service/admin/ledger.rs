@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api::v1;
+use model::ledger::LedgerEntry;
 
 use crate::{
     error::CallError,
@@ -22,6 +23,7 @@ pub(super) async fn head(call: &Call, _: v1::GetLedgerRequest) -> Result<v1::Get
         sequence: head.sequence,
         hash: head.hash.to_vec(),
         revision: state.revision(),
+        public_key: call.context.keys.ledger_signer(&state)?.public_key(),
     })
 }
 
@@ -36,8 +38,18 @@ pub(super) async fn watch(
         let entries = operations.ledger(sent, BATCH_BYTES).await.map_err(|error| {
             CallError::Internal(format!("the ledger of this node cannot be read, ask another one: {error}"))
         })?;
-        let message = |entry| v1::WatchLedgerResponse { entry: Some(api::document::ledger::to_wire(entry)) };
-        Ok(entries.iter().map(|entry| (entry.sequence, message(entry))).collect())
+        if entries.is_empty() {
+            return Ok(Vec::new());
+        }
+        let signer = call.context.keys.ledger_signer(&call.local_state())?;
+        let message = |entry: &LedgerEntry| {
+            let signed = v1::LedgerEntry {
+                signature: signer.sign(&entry.hash),
+                ..api::document::ledger::to_wire(entry)
+            };
+            (entry.sequence, v1::WatchLedgerResponse { entry: Some(signed) })
+        };
+        Ok(entries.iter().map(message).collect())
     };
     let sent = send_from(&call, &sender, request.after, request.follow, entries_after).await?;
     if sent >= head {

@@ -5,6 +5,7 @@ mod keys;
 mod leases;
 mod lists;
 mod notifications;
+mod tokens;
 
 use std::time::Duration;
 

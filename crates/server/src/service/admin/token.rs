@@ -4,11 +4,12 @@ use std::ops::Bound;
 
 use api::v1;
 use model::{
-    State,
+    State, caps,
     command::{IssueToken, RenewToken, RevokeToken},
+    level::Level,
     name::TokenName,
     time::Span,
-    token::Role,
+    token::{Role, Terms},
 };
 use secrecy::ExposeSecret as _;
 
@@ -35,7 +36,8 @@ pub(super) async fn issue(
         "" => None,
         name => Some(api::parse("identity", name)?),
     };
-    let expires = (request.ttl_ms != 0).then(|| call.now().plus(Span(request.ttl_ms)));
+    let (lasts, terms) = lifetime(call.local_state().level(), Span(request.ttl_ms), &request.reason);
+    let expires = lasts.map(|lasts| call.now().plus(lasts));
     let command = IssueToken {
         name: bearer.name().clone(),
         principal,
@@ -47,10 +49,21 @@ pub(super) async fn issue(
         environments: request.environments,
         owners: request.owners,
         identity,
+        terms,
     };
     call.propose(command).await?;
     let token = bearer.to_text().expose_secret().to_owned();
     Ok(v1::IssueTokenResponse { token, expires_ms: expires.map_or(0, |at| at.0) })
+}
+
+/// For how long a new token works. A lifetime beyond the longest is shortened, not refused: scripts that ask for it go on working.
+fn lifetime(level: Level, wanted: Span, reason: &str) -> (Option<Span>, Terms) {
+    let longest = if reason.trim().is_empty() { caps::TOKEN_MAX } else { caps::TOKEN_EXCEPTED_MAX };
+    match wanted {
+        Span(0) if level < Level::THIRD => (None, Terms::Fixed),
+        Span(0) => (Some(caps::TOKEN_IDLE), Terms::Sliding),
+        wanted => (Some(wanted.min(longest)), Terms::Fixed),
+    }
 }
 
 /// Lets the caller's own token work on, where it is about to end.

@@ -42,6 +42,7 @@ fn node_with(limits: Limits) -> Node {
         review_by: Time(5_000_000_000_000),
         authentication: None,
         autonomy: model::identity::Autonomy::default(),
+        hours: None,
     }
     .into());
     put(PutTarget {

@@ -7,7 +7,7 @@ use axum::{
     Router,
     body::to_bytes,
     extract::{Request, State},
-    http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts},
+    http::{Extensions, HeaderMap, HeaderValue, StatusCode, header, request::Parts},
     response::Response,
     routing::{get, post},
 };
@@ -126,9 +126,9 @@ async fn token(State(context): State<Arc<ServiceContext>>, request: Request) -> 
         Err(error) => return invalid(&error.to_string()),
     };
     match form.grant_type.as_str() {
-        EXCHANGE => exchange(&context, &form).await,
+        EXCHANGE => exchange(&context, &extensions, &form).await,
         CREDENTIALS if form.client_secret.is_none() && !headers.contains_key(header::AUTHORIZATION) => {
-            for_certificate(&context, extensions.get(), &form).await
+            for_certificate(&context, &extensions, &form).await
         }
         CREDENTIALS => for_credentials(&context, &headers, form).await,
         _ => {
@@ -138,28 +138,26 @@ async fn token(State(context): State<Arc<ServiceContext>>, request: Request) -> 
     }
 }
 
-async fn exchange(context: &ServiceContext, form: &Form) -> Response {
-    let Some(proof) = &form.subject_token else { return invalid("`subject_token` is missing") };
+async fn exchange(context: &ServiceContext, connection: &Extensions, form: &Form) -> Response {
+    let Some(proof) = form.subject_token.as_deref().map(str::trim) else {
+        return invalid("`subject_token` is missing");
+    };
     if !form.subject_token_type.as_deref().is_some_and(|it| PROOFS.contains(&it)) {
         return invalid(&format!("`subject_token_type` is {} here", PROOFS.join(" or ")));
     }
     if let Some(signed_in) = person::sign_in(context, proof).await {
         return answer(signed_in);
     }
-    answer(workload::exchange(context, proof, form.audience.as_deref()).await)
+    answer(workload::exchange(context, proof, form.audience.as_deref(), connection.get()).await)
 }
 
 /// A workload shows a certificate in place of a secret (RFC 8705, section 2).
-async fn for_certificate(
-    context: &ServiceContext,
-    certificate: Option<&ClientCertificate>,
-    form: &Form,
-) -> Response {
-    let Some(ClientCertificate(chain)) = certificate else {
+async fn for_certificate(context: &ServiceContext, connection: &Extensions, form: &Form) -> Response {
+    let Some(ClientCertificate(chain)) = connection.get() else {
         let why = "there is neither `client_secret` nor a certificate of the client";
         return problem(StatusCode::UNAUTHORIZED, "invalid_client", why);
     };
-    answer(workload::exchange_certificate(context, chain, form.client_id.as_deref()).await)
+    answer(workload::exchange_certificate(context, chain, form.client_id.as_deref(), connection.get()).await)
 }
 
 fn answer(exchanged: Result<Exchanged, CallError>) -> Response {

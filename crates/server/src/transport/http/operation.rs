@@ -11,7 +11,10 @@ use axum::{
 };
 use futures::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{
+    Deserializer as _, Serialize,
+    de::{self, DeserializeOwned, MapAccess, Visitor},
+};
 use serde_json::{Map, Value};
 use tonic::{Request, Status, metadata::MetadataMap};
 
@@ -139,7 +142,8 @@ impl Asked {
                 return Err(Problem::malformed(format!("`{name}` stands in the path already")));
             }
         }
-        serde_json::from_value(Value::Object(fields)).map_err(|error| Problem::malformed(error.to_string()))
+        serde_path_to_error::deserialize(Value::Object(fields))
+            .map_err(|error| Problem::malformed(error.to_string()))
     }
 }
 
@@ -149,8 +153,33 @@ pub(super) async fn fields(body: Body) -> Result<Map<String, Value>, Problem> {
     if body.is_empty() {
         return Ok(Map::new());
     }
-    serde_json::from_slice(&body)
-        .map_err(|error| Problem::malformed(format!("the body is not a JSON object: {error}")))
+    let text = crate::files::text::decode(body.into())
+        .map_err(|error| Problem::malformed(format!("the body is not a JSON object: {error}")))?;
+    let mut json = serde_json::Deserializer::from_str(&text);
+    let read = json.deserialize_map(UniqueFields).and_then(|fields| json.end().map(|()| fields));
+    read.map_err(|error| Problem::malformed(format!("the body is not a JSON object: {error}")))
+}
+
+/// Refuses a field that stands twice: a gateway may have checked the first.
+struct UniqueFields;
+
+impl<'de> Visitor<'de> for UniqueFields {
+    type Value = Map<String, Value>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut given: A) -> Result<Self::Value, A::Error> {
+        let mut fields = Map::new();
+        while let Some((name, value)) = given.next_entry::<String, Value>()? {
+            if fields.contains_key(&name) {
+                return Err(de::Error::custom(format!("`{name}` stands twice")));
+            }
+            fields.insert(name, value);
+        }
+        Ok(fields)
+    }
 }
 
 fn unread(error: &axum::Error) -> Problem {
@@ -188,4 +217,17 @@ pub(crate) fn json(status: StatusCode, document: &impl Serialize) -> Response {
 fn unwritable(error: &serde_json::Error) -> Response {
     tracing::error!(%error, "an answer cannot be written");
     StatusCode::INTERNAL_SERVER_ERROR.into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_body_may_have_a_byte_order_mark_and_no_field_twice() {
+        assert_eq!(fields("\u{feff}{\"a\": 1}".into()).await.ok().unwrap()["a"], 1);
+        for bad in [r#"{"role": "auditor", "role": "admin"}"#, "{} {}", "[]"] {
+            assert!(fields(bad.into()).await.is_err(), "{bad}");
+        }
+    }
 }

@@ -280,6 +280,10 @@ impl Provider for System {
         Ok(listed.principals)
     }
 
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        self.values.close_user(self, stand_in).await
+    }
+
     async fn retire(&self, ending: &Ending<'_>) -> Result<String, Fault> {
         if let Some(note) = self.values.replaced(ending) {
             return Ok(note);

@@ -333,6 +333,10 @@ impl Provider for Service {
         Err(Fault::rejected(format!("`list`: there are more than {PAGES} pages")))
     }
 
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        self.values.close_user(self, stand_in).await
+    }
+
     async fn retire(&self, ending: &Ending<'_>) -> Result<String, Fault> {
         if let Some(note) = self.values.replaced(ending) {
             return Ok(note);

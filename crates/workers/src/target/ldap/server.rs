@@ -389,6 +389,15 @@ impl Provider for Server {
         Ok(Verified { note, places: if places.len() > 1 { places } else { Vec::new() } })
     }
 
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        crate::target::provider::close_user(
+            self,
+            stand_in,
+            names::is_same(&self.entry(&stand_in.principal)?, &self.settings().admin_user),
+        )
+        .await
+    }
+
     async fn retire(&self, ending: &Ending<'_>) -> Result<String, Fault> {
         let dn = self.entry(&ending.login.principal)?;
         let servers = self.servers().await;

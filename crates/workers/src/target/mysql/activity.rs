@@ -121,6 +121,6 @@ async fn connections(session: &mut Session, username: &str) -> Result<Clients, F
 }
 
 /// A client without its port.
-fn address(client: &str) -> &str {
+pub fn address(client: &str) -> &str {
     client.rsplit_once(':').map_or(client, |(host, _)| host)
 }

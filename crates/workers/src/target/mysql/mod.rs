@@ -13,7 +13,10 @@ mod preflight;
 mod session;
 mod settings;
 mod sha_crypt;
+mod survey;
 mod users;
+
+use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use model::{
@@ -25,7 +28,7 @@ use model::{
 
 use super::{
     Address, Capabilities, Ending, Installing, Kind, NodeSettings, Obstacle, Origin, Place, Probe, Provider,
-    Severed, Temporary, Use, Verified, Wanted,
+    Rights, Severed, Temporary, Use, Verified, Wanted,
     network::Endpoint,
     obstacle,
     provider::{refuses_any_password, verify},
@@ -256,6 +259,14 @@ impl Provider for Server {
         self.all_servers().await
     }
 
+    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+        self.sessions_everywhere().await.map(Some)
+    }
+
+    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        survey::rights(&mut self.administer().await?, names).await
+    }
+
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         // Roles have no host; the others are the server's own.
         const QUERY: &str = "SELECT User FROM mysql.user WHERE Host = ? AND Host <> '' \
@@ -285,6 +296,13 @@ impl Provider for Server {
 
     async fn install(&self, installing: &Installing<'_>) -> Result<String, Fault> {
         self.users().await?.install(installing).await
+    }
+
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        let closed =
+            crate::target::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal)
+                .await?;
+        self.users().await?.check_no_other_account(&stand_in.principal).await.map(|()| closed)
     }
 
     async fn retire(&self, ending: &Ending<'_>) -> Result<String, Fault> {

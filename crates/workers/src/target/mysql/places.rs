@@ -63,7 +63,7 @@ impl Server {
     }
 
     /// Servers that the target itself names beside those that are declared.
-    async fn members(&self) -> Result<Members, Fault> {
+    pub(super) async fn members(&self) -> Result<Members, Fault> {
         let mut session = self.administer().await?;
         let dialect = accounts::facts(&mut session).await?.dialect;
         members::others(&mut session, dialect, self.connector.settings()).await

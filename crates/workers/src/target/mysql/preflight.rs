@@ -312,7 +312,7 @@ pub async fn alike(session: &mut Session, users: [&str; 2], host: &str) -> Resul
 }
 
 /// A line of `SHOW GRANTS` without its user and what lets it in: what stands before the user, and what behind.
-fn right(line: &str, user: &str) -> (String, String) {
+pub fn right(line: &str, user: &str) -> (String, String) {
     let (before, behind) = line.split_once(user).unwrap_or((line, ""));
     let Some((_, secret)) = behind.split_once(" IDENTIFIED ") else {
         return (before.to_owned(), behind.to_owned());

@@ -152,6 +152,18 @@ impl Users<'_> {
         Ok(format!("{user} has one password less"))
     }
 
+    /// Fails while the name logs in from other hosts. Without the password nobody can tell whether that is the same login.
+    pub async fn check_no_other_account(&mut self, name: &str) -> Result<(), Fault> {
+        let (_, others) = self.accounts(name).await?;
+        let open: Vec<String> =
+            others.iter().filter(|it| !it.is_locked).map(|it| quoted(name, &it.host)).collect();
+        if open.is_empty() {
+            Ok(())
+        } else {
+            Err(Fault::permanent(format!("{} may have the same password", open.join(", "))))
+        }
+    }
+
     /// Locks an account and takes its passwords: nobody who unlocks it brings them back. What is left tells that it was Revolve, for the
     /// next password.
     async fn close(&mut self, account: &Account, name: &str) -> Result<String, Fault> {

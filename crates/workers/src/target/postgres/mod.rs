@@ -12,6 +12,7 @@ mod roles;
 mod servers;
 mod session;
 mod settings;
+mod survey;
 mod usage;
 mod verifier;
 
@@ -30,7 +31,7 @@ use tokio_postgres::Client;
 
 use super::{
     Address, Capabilities, Ending, Installing, Kind, NodeSettings, Obstacle, Origin, Place, Probe, Provider,
-    Severed, Temporary, Use, Verified, Wanted,
+    Rights, Severed, Temporary, Use, Verified, Wanted,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
     is_loopback, obstacle,
     provider::{self, refuses_any_password},
@@ -267,6 +268,15 @@ impl Provider for Server {
         self.list_places().await
     }
 
+    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+        let seen = self.everywhere(|client| async move { survey::sessions(&client).await }).await?;
+        provider::from_all_that_answer(seen.into_iter().map(|(_, seen)| seen)).map(Some)
+    }
+
+    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        survey::rights(&*self.administer().await?, names).await
+    }
+
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         const QUERY: &str = "SELECT rolname::text FROM pg_roles \
             WHERE rolcanlogin AND rolname <> current_user AND rolname !~ '^pg_' ORDER BY 1";
@@ -329,6 +339,10 @@ impl Provider for Server {
         let Installing { login, needed_until, .. } = *installing;
         let form = self.connector.settings().password_form;
         roles::install(&*self.administer().await?, login, form, needed_until).await
+    }
+
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        crate::target::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
     }
 
     async fn retire(&self, ending: &Ending<'_>) -> Result<String, Fault> {

@@ -188,6 +188,13 @@ impl Api {
 
     /// A user's open connections by the statistics, which are seconds old, and how far the clock there is ahead of ours, in milliseconds.
     pub async fn shown_connections(&self, user: &str) -> Result<(Vec<Connection>, i64), Fault> {
+        let (mut shown, ahead) = self.all_connections().await?;
+        shown.retain(|one| one.user == user);
+        Ok((shown, ahead))
+    }
+
+    /// The same of all users.
+    pub async fn all_connections(&self) -> Result<(Vec<Connection>, i64), Fault> {
         const COLUMNS: &str = "?columns=name,user,connected_at,peer_host,client_properties.connection_name,client_properties.product";
         let asked = async {
             let reply = self.send(Method::GET, &(self.url(&["connections"]) + COLUMNS), None).await?;
@@ -196,9 +203,7 @@ impl Api {
                 _ => Err(self.refused(&reply)),
             }
         };
-        let (mut shown, date) =
-            asked.await.map_err(|fault| self.at(Fault { effect: Effect::None, ..fault }))?;
-        shown.retain(|connection| connection.user == user);
+        let (shown, date) = asked.await.map_err(|fault| self.at(Fault { effect: Effect::None, ..fault }))?;
         Ok((shown, date.map_or(0, ahead)))
     }
 

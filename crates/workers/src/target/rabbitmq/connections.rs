@@ -21,7 +21,7 @@ pub const STATISTICS_AFTER: Duration = Duration::from_secs(6);
 /// How long connections are looked for: some last for a moment, and come again.
 const WATCHED_FOR: Duration = Duration::from_secs(1);
 /// How the connections of Revolve call themselves.
-const OWN: &str = "revolve";
+pub const OWN: &str = "revolve";
 
 /// Closes the connections of a user and returns once they are gone. Where the user `lives_on`, those that come later are left alone.
 pub async fn close(api: &Api, user: &str, lives_on: bool) -> Result<u64, Fault> {

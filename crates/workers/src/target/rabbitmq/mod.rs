@@ -8,9 +8,10 @@ mod api;
 mod connections;
 mod preflight;
 mod settings;
+mod survey;
 mod wire;
 
-use std::{iter, sync::Arc};
+use std::{collections::BTreeSet, iter, sync::Arc};
 
 use async_trait::async_trait;
 use model::{
@@ -23,7 +24,7 @@ use rustls::ClientConfig;
 
 use super::{
     Address, Capabilities, Ending, Installing, Kind, NodeSettings, Obstacle, Origin, Place, PlaceKind, Probe,
-    Provider, Severed, TEMPORARY_PREFIX, Temporary, Use, Wanted,
+    Provider, Rights, Severed, TEMPORARY_PREFIX, Temporary, Use, Wanted,
     certificate::ClientCertificate,
     client_config_as, is_loopback,
     network::{Endpoint, reach},
@@ -193,6 +194,14 @@ impl Provider for Broker {
         obstacle::pass(&self.survey(strategy).await?)
     }
 
+    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+        survey::sessions(&self.api).await.map(Some)
+    }
+
+    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        survey::rights(&self.api, names).await
+    }
+
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         let mut users = self.api.users().await?;
         users.retain(|name| *name != self.settings.admin_user);
@@ -267,6 +276,11 @@ impl Provider for Broker {
         };
         self.api.put_user(name, Some(login.password()), &user).await?;
         Ok(format!("`{name}` has a new password"))
+    }
+
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        crate::target::provider::close_user(self, stand_in, stand_in.principal == self.settings.admin_user)
+            .await
     }
 
     async fn retire(&self, ending: &Ending<'_>) -> Result<String, Fault> {

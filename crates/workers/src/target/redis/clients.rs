@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use model::time::Time;
+use model::time::{Span, Time};
 use tokio::time::{Instant, sleep};
 
 use super::{answer, session::Session};
@@ -24,11 +24,13 @@ pub struct Client {
     /// Never given twice by one server.
     id: u64,
     /// Where it comes from, without the port.
-    host: String,
+    pub host: String,
     /// What it calls itself; empty for most.
     name: String,
     pub user: String,
     age: Duration,
+    /// Since its last command.
+    pub idle: Span,
     /// Whether it copies the server's data.
     pub is_replica: bool,
 }
@@ -43,6 +45,7 @@ impl Client {
                 "name" => value.clone_into(&mut client.name),
                 "user" => value.clone_into(&mut client.user),
                 "age" => client.age = Duration::from_secs(value.parse().unwrap_or_default()),
+                "idle" => client.idle = Span::seconds(value.parse().unwrap_or_default()),
                 "flags" => client.is_replica = value.contains('S'),
                 _ => {}
             }

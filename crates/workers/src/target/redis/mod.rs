@@ -10,7 +10,10 @@ mod preflight;
 mod servers;
 mod session;
 mod settings;
+mod survey;
 mod user;
+
+use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -22,7 +25,7 @@ use model::{
 
 use super::{
     Address, Capabilities, Ending, Installing, Kind, NodeSettings, Obstacle, Origin, Place, PlaceKind, Probe,
-    Provider, Severed, TEMPORARY_PREFIX, Temporary, Use, Verified, Wanted, Weight, obstacle, refused,
+    Provider, Rights, Severed, TEMPORARY_PREFIX, Temporary, Use, Verified, Wanted, Weight, obstacle, refused,
 };
 use crate::{
     fault::Fault,
@@ -233,6 +236,14 @@ impl Provider for Redises {
         Ok(if servers.len() == 1 { Vec::new() } else { servers.iter().map(place).collect() })
     }
 
+    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+        survey::sessions(&self.find().await).await.map(Some)
+    }
+
+    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        survey::rights(&self.find().await, names).await
+    }
+
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         let servers = self.find().await;
         let answering = servers.iter().find(|server| server.session().is_ok()).unwrap_or(&servers[0]);
@@ -324,6 +335,10 @@ impl Provider for Redises {
             change::count(live)
         );
         Ok(Verified { note, places: if places.len() == 1 { Vec::new() } else { places } })
+    }
+
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        crate::target::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
     }
 
     async fn retire(&self, ending: &Ending<'_>) -> Result<String, Fault> {

@@ -196,6 +196,20 @@ fn identities() -> Vec<Command> {
         SetRisk { name: identity(), risk: Risk::High, reason: reason() }.into(),
         RecordDeparture { owner: "ann".into(), has_left: true, reason: reason() }.into(),
         CloseFinding { id: FindingId(3), reason: reason() }.into(),
+        RecordAccounts {
+            target: name("db"),
+            reports: vec![watch::AccountReport {
+                name: "app".into(),
+                now: Some(watch::Account {
+                    rights: Some((1, [7].into())),
+                    clients: ["h".into()].into(),
+                    most_clients: 2,
+                }),
+                gained: "g".into(),
+                is_off_hours: true,
+            }],
+        }
+        .into(),
     ]
 }
 
@@ -309,5 +323,6 @@ pub(super) fn token() -> IssueToken {
         environments: Vec::new(),
         owners: Vec::new(),
         identity: None,
+        terms: Default::default(),
     }
 }

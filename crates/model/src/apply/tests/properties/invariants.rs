@@ -137,7 +137,9 @@ fn check_versions(before: &State, after: &State, command: &Command) {
         }
     }
     for version in after.versions().values() {
-        assert_eq!(version.sealed.is_none(), version.state == VersionState::Destroyed);
+        // An inherited login is revoked as it is recorded, and never has a secret.
+        let is_inherited = version.sealed.is_none() && version.revoked == Some(version.created);
+        assert_eq!(version.sealed.is_none(), is_inherited || version.state == VersionState::Destroyed);
         assert!(version.state.is_live() == version.revoked.is_none());
     }
 }

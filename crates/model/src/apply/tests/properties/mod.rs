@@ -72,6 +72,7 @@ static BEGINNING: LazyLock<(State, Time)> = LazyLock::new(|| {
         environments: Vec::new(),
         owners: Vec::new(),
         identity: None,
+        terms: Default::default(),
     };
     machine.ok(token("root", Role::Admin));
     machine.ok(token("t1", Role::Auditor));

@@ -490,6 +490,7 @@ impl Move {
             environments: Vec::new(),
             owners: Vec::new(),
             identity: None,
+            terms: Default::default(),
         }
         .into()
     }

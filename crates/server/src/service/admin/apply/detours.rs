@@ -102,3 +102,90 @@ fn changed(is_same_kind: bool, param: Option<&str>) -> Option<String> {
 fn borrowed(proof: &'static str) -> Detour {
     Detour { proof, by: "it would log in with what the node has".to_owned() }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use model::{
+        command::{RaiseLevel, Stamped},
+        level::Level,
+        sealed::Sealed,
+        time::Time,
+    };
+    use workers::params::{Description, Form};
+
+    use super::*;
+
+    fn sealed() -> Sealed {
+        vec![1; 8].try_into().unwrap()
+    }
+
+    /// Changes each parameter of a declared resource without its secret. `workers::params` lists those that may pass.
+    fn try_each(
+        kind: &Description,
+        declared: Command,
+        is_refused: impl Fn(&State, BTreeMap<String, String>, bool) -> bool,
+    ) {
+        let mut state = State::default();
+        for command in [RaiseLevel { to: Level::NEWEST }.into(), declared] {
+            state.apply(&Stamped { at: Time(1), actor: "admin".into(), command }).unwrap();
+        }
+        let changed = |name: &str| BTreeMap::from([(name.to_owned(), "elsewhere".to_owned())]);
+        for param in kind.params {
+            let may_pass = param.is_harmless || matches!(param.form, Form::Count(_) | Form::Duration);
+            assert_eq!(
+                is_refused(&state, changed(param.name), false),
+                !may_pass,
+                "{} {}",
+                kind.name,
+                param.name
+            );
+        }
+        assert!(is_refused(&state, changed("undescribed"), false), "{}", kind.name);
+        assert!(!is_refused(&state, BTreeMap::new(), true), "{}", kind.name);
+    }
+
+    #[test]
+    fn no_setting_of_any_kind_lets_an_operator_send_a_secret_elsewhere() {
+        for kind in target::KINDS.map(target::Kind::description) {
+            let put = |params, admin| PutTarget {
+                name: "it".parse().unwrap(),
+                provider: kind.name.into(),
+                params,
+                admin,
+                secrets: Default::default(),
+                break_glass_roles: vec![],
+            };
+            try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
+                of_target(state, &put(params, None), knows).is_some()
+            });
+        }
+        for kind in store::KINDS.map(store::Kind::description) {
+            let put = |params, access| PutStore {
+                name: "it".parse().unwrap(),
+                kind: kind.name.into(),
+                params,
+                access,
+            };
+            try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
+                of_store(state, &put(params, None), knows).is_some()
+            });
+        }
+        for kind in notify::KINDS.map(notify::Kind::description) {
+            let put = |params, access| PutNotification {
+                name: "it".parse().unwrap(),
+                owner: "ann".into(),
+                events: [].into(),
+                selector: Default::default(),
+                kind: kind.name.into(),
+                params,
+                access,
+                repeat_every: None,
+            };
+            try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
+                of_notification(state, &put(params, None), knows).is_some()
+            });
+        }
+    }
+}

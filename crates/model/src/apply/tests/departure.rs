@@ -1,0 +1,71 @@
+//! What a leaver knows is rotated.
+
+use super::{
+    Machine,
+    access::token,
+    findings::{found, objects},
+    machine::single,
+    name,
+};
+use crate::{
+    attempt::Step,
+    command::{IssueToken, PauseSchedule, RaiseLevel, RecordDeparture, RecordRead},
+    condition::Kind,
+    level::Level,
+    rotation::Cause,
+    token::Role,
+};
+
+fn machine() -> Machine {
+    let mut machine = Machine::with_credential(single());
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine
+}
+
+fn read(machine: &mut Machine, version: u32) {
+    machine.ok_by("Ada", RecordRead { credential: name("orders-db"), version, reader: None });
+}
+
+fn leave(machine: &mut Machine, person: &str) {
+    machine.ok(RecordDeparture { owner: person.into(), has_left: true, reason: "left".into() });
+}
+
+#[test]
+fn what_a_leaver_has_read_or_has_brought_is_rotated_once() {
+    for person in ["ada", "payments"] {
+        let mut machine = machine();
+        read(&mut machine, 1);
+        leave(&mut machine, "bob");
+        assert_eq!(machine.credential().rotation, None);
+        leave(&mut machine, person);
+        let id = machine.credential().rotation.unwrap();
+        assert_eq!(machine.rotation(id).cause, Cause::Departure);
+        assert_eq!(objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
+        machine.run(id);
+        assert_eq!((machine.credential().current, machine.credential().rotation), (Some(2), None));
+        assert_eq!(objects(&machine, Kind::SecretExposed), [""; 0]);
+    }
+}
+
+#[test]
+fn a_value_read_during_a_rotation_is_replaced_after_it() {
+    let mut machine = machine();
+    let first = machine.trigger();
+    machine.perform(first, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+    read(&mut machine, 2);
+    leave(&mut machine, "ada");
+    machine.run(first);
+    machine.run(machine.credential().rotation.unwrap());
+    assert_eq!((machine.credential().current, machine.credential().rotation), (Some(3), None));
+}
+
+#[test]
+fn a_pause_stands_and_people_are_told_what_is_left() {
+    let mut machine = machine();
+    read(&mut machine, 1);
+    machine.ok_by("ada", IssueToken { principal: "ci".into(), ..token("ci", Role::Operator) });
+    machine.ok(PauseSchedule { name: name("nightly"), reason: "the sale".into() });
+    leave(&mut machine, "ada");
+    assert!(found(&machine, Kind::SecretExposed)[0].text.ends_with("no rotation is under way"));
+    assert!(found(&machine, Kind::PersonLeft)[0].text.ends_with("which work on: ci"));
+}

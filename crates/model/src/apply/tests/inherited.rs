@@ -1,0 +1,72 @@
+//! Logins whose password Revolve never had.
+
+use super::{
+    Machine,
+    findings::found,
+    machine::{alternating, credential, revoke},
+    name,
+};
+use crate::{
+    attempt::{AtPlace, Job, Sight, Standing, Step, StepOutcome},
+    command::{LockIdentity, RaiseLevel, UnlockIdentity},
+    condition::Kind,
+    credential::VersionState,
+    event::{EventKind, ReasonCode, Subject},
+    level::Level,
+    name::RotationId,
+    process::INHERITED,
+};
+
+fn lock(machine: &mut Machine) -> Option<RotationId> {
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(LockIdentity { name: name("orders"), reason: "odd calls".into() });
+    machine.credential().rotation
+}
+
+#[test]
+fn a_lock_closes_users_that_were_never_rotated_and_does_not_call_them_refused() {
+    let mut machine = Machine::with_target();
+    machine.ok(credential("orders-db", alternating()));
+    let id = lock(&mut machine).unwrap();
+    assert_eq!(machine.rotation(id).inherited, ["orders_a", "orders_b"]);
+    assert_eq!(machine.feed(), [EventKind::CredentialRevoked; 2]);
+    assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
+    let version = machine.version(1);
+    assert_eq!((version.state, version.refused), (VersionState::Destroyed, None));
+    assert_eq!(version.places[0].found, Standing::CannotBeAsked);
+    assert_eq!(lock(&mut machine), None, "a second lock has nothing to do");
+
+    machine.ok(UnlockIdentity { name: name("orders"), reason: "a drill".into() });
+    machine.run(machine.credential().rotation.unwrap());
+    assert_eq!(machine.credential().current, Some(3));
+}
+
+#[test]
+fn the_user_whose_turn_never_came_is_closed_with_the_credential_and_not_with_one_version() {
+    let mut machine = Machine::alternating();
+    let id = lock(&mut machine).unwrap();
+    assert_eq!(machine.rotation(id).inherited, ["orders_b"]);
+    machine.run(id);
+    assert!(machine.version(1).refused.is_some());
+    assert_eq!(lock(&mut machine), None);
+
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    assert_eq!(machine.rotation(machine.credential().rotation.unwrap()).inherited, [""; 0]);
+}
+
+#[test]
+fn a_user_that_cannot_be_closed_is_told_and_holds_up_nothing() {
+    let mut machine = Machine::alternating();
+    let id = lock(&mut machine).unwrap();
+    let at = AtPlace { place: "orders_b".into(), found: Standing::NotReached, note: "denied".into() };
+    let places = vec![Sight { version: INHERITED, at }];
+    machine.attempt(Job::Rotation(id), Step::Retire, StepOutcome::Seen { note: String::new(), places });
+    machine.run(id);
+    assert_eq!(machine.standing(1), VersionState::Destroyed);
+    assert_eq!(
+        found(&machine, Kind::EndOutstanding)[0].text,
+        "`orders_b` may still log in at `db`, end it there: denied"
+    );
+}

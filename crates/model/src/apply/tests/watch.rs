@@ -1,0 +1,159 @@
+//! Use and rights that are out of the ordinary are found, and ordinary ones are not.
+
+use super::{
+    Machine,
+    access::token,
+    conditions::{notification, request},
+    findings::{found, objects},
+    lease::{self, ask, issue, make, template},
+    machine::{consumer, credential, identity, single},
+    name,
+};
+use crate::{
+    command::{
+        ApproveGrant, IssueToken, PutConsumer, PutIdentity, PutLeaseTemplate, RaiseLevel, RevealGrant,
+    },
+    condition::Kind,
+    level::Level,
+    name::GrantId,
+    time::Span,
+    timing::Timing,
+    token::{Role, Terms},
+    watch::{Accounts, Session, Survey},
+};
+
+fn machine() -> Machine {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine
+}
+
+/// Records a survey. The same one again must write nothing.
+fn see(machine: &mut Machine, survey: &Survey) {
+    for command in machine.state.account_changes(&name("db"), survey, machine.now) {
+        machine.ok_by("system", command);
+    }
+    assert_eq!(machine.state.account_changes(&name("db"), survey, machine.now), []);
+}
+
+fn sessions(user: &str, clients: &[&str], idle: Span) -> Survey {
+    let sessions = clients.iter().map(|client| Session { user: user.into(), client: (*client).into(), idle });
+    Survey { sessions: sessions.collect(), accounts: None }
+}
+
+fn accounts(logins: &[&str], rights: &[&str]) -> Survey {
+    let set = |texts: &[&str]| texts.iter().map(ToString::to_string).collect();
+    let accounts = Accounts { logins: set(logins), rights: [("reader".into(), set(rights))].into() };
+    Survey { sessions: vec![], accounts: Some(accounts) }
+}
+
+fn texts(machine: &Machine, kind: Kind) -> Vec<String> {
+    found(machine, kind).into_iter().map(|it| it.text).collect()
+}
+
+#[test]
+fn rights_and_logins_that_come_after_the_first_look_are_found() {
+    let mut machine = machine();
+    see(&mut machine, &accounts(&["old"], &["SELECT on a", "SELECT on b"]));
+    see(&mut machine, &accounts(&["old", "orders_b"], &["SELECT on a"]));
+    assert!(machine.state.findings().is_empty());
+    see(&mut machine, &accounts(&["orders"], &["SELECT on a", "SELECT on b"]));
+    assert_eq!(texts(&machine, Kind::PrivilegeGrown), ["`reader` at `db` has gained SELECT on b"]);
+    assert_eq!(objects(&machine, Kind::LoginUnmanaged), ["target/db/orders"]);
+    assert_eq!(machine.audited("target.watch"), 2);
+    machine.ok(credential("taken-over", single()));
+    assert_eq!(objects(&machine, Kind::LoginUnmanaged), [""; 0]);
+}
+
+#[test]
+fn a_login_used_from_more_addresses_than_it_has_instances_is_found_once() {
+    let mut machine = machine();
+    machine.ok(PutConsumer { instances: 2, ..consumer("api", true) });
+    see(&mut machine, &sessions("orders_a", &["a", "b", "b"], Span(0)));
+    assert!(machine.state.findings().is_empty());
+    see(&mut machine, &sessions("orders_a", &["a", "b", "c"], Span(0)));
+    see(&mut machine, &sessions("orders_b", &["a", "b", "c"], Span(0)));
+    assert_eq!(
+        texts(&machine, Kind::CredentialReused),
+        ["`orders_a` at `db` is used from 3 addresses at once, 2 expected: a, b, c"]
+    );
+}
+
+#[test]
+fn work_outside_the_declared_hours_is_found_and_an_idle_session_is_not() {
+    let mut machine = machine();
+    let hours = Timing::cron("* 0 * * *", "UTC", machine.now).unwrap();
+    machine.ok(PutIdentity { hours: Some(Box::new(hours)), ..identity("orders") });
+    see(&mut machine, &sessions("orders_a", &["a"], Span(0)));
+    machine.wait(Span::minutes(60));
+    see(&mut machine, &sessions("orders_a", &["a"], Span::seconds(10)));
+    assert!(machine.state.findings().is_empty());
+    see(&mut machine, &sessions("orders_a", &["a"], Span(0)));
+    assert_eq!(objects(&machine, Kind::UseOffHours), ["target/db/orders_a"]);
+}
+
+#[test]
+fn the_use_of_break_glass_is_told_and_so_is_the_lack_of_a_second_channel() {
+    let (mut machine, id) = (machine(), GrantId(1));
+    machine.ok(notification("mail"));
+    machine.ok(request());
+    machine.ok_by("bob", ApproveGrant { id });
+    make(&mut machine, id);
+    machine.ok(RevealGrant { id });
+    assert!(machine.state.awaits_use_at(&name("db")));
+    see(&mut machine, &sessions("revolve_bg_1_x", &["laptop"], Span(0)));
+    assert!(!machine.state.awaits_use_at(&name("db")));
+    assert_eq!(
+        texts(&machine, Kind::BreakglassUsed).pop().unwrap(),
+        format!("alice uses the login of {id} at `db` from laptop")
+    );
+    assert_eq!(objects(&machine, Kind::BreakglassQuiet).len(), 1);
+    machine.ok(notification("chat"));
+    assert_eq!(objects(&machine, Kind::BreakglassQuiet), [""; 0]);
+}
+
+#[test]
+fn ten_times_the_usual_leases_are_found_with_what_is_usual() {
+    let mut machine = lease::machine();
+    machine.ok(PutLeaseTemplate { at_once: 0, ..template() });
+    for leases in [3, 30] {
+        machine.wait(Span::minutes(1));
+        for _ in 0..leases {
+            assert_eq!(objects(&machine, Kind::UseUnusual), [""; 0]);
+            ask(&mut machine, issue("t"));
+        }
+    }
+    assert_eq!(
+        texts(&machine, Kind::UseUnusual),
+        ["identity `report` had 30 leases within a minute; its busiest minute before had 3"]
+    );
+}
+
+#[test]
+fn a_second_template_and_a_lifted_limit_are_rights_that_grew() {
+    let mut machine = lease::machine();
+    ask(&mut machine, issue("t"));
+    machine.ok(PutLeaseTemplate { at_once: 1, ..template() });
+    assert!(machine.state.findings().is_empty());
+    machine.ok(PutLeaseTemplate { name: name("write-db"), role: "writer".into(), ..template() });
+    machine.ok(template());
+    assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["template/write-db", "template/read-db"]);
+}
+
+#[test]
+fn one_proof_from_two_addresses_is_found() {
+    let mut machine = lease::machine();
+    for (number, (proof, from)) in [(1, "a"), (1, "a"), (2, "b"), (1, "b")].into_iter().enumerate() {
+        assert!(machine.state.findings().is_empty());
+        let terms = Terms::Exchanged { proof: [proof; 32], from: from.into() };
+        machine.ok(IssueToken {
+            identity: Some(name("report")),
+            terms,
+            ..token(&format!("exchanged.{number}"), Role::Workload)
+        });
+    }
+    assert_eq!(
+        texts(&machine, Kind::CredentialReused),
+        ["one proof of identity `report` was shown from a and from b"]
+    );
+}

@@ -1,0 +1,234 @@
+//! Accounts at targets as they were last seen, and what a change of one means.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    apply::{Apply, check},
+    attempt::Job,
+    caps,
+    condition::Kind,
+    credential::{Credential, Strategy},
+    grant::Grant,
+    level::Level,
+    name::{GrantId, IdentityName, TargetName},
+    outcome::{Applied, Outcome},
+    table::Row,
+};
+
+/// The name of the row that says that all logins of a target were listed once: the ones found later are new.
+pub(super) const LISTED: &str = "";
+
+/// A login or role at a target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Account {
+    /// How many rights it has, and a fingerprint of each unless they are too many. None where they are not watched.
+    pub rights: Option<(u32, BTreeSet<u32>)>,
+    /// Some addresses that it had sessions from, the last time that it had any.
+    pub clients: BTreeSet<String>,
+    /// Most addresses that it had sessions from at the same time.
+    pub most_clients: u32,
+}
+
+impl Row for Account {
+    type Key = (TargetName, String);
+    const TAG: u8 = 79;
+}
+
+/// What has changed about one account.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountReport {
+    pub name: String,
+    /// None when it is gone.
+    pub now: Option<Account>,
+    /// The rights that it has gained, for people; may be empty.
+    pub gained: String,
+    /// Whether it was active outside the hours of its identity.
+    pub is_off_hours: bool,
+}
+
+/// Records what a target has shown of its accounts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordAccounts {
+    pub target: TargetName,
+    pub reports: Vec<AccountReport>,
+}
+
+impl Apply for RecordAccounts {
+    const SINCE: Level = Level::THIRD;
+
+    fn object(&self) -> String {
+        format!("target/{}", self.target)
+    }
+
+    /// What is found is audited; that an application has another address is not.
+    fn is_audited(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        let target = &self.target;
+        state.known_target(target)?;
+        check::count("reports", self.reports.len(), caps::ACCOUNTS_REPORTED)?;
+        for report in &self.reports {
+            let key = (target.clone(), report.name.clone());
+            let Some(now) = &report.now else {
+                state.accounts.remove(&key);
+                continue;
+            };
+            let identity = state.holder(target, &report.name).and_then(Holder::identity).cloned();
+            for (kind, object, text) in state.judge_account(target, report, now) {
+                let before = state.content_digest();
+                state.note_finding_at(target, identity.as_ref(), kind, &object, text.clone());
+                state.record_effect(before, "target.watch", object, text);
+            }
+            state.accounts.put(key, now.clone());
+        }
+        Ok(Applied::Changed)
+    }
+}
+
+/// Whose a login is.
+#[derive(Clone, Copy)]
+pub(super) enum Holder<'a> {
+    Credential(&'a Credential),
+    Grant(&'a Grant),
+}
+
+impl<'a> Holder<'a> {
+    pub(super) fn identity(self) -> Option<&'a IdentityName> {
+        match self {
+            Self::Credential(row) => Some(&row.identity),
+            Self::Grant(row) => row.lease.as_ref().map(|lease| &lease.identity),
+        }
+    }
+}
+
+/// What findings on an account are about.
+pub(super) fn object(target: &TargetName, name: &str) -> String {
+    format!("target/{target}/{name}")
+}
+
+fn use_of(id: GrantId) -> String {
+    format!("grant/{id}/used")
+}
+
+impl State {
+    fn judge_account(
+        &self,
+        target: &TargetName,
+        report: &AccountReport,
+        now: &Account,
+    ) -> Vec<(Kind, String, String)> {
+        let name = &report.name;
+        let old = self.accounts.get(&(target.clone(), name.clone()));
+        let holder = self.holder(target, name);
+        let from = now.clients.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let mut found = Vec::new();
+        let mut note = |kind, what: String| {
+            found.push((kind, object(target, name), format!("`{name}` at `{target}` {what}")))
+        };
+        // Roles and temporary logins come with rights or sessions; a login that was merely listed has neither.
+        let is_stranger = old.is_none() && holder.is_none() && *now == Account::default();
+        if is_stranger && self.has_listed(target) && !self.is_managed_beside(target, name) {
+            note(
+                Kind::LoginUnmanaged,
+                format!(
+                    "is a new login that no credential has; `revolve credential import {target}` takes it over"
+                ),
+            );
+        }
+        if !report.gained.is_empty() && old.is_some_and(|old| old.rights != now.rights) {
+            note(Kind::PrivilegeGrown, format!("has gained {}", report.gained));
+        }
+        if report.is_off_hours {
+            note(Kind::UseOffHours, format!("was used outside the hours of its identity, from {from}"));
+        }
+        let most = old.map_or(0, |old| old.most_clients);
+        if let Some(holder) = holder.filter(|_| now.most_clients > most) {
+            let expected = self.clients_expected(holder);
+            if now.most_clients > expected {
+                note(
+                    Kind::CredentialReused,
+                    format!(
+                        "is used from {} addresses at once, {expected} expected: {from}",
+                        now.most_clients
+                    ),
+                );
+            }
+            if let Holder::Grant(Grant { id, requester, lease: None, .. }) = holder
+                && most == 0
+            {
+                let text = format!("{requester} uses the login of {id} at `{target}` from {from}");
+                found.push((Kind::BreakglassUsed, use_of(*id), text));
+            }
+        }
+        found
+    }
+
+    /// From how many addresses a login may be used: its consumers have so many instances, or one of its users was seen with so many.
+    fn clients_expected(&self, holder: Holder<'_>) -> u32 {
+        let Holder::Credential(row) = holder else { return 1 };
+        let readers =
+            self.consumers.values().filter(|it| it.subscription.covers_credential(&row.name, &row.target));
+        let declared = readers.map(|it| it.instances).fold(0, u32::saturating_add);
+        let accounts = row
+            .strategy
+            .usernames()
+            .into_iter()
+            .filter_map(|user| self.accounts.get(&(row.target.clone(), user.to_owned())));
+        let workloads = u32::try_from(row.workloads.len()).unwrap_or(u32::MAX);
+        accounts.map(|it| it.most_clients).fold(declared.max(workloads), u32::max)
+    }
+
+    pub(super) fn holder(&self, target: &TargetName, user: &str) -> Option<Holder<'_>> {
+        let credential = self.index.user_of(target, user).and_then(|name| self.credentials.get(name));
+        credential.map(Holder::Credential).or_else(|| {
+            self.open_grants_at(target).find(|row| row.principal.as_deref() == Some(user)).map(Holder::Grant)
+        })
+    }
+
+    pub(super) fn open_grants_at(&self, target: &TargetName) -> impl Iterator<Item = &Grant> + use<'_> {
+        let target = target.clone();
+        self.open.range(Job::Grant(GrantId(0))..).filter_map(move |job| match job {
+            Job::Grant(id) => self.grants.get(id).filter(|row| row.target == target),
+            Job::Rotation(_) => None,
+        })
+    }
+
+    /// Whether a credential has the user under another name of the same server.
+    fn is_managed_beside(&self, target: &TargetName, user: &str) -> bool {
+        self.targets
+            .get(target)
+            .is_some_and(|row| self.index.beside(row).any(|other| self.index.user_of(other, user).is_some()))
+    }
+
+    pub(super) fn has_listed(&self, target: &TargetName) -> bool {
+        self.accounts.contains(&(target.clone(), LISTED.to_owned()))
+    }
+
+    pub(super) fn accounts_at(&self, target: &TargetName) -> impl Iterator<Item = &String> {
+        let rows = self.accounts.range((target.clone(), String::new())..);
+        rows.take_while(move |((at, _), _)| at == target).map(|((_, name), _)| name)
+    }
+
+    pub(crate) fn forget_accounts(&mut self, target: &TargetName) {
+        for name in self.accounts_at(target).cloned().collect::<Vec<_>>() {
+            self.accounts.remove(&(target.clone(), name));
+        }
+    }
+
+    /// Logins that a credential takes over are no strangers any more.
+    pub(crate) fn note_managed(&mut self, target: &TargetName, strategy: &Strategy) {
+        for user in strategy.usernames() {
+            self.forget_finding(Kind::LoginUnmanaged, &object(target, user));
+        }
+    }
+
+    /// The review of a grant covers its use.
+    pub(crate) fn forget_use_of(&mut self, id: GrantId) {
+        self.forget_finding(Kind::BreakglassUsed, &use_of(id));
+    }
+}

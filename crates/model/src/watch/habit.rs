@@ -1,0 +1,61 @@
+//! When and how much an identity usually works.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State, caps,
+    condition::Kind,
+    level::Level,
+    name::{IdentityName, TargetName},
+    table::Row,
+    time::{Span, Time},
+};
+
+/// Leases of one identity by the minute.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Habit {
+    /// When the present minute began, and its leases so far.
+    present: (Time, u32),
+    /// The same of the busiest minute before.
+    busiest: (Time, u32),
+}
+
+impl Row for Habit {
+    type Key = IdentityName;
+    const TAG: u8 = 80;
+}
+
+impl State {
+    /// Counts a lease, and notices one at an unusual time or rate.
+    pub(crate) fn note_lease(&mut self, identity: &IdentityName, target: &TargetName) {
+        if self.level() < Level::THIRD {
+            return;
+        }
+        let (now, object) = (self.now(), format!("identity/{identity}"));
+        let Habit { mut present, mut busiest } = self.habits.get(identity).cloned().unwrap_or_default();
+        if now.since(present.0) >= Span::minutes(1) {
+            if present.1 >= busiest.1 || now.since(busiest.0) > caps::HABIT_LASTS {
+                busiest = present;
+            }
+            present = (now, 0);
+        }
+        present.1 = present.1.saturating_add(1);
+        self.habits.put(identity.clone(), Habit { present, busiest });
+        let (count, usual) = (present.1, busiest.1);
+        if count == usual.saturating_mul(caps::UNUSUAL_FACTOR).max(caps::UNUSUAL_FROM) {
+            let text = format!(
+                "identity `{identity}` had {count} leases within a minute; its busiest minute before had {usual}"
+            );
+            self.note_finding_at(target, Some(identity), Kind::UseUnusual, &object, text);
+        }
+        if self.is_off_hours(identity, now) {
+            let text = format!("identity `{identity}` had a lease at `{target}` outside its hours");
+            self.note_finding_at(target, Some(identity), Kind::UseOffHours, &object, text);
+        }
+    }
+
+    pub(super) fn is_off_hours(&self, identity: &IdentityName, at: Time) -> bool {
+        let hours = self.identities.get(identity).and_then(|row| row.hours.as_ref());
+        hours.is_some_and(|hours| !hours.has_minute(self.clock(), at))
+    }
+}

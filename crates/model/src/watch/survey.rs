@@ -1,0 +1,173 @@
+//! Compares what a target shows with what is recorded, so that only changes reach the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sha2::{Digest as _, Sha256};
+
+use super::account::{Account, AccountReport, Holder, LISTED, RecordAccounts, object};
+use crate::{
+    State,
+    apply::clip,
+    caps,
+    condition::Kind,
+    grant::GrantStage,
+    name::TargetName,
+    time::{Span, Time},
+};
+
+/// A session that has been idle for longer says nothing new.
+const ACTIVE_WITHIN: Span = Span::minutes(2);
+
+/// What a target shows at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survey {
+    pub sessions: Vec<Session>,
+    /// None when only sessions were asked for.
+    pub accounts: Option<Accounts>,
+}
+
+/// An open session at a target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Session {
+    pub user: String,
+    /// The address that it comes from, without the port.
+    pub client: String,
+    /// Since its last statement, or since it was opened where the target does not tell.
+    pub idle: Span,
+}
+
+/// The accounts of a target.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Accounts {
+    /// Who may log in, without temporary users.
+    pub logins: BTreeSet<String>,
+    /// What the watched users and roles may do, one right in each text.
+    pub rights: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl State {
+    /// The users and roles of a target whose rights are watched: those of its credentials, templates and break-glass.
+    #[must_use]
+    pub fn watched_at(&self, target: &TargetName) -> BTreeSet<String> {
+        let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
+        let users = credentials.flat_map(|row| row.strategy.usernames()).map(str::to_owned);
+        let leased = self.templates.values().filter(|row| row.target == *target).map(|row| &row.role);
+        let lent = self.targets.get(target).into_iter().flat_map(|row| &row.break_glass_roles);
+        users.chain(leased.chain(lent).cloned()).collect()
+    }
+
+    /// Whether somebody has a break-glass login at the target, and was not seen to use it yet.
+    #[must_use]
+    pub fn awaits_use_at(&self, target: &TargetName) -> bool {
+        let shown = self.open_grants_at(target).take_while(|row| row.lease.is_none());
+        let mut users = shown
+            .filter(|row| row.stage == GrantStage::Active && row.revealed.is_some())
+            .filter_map(|row| row.principal.clone());
+        users.any(|user| !self.accounts.contains(&(target.clone(), user)))
+    }
+
+    /// The commands that record what is new in `survey`, in order. None when nothing has changed.
+    #[must_use]
+    pub fn account_changes(&self, target: &TargetName, survey: &Survey, now: Time) -> Vec<RecordAccounts> {
+        let mut sessions: BTreeMap<&String, Vec<&Session>> = BTreeMap::new();
+        for session in &survey.sessions {
+            sessions.entry(&session.user).or_default().push(session);
+        }
+        sessions.retain(|user, _| self.holder(target, user).is_some_and(|it| !self.is_being_tried(it)));
+        let mut names: BTreeSet<&String> = sessions.keys().copied().collect();
+        names.extend(survey.accounts.iter().flat_map(|it| it.logins.iter().chain(it.rights.keys())));
+        let changed = names.iter().filter(|name| **name != LISTED).filter_map(|name| {
+            let rights = survey.accounts.as_ref().and_then(|it| it.rights.get(*name));
+            self.account_change(target, name, rights, sessions.get(name).map_or(&[], Vec::as_slice), now)
+        });
+        let mut reports: Vec<AccountReport> = changed.collect();
+        if survey.accounts.is_some() {
+            let is_gone = |name: &&String| {
+                *name != LISTED && !names.contains(name) && self.holder(target, name).is_none()
+            };
+            let gone = self.accounts_at(target).filter(is_gone);
+            reports.extend(gone.map(|name| AccountReport { name: name.clone(), ..AccountReport::default() }));
+            if !self.has_listed(target) {
+                reports.push(AccountReport {
+                    name: LISTED.to_owned(),
+                    now: Some(Account::default()),
+                    ..AccountReport::default()
+                });
+            }
+        }
+        let parts = reports.chunks(caps::ACCOUNTS_REPORTED);
+        parts.map(|part| RecordAccounts { target: target.clone(), reports: part.to_vec() }).collect()
+    }
+
+    /// Whether a worker may be logging in with it: that is no use by anybody.
+    fn is_being_tried(&self, holder: Holder<'_>) -> bool {
+        match holder {
+            Holder::Credential(row) => row
+                .rotation
+                .and_then(|id| self.rotations.get(&id))
+                .is_some_and(|it| it.stage.step().is_some()),
+            Holder::Grant(row) => row.stage != GrantStage::Active,
+        }
+    }
+
+    fn account_change(
+        &self,
+        target: &TargetName,
+        name: &str,
+        rights: Option<&BTreeSet<String>>,
+        sessions: &[&Session],
+        now: Time,
+    ) -> Option<AccountReport> {
+        let old = self.accounts.get(&(target.clone(), name.to_owned()));
+        let mut new = old.cloned().unwrap_or_default();
+        let gained = rights.map(|rights| new.take_rights(rights)).unwrap_or_default();
+        let clients: BTreeSet<&str> = sessions.iter().map(|it| clip(&it.client, caps::PLACE_BYTES)).collect();
+        let mut is_off_hours = false;
+        if !clients.is_empty() {
+            new.most_clients = new.most_clients.max(count(clients.len()));
+            new.clients = clients.into_iter().take(caps::ACCOUNT_CLIENTS).map(str::to_owned).collect();
+            let identity = self.holder(target, name).and_then(Holder::identity);
+            let mut active = sessions
+                .iter()
+                .filter(|it| it.idle <= ACTIVE_WITHIN)
+                .map(|it| Time(now.0.saturating_sub(it.idle.0)));
+            is_off_hours = identity.is_some_and(|identity| active.any(|at| self.is_off_hours(identity, at)))
+                && self.finding(Kind::UseOffHours, &object(target, name)).is_none();
+        }
+        (is_off_hours || old != Some(&new)).then(|| AccountReport {
+            name: name.to_owned(),
+            now: Some(new),
+            gained,
+            is_off_hours,
+        })
+    }
+}
+
+impl Account {
+    /// Replaces its rights, and says which are new. Those of the first look are not.
+    fn take_rights(&mut self, rights: &BTreeSet<String>) -> String {
+        let kept = rights.iter().filter(|_| rights.len() <= caps::ACCOUNT_RIGHTS).map(|it| fingerprint(it));
+        let has = count(rights.len());
+        match self.rights.replace((has, kept.collect())) {
+            Some((had, known)) if had <= count(caps::ACCOUNT_RIGHTS) => {
+                let new: Vec<&str> = rights
+                    .iter()
+                    .map(String::as_str)
+                    .filter(|it| !known.contains(&fingerprint(it)))
+                    .collect();
+                clip(&new.join("; "), caps::TEXT_BYTES).to_owned()
+            }
+            Some((had, _)) if has > had => format!("rights: {has} instead of {had}"),
+            Some(_) | None => String::new(),
+        }
+    }
+}
+
+fn fingerprint(right: &str) -> u32 {
+    let hash = Sha256::digest(right);
+    u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])
+}
+
+fn count(length: usize) -> u32 {
+    u32::try_from(length).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,85 @@
+//! Ends users whose password Revolve never had. One that cannot be ended is reported, and holds up nothing else.
+
+use model::{
+    attempt::{AtPlace, FailureClass, Sight, Standing, Step, StepOutcome},
+    process::INHERITED,
+};
+
+use super::{Tools, cut, done, rotation::take_back_unrecorded};
+use crate::{
+    fault::Fault,
+    secret::Login,
+    target::{Ending, Origin, PlaceKind, Provider},
+    task::{Rotation, Task},
+};
+
+/// Failed attempts of a step after which a fault that might pass is reported instead of tried again.
+const TRIES: u32 = 3;
+
+/// Closes the inherited users, or cuts their sessions, and adds that to what the step did with the `known` versions.
+pub(super) async fn end(
+    task: &Task,
+    rotation: &Rotation,
+    tools: &dyn Tools,
+    provider: &dyn Provider,
+    known: StepOutcome,
+) -> Result<StepOutcome, Fault> {
+    if rotation.inherited.is_empty() {
+        return Ok(known);
+    }
+    let (mut notes, mut places) = (Vec::new(), Vec::new());
+    if let StepOutcome::Seen { places: seen, .. } = &known {
+        places.clone_from(seen);
+    }
+    if let StepOutcome::Seen { note, .. } | StepOutcome::Done { note } = known
+        && !rotation.retiring.is_empty()
+    {
+        notes.push(note);
+    }
+    let is_issued = tools.capabilities(&task.target)?.origin == Origin::Issued;
+    for user in &rotation.inherited {
+        let stand_in = Login::new(user, tools.password(&task.target.secrets));
+        let ended = match (task.step == Step::Retire, is_issued) {
+            (true, true) => take_back_unrecorded(rotation, user, provider)
+                .await
+                .map(|()| format!("`{user}` has no value any more")),
+            (true, false) => close(provider, &stand_in).await,
+            (false, true) => continue,
+            (false, false) => sever(provider, &stand_in).await,
+        };
+        match ended {
+            Ok(note) => notes.push(note),
+            Err(fault)
+                if fault.class == FailureClass::Unreachable
+                    || fault.class.may_pass() && task.failures < TRIES =>
+            {
+                return Err(fault);
+            }
+            Err(fault) => {
+                notes.push(format!("`{user}` may still log in: {fault}"));
+                let at = AtPlace { place: user.clone(), found: Standing::NotReached, note: fault.message };
+                places.push(Sight { version: INHERITED, at });
+            }
+        }
+    }
+    let note = notes.join("; ");
+    Ok(if places.is_empty() { done(note) } else { StepOutcome::Seen { note, places } })
+}
+
+async fn close(provider: &dyn Provider, stand_in: &Login) -> Result<String, Fault> {
+    let note = provider.close_user(stand_in).await?;
+    let servers = provider.places().await?.into_iter().filter(|it| it.kind == PlaceKind::Server);
+    everywhere(note, servers.filter_map(|it| Some((it.name, it.hindrance?))).collect())
+}
+
+async fn sever(provider: &dyn Provider, stand_in: &Login) -> Result<String, Fault> {
+    let severed = provider.sever(&Ending { login: stand_in, survivor: None }).await?;
+    everywhere(format!("`{}`: {}", stand_in.principal, cut(&severed)), severed.missed)
+}
+
+/// No later round can make up for a place that was missed: by then the user may have a new password, which is in use.
+fn everywhere(note: String, missed: Vec<(String, String)>) -> Result<String, Fault> {
+    let missed: Vec<String> =
+        missed.into_iter().map(|(place, why)| format!("{place} was not reached: {why}")).collect();
+    if missed.is_empty() { Ok(note) } else { Err(Fault::permanent(missed.join("; "))) }
+}

@@ -1,0 +1,54 @@
+//! Who is connected, and what users may do.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use model::watch::Session;
+
+use super::{clients, servers::Server, user::User};
+use crate::{
+    fault::Fault,
+    target::{Rights, provider::from_all_that_answer},
+};
+
+/// Without those of replicas and Sentinels.
+pub async fn sessions(servers: &[Server]) -> Result<Vec<Session>, Fault> {
+    let lists = join_all(
+        servers
+            .iter()
+            .map(|server| async { Ok(clients::list(server.session()?).await?.unwrap_or_default()) }),
+    );
+    let clients = from_all_that_answer(lists.await)?.into_iter().filter(|it| it.duty().is_none());
+    Ok(clients.map(|it| Session { user: it.user, client: it.host, idle: it.idle }).collect())
+}
+
+/// Each server has users of its own: a right at one of them counts.
+pub async fn rights(servers: &[Server], names: &BTreeSet<String>) -> Result<Rights, Fault> {
+    let lists = join_all(
+        servers.iter().map(|server| async { server.session()?.ask::<Vec<String>>(&["ACL", "LIST"]).await }),
+    );
+    let lines = from_all_that_answer(lists.await)?;
+    let mut rights = Rights::new();
+    for user in lines.iter().filter_map(|line| User::read(line)).filter(|user| names.contains(&user.name)) {
+        // What `+@all` gives depends on the rules that take from it.
+        let but: Vec<&str> = user
+            .rules
+            .iter()
+            .map(String::as_str)
+            .filter(|it| it.starts_with('-') && *it != "-@all")
+            .collect();
+        let giving = user.rules.iter().filter(|rule| rule.starts_with(['+', '~', '%', '&', '(']));
+        let held = giving.map(|rule| {
+            if rule.starts_with("+@") {
+                [&[rule.as_str()], &but[..]].concat().join(" ")
+            } else {
+                rule.clone()
+            }
+        });
+        rights
+            .entry(user.name.clone())
+            .or_default()
+            .extend(held.chain(user.takes_any.then(|| "nopass".to_owned())));
+    }
+    Ok(rights)
+}
