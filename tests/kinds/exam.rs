@@ -70,7 +70,10 @@ impl Examined<'_> {
         eventually("the login to work", exam.within, async || provider.probe(&login).await == Probe::Live)
             .await;
         if let Some(application) = self.application.filter(|_| TELLING.contains(&self.kind)) {
-            let _open = eventually("a session", exam.within, async || application.open(&login).await).await;
+            let mut open =
+                eventually("a session", exam.within, async || application.open(&login).await).await;
+            // A pooler connects to the server at the first query.
+            assert!(open.is_alive().await);
             eventually("the session to show", exam.within, async || {
                 provider
                     .sessions()

@@ -252,10 +252,14 @@ impl Play {
     }
 
     async fn everyone_refuses(&self, what: &str) {
+        use std::sync::atomic::{AtomicUsize, Ordering};
+        static TRIED: AtomicUsize = AtomicUsize::new(0);
         for id in self.cluster.ids() {
             let client = self.cluster.client_of(id);
             eventually(format!("refusal by node {id} with {what}"), WITHIN, async || {
-                let answer = client.apply(request("refused")).await.map_err(|error| format!("{error:?}"));
+                // One that got in before the disk was full would be answered without a write from then on.
+                let name = format!("refused-{}", TRIED.fetch_add(1, Ordering::Relaxed));
+                let answer = client.apply(request(&name)).await.map_err(|error| format!("{error:?}"));
                 let error = answer.err().ok_or("acknowledged")?;
                 if error.contains("\"disk_full\"") { Ok(()) } else { Err(error) }
             })

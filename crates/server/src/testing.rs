@@ -200,6 +200,14 @@ impl Node {
         Self::start_with(Limits::default())
     }
 
+    /// One whose cluster is at the newest level.
+    pub(crate) fn start_upgraded() -> Self {
+        let node = Self::start();
+        let raise = model::command::RaiseLevel { to: model::level::Level::NEWEST };
+        node.cluster.apply("system", raise.into()).unwrap();
+        node
+    }
+
     pub(crate) fn start_with(limits: Limits) -> Self {
         let cluster = FakeCluster::new();
         let root = workers::RootKey::generate();

@@ -142,7 +142,7 @@ mod tests {
         };
         // As a table writes it: without the last fields while they say nothing.
         let mut value = postcard::to_stdvec(&identity).unwrap();
-        assert_eq!(value.split_off(value.len() - 2), [0, 0]);
+        assert_eq!(value.split_off(value.len() - 3), [0, 0, 0]);
         Record { table: Identity::TAG, key: postcard::to_stdvec(&identity.name).unwrap(), value: Some(value) }
     }
 

@@ -137,13 +137,7 @@ impl State {
                 && (row.code == ReasonCode::Hold) == is_hold
         };
         let standing = self.revocations.values().rev().find(repeats).cloned();
-        // The same revocation has closed them before, unless the credential is newer.
-        inherited.retain(|(name, _)| {
-            let last = self.versions_of(name).next_back();
-            standing.is_none()
-                || last.is_none_or(|version| version.revoked_revision.is_none())
-                || versions.contains_key(name)
-        });
+        inherited.retain(|(name, _)| versions.contains_key(name) || !self.was_ended_as_a_whole(name));
         for (name, users) in &inherited {
             versions.entry(name.clone()).or_insert_with(|| self.add_inherited_versions(name, users));
         }

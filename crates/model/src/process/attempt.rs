@@ -378,7 +378,9 @@ impl StepOutcome {
             Self::Done { .. } => !matches!(step, Step::Prepare | Step::Probe),
             Self::Probed(_) => matches!(step, Step::Probe),
             Self::StillLive { .. } => matches!(step, Step::ProveRefused),
-            Self::Seen { .. } => matches!(step, Step::Verify | Step::Sever | Step::ProveRefused),
+            Self::Seen { .. } => {
+                matches!(step, Step::Verify | Step::Retire | Step::Sever | Step::ProveRefused)
+            }
             Self::InUse { .. } => matches!(step, Step::Watch),
             Self::Failed { .. } | Self::Unknown { .. } => true,
         }

@@ -46,6 +46,14 @@ impl State {
         users.into_iter().filter(|user| !is_known(user)).map(str::to_owned).collect()
     }
 
+    /// Whether the last version ended with the whole credential, which closed the inherited users too.
+    pub(crate) fn was_ended_as_a_whole(&self, name: &CredentialName) -> bool {
+        self.versions_of(name).next_back().is_some_and(|last| {
+            let alone = Subject::Version(name.clone(), last.number);
+            last.revoked_revision.is_some() && !self.revocations.values().any(|row| row.subject == alone)
+        })
+    }
+
     /// Gives each user a version without a secret, so that the feed and the evidence can name what is revoked.
     pub(crate) fn add_inherited_versions(
         &mut self,

@@ -177,14 +177,20 @@ async fn a_line_that_says_something_else_than_its_chain_is_found() {
     let read = |path: &Path| ledger_file::read(path).unwrap().collect::<Result<Vec<_>, _>>();
     let entries = read(&exported).unwrap();
     let text = fs::read_to_string(&exported).unwrap();
-    for (was, is) in [("\"why\":\"leaked", "\"why\":\"a drill"), ("\"actor\":\"test", "\"actor\":\"mallory")]
-    {
+    for (was, is) in [
+        ("\"why\":\"key-compromise: leaked", "\"why\":\"a drill"),
+        ("\"actor\":\"test", "\"actor\":\"mallory"),
+    ] {
         assert!(text.contains(was), "{text}");
         fs::write(&exported, text.replacen(was, is, 1)).unwrap();
         let error = read(&exported).unwrap_err().to_string();
         assert!(error.contains("the line was changed"), "{error}");
     }
-    fs::write(&exported, text.replace("\"why\":\"leaked", "\"note\":\"leaked")).unwrap();
+    fs::write(
+        &exported,
+        text.replace("\"why\":\"key-compromise: leaked", "\"note\":\"key-compromise: leaked"),
+    )
+    .unwrap();
     assert_eq!(read(&exported).unwrap(), entries, "what is left out says nothing");
 }
 

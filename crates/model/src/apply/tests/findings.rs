@@ -127,7 +127,8 @@ fn a_burst_locks_until_a_person_says_why() {
     for _ in 0..3 {
         ask(&mut machine, issue("t"));
     }
-    machine.refused(Code::LeaseBurst, issue("t"));
+    let again = crate::command::Stamped { at: machine.now, ..stamped };
+    assert_eq!(machine.state.apply(&again).unwrap_err().code, Code::LeaseBurst);
 }
 
 #[test]

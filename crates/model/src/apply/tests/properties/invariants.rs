@@ -9,6 +9,7 @@ use crate::{
     key::{DataKey, DataKeyState, RootKeyState},
     membership::Membership,
     outcome::Outcome,
+    process::Process,
     rotation::{Order, Rotation, Stage},
 };
 
@@ -180,7 +181,7 @@ fn check_rotations(before: &State, after: &State) {
             new.progress.attempt.as_ref(),
         );
         if let Some(attempt) = &new.progress.attempt {
-            assert_eq!(Some(attempt.step), new.stage.step());
+            assert_eq!(Some(attempt.step), Process::step(new));
         }
         // One candidate for one run: another one only after the first was revoked.
         if let Some(was) = old.and_then(|row| row.to)

@@ -16,7 +16,7 @@ async fn with_template(node: &Node) {
 
 #[tokio::test]
 async fn the_name_of_a_person_counts_where_that_person_starts_the_task() {
-    let node = Node::start();
+    let node = Node::start_upgraded();
     with_template(&node).await;
     let start = async |name: &str, on_behalf_of: &str, parent: &str| {
         let logins = vec![v1::TaskLogin { target: "db".into(), role: "readers".into() }];

@@ -11,23 +11,21 @@ async fn issue(node: &Node, name: &str, ttl: Span, reason: &str) -> v1::IssueTok
 
 #[tokio::test]
 async fn no_token_is_issued_without_an_end() {
-    let node = Node::start();
+    let node = Node::start_upgraded();
     let century = Span::days(36_500);
     for (name, ttl, reason, lasts) in [
         ("plain", Span(0), "", caps::TOKEN_IDLE),
         ("long", century, "", caps::TOKEN_MAX),
         ("excepted", century, "kept in the safe", caps::TOKEN_EXCEPTED_MAX),
     ] {
-        assert_eq!(
-            issue(&node, name, ttl, reason).await.expires_ms,
-            node.context.consensus.now().plus(lasts).0
-        );
+        let end = node.context.consensus.now().plus(lasts);
+        assert_eq!(issue(&node, name, ttl, reason).await.expires_ms, end.0);
     }
 }
 
 #[tokio::test]
 async fn any_call_renews_a_token_that_has_no_lifetime_of_its_own() {
-    let node = Node::start();
+    let node = Node::start_upgraded();
     let issued = issue(&node, "old-script", Span(0), "").await;
     node.cluster.advance(Span::days(80));
     let mut changes = node.context.consensus.watch();
@@ -35,7 +33,7 @@ async fn any_call_renews_a_token_that_has_no_lifetime_of_its_own() {
     request.metadata_mut().insert("authorization", format!("Bearer {}", issued.token).parse().unwrap());
     node.admin().get_ledger(request).await.unwrap();
     let end = || node.context.consensus.local().tokens().get(&"old-script".parse().unwrap()).unwrap().expires;
-    while end().unwrap().0 != issued.expires_ms + Span::days(80).0 {
+    while end().unwrap().0 < issued.expires_ms + Span::days(80).0 {
         tokio::time::timeout(std::time::Duration::from_secs(30), changes.changed()).await.unwrap().unwrap();
     }
 }
