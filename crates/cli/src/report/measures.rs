@@ -165,7 +165,7 @@ impl Estate {
             ("privileges", {
                 let grown = self.count(&["privilege-grown"]);
                 let found = format!(
-                    "{} lease templates, each for one role at one target; {grown} times they grew, and nobody has looked yet",
+                    "{} lease templates, each for one role at one target; {grown} templates or logins have gained rights, and nobody has looked yet",
                     self.templates.len()
                 );
                 measure(grown == 0, found, "revolve finding list --kind privilege-grown")

@@ -149,8 +149,16 @@ impl State {
             });
             let is_untouched =
                 self.versions_of(&row.name).all(|it| it.verified.is_none() && it.revoked_revision.is_none());
-            (is_adopted || is_untouched).then_some(owner)
+            (is_adopted || is_untouched || self.has_user_without_turn(row)).then_some(owner)
         })
+    }
+
+    /// Whether one of two users in turn still has its password from before Revolve.
+    fn has_user_without_turn(&self, row: &Credential) -> bool {
+        let had_turn = |user: &str| {
+            self.versions_of(&row.name).any(|it| it.principal == user && Some(it.number) <= row.current)
+        };
+        matches!(row.strategy.usernames()[..], [one, other] if had_turn(one) != had_turn(other))
     }
 
     /// Starts a rotation when a leaver knows the value. A pause, a hold and `unrotated` are decisions of people, and stand: the finding

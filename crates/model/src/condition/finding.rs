@@ -124,6 +124,12 @@ impl State {
             return;
         }
         if let Some(known) = self.finding(kind, &object).cloned() {
+            // A harmless grant must not hide the one before it.
+            let text = if kind == Kind::PrivilegeGrown && self.level() >= Level::THIRD {
+                crate::apply::clip(&format!("{}; {text}", known.text), caps::TEXT_BYTES).to_owned()
+            } else {
+                text
+            };
             let again = Finding { text, count: known.count.saturating_add(1), ..known };
             self.findings.put(again.id, again);
             return;

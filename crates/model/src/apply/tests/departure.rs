@@ -4,7 +4,7 @@ use super::{
     Machine,
     access::token,
     findings::{found, objects},
-    machine::single,
+    machine::{alternating, credential, single},
     name,
 };
 use crate::{
@@ -45,6 +45,20 @@ fn what_a_leaver_has_read_or_has_brought_is_rotated_once() {
         assert_eq!((machine.credential().current, machine.credential().rotation), (Some(2), None));
         assert_eq!(objects(&machine, Kind::SecretExposed), [""; 0]);
     }
+}
+
+#[test]
+fn both_users_that_a_leaver_has_brought_lose_their_passwords() {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(credential("orders-db", alternating()));
+    leave(&mut machine, "payments");
+    for _ in 0..2 {
+        assert_eq!(objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
+        machine.run(machine.credential().rotation.unwrap());
+    }
+    assert_eq!((machine.credential().current, machine.credential().rotation), (Some(2), None));
+    assert_eq!(objects(&machine, Kind::SecretExposed), [""; 0]);
 }
 
 #[test]

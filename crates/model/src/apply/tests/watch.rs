@@ -66,6 +66,16 @@ fn rights_and_logins_that_come_after_the_first_look_are_found() {
 }
 
 #[test]
+fn a_later_grant_does_not_hide_an_earlier_one() {
+    let mut machine = machine();
+    for rights in [&["a"][..], &["a", "all"], &["a", "all", "b"]] {
+        see(&mut machine, &accounts(&["old"], rights));
+    }
+    let both = "`reader` at `db` has gained all; `reader` at `db` has gained b";
+    assert_eq!(texts(&machine, Kind::PrivilegeGrown), [both]);
+}
+
+#[test]
 fn a_login_used_from_more_addresses_than_it_has_instances_is_found_once() {
     let mut machine = machine();
     machine.ok(PutConsumer { instances: 2, ..consumer("api", true) });
