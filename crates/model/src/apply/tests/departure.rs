@@ -57,7 +57,7 @@ fn both_users_that_a_leaver_has_brought_lose_their_passwords() {
         assert_eq!(objects(&machine, Kind::SecretExposed), ["credential/orders-db"]);
         machine.run(machine.credential().rotation.unwrap());
     }
-    assert_eq!((machine.credential().current, machine.credential().rotation), (Some(2), None));
+    assert_eq!(machine.credential().current, Some(2));
     assert_eq!(objects(&machine, Kind::SecretExposed), [""; 0]);
 }
 

@@ -71,7 +71,7 @@ fn a_later_grant_does_not_hide_an_earlier_one() {
     for rights in [&["a"][..], &["a", "all"], &["a", "all", "b"]] {
         see(&mut machine, &accounts(&["old"], rights));
     }
-    let both = "`reader` at `db` has gained all; `reader` at `db` has gained b";
+    let both = "`reader` at `db` has gained all; `reader` at `db` has gained b (2 times)";
     assert_eq!(texts(&machine, Kind::PrivilegeGrown), [both]);
 }
 
