@@ -2,6 +2,9 @@
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 
+/** 640 px is what 1280 px leave at 200 % zoom. */
+const SCREENS = [1280, 360, 768, 640].flatMap((width) => ["light", "dark"].map((colorScheme) => ({ width, colorScheme })));
+
 /** Opens one, with packages of this folder. `examine` looks at what it shows now; `finish` ends with an error if anything was wrong. */
 export async function open(packages, within) {
   const require = createRequire(`${packages}/`);
@@ -18,25 +21,34 @@ export async function open(packages, within) {
     if (message.type() === "error" && !/Failed to load resource/.test(message.text())) faults.push(`${page.url()}: ${message.text()}`);
   });
 
-  /** What axe-core finds to be serious. The policy of the page would refuse its script, so it comes from outside. */
-  async function examine() {
-    const session = await context.newCDPSession(page);
+  /** What axe-core finds, and whether the page is wider than the screen. The policy of the page would refuse its script, so it comes from outside. */
+  async function examine(shown = page) {
+    const where = `${shown.url()} at ${shown.viewportSize().width} px`;
+    const session = await shown.context().newCDPSession(shown);
     await session.send("Runtime.evaluate", { expression: axe });
     const expression = "axe.run(document).then((found) => JSON.stringify(found.violations))";
     const { result } = await session.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
-    for (const { id, impact, nodes } of JSON.parse(result.value)) {
-      if (["serious", "critical"].includes(impact)) faults.push(`${page.url()}: ${id}: ${nodes[0].html}`);
-    }
+    for (const { id, nodes } of JSON.parse(result.value)) faults.push(`${where}: ${id}: ${nodes[0].html}`);
     await session.detach();
+    if (await shown.evaluate(() => document.documentElement.scrollWidth > innerWidth)) faults.push(`${where}: wider than the screen`);
   }
 
-  /** Opens each of them, and examines it. */
+  async function use({ width, colorScheme }) {
+    await page.setViewportSize({ width, height: 800 });
+    await page.emulateMedia({ colorScheme });
+  }
+
+  /** Opens each of them, and examines it on the next of the screens; with `REVOLVE_TEST_ALL_SCREENS`, on all. */
   async function visit(home, paths) {
-    for (const path of paths) {
+    for (const [at, path] of paths.entries()) {
       const answer = await page.goto(home + path);
       if (answer.status() !== 200) faults.push(`${path} answers ${answer.status()}`);
-      await examine();
+      for (const screen of process.env.REVOLVE_TEST_ALL_SCREENS ? SCREENS : [SCREENS[at % SCREENS.length]]) {
+        await use(screen);
+        await examine();
+      }
     }
+    await use(SCREENS[0]);
   }
 
   async function finish() {

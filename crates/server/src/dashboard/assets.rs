@@ -9,12 +9,29 @@ use axum::{
 const KEPT: (HeaderName, &str) = (header::CACHE_CONTROL, "public, max-age=31536000, immutable");
 
 pub(super) async fn style() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "text/css; charset=utf-8"), KEPT], include_str!("assets/style.css"))
+    let sheets = concat!(
+        include_str!("assets/style.css"),
+        include_str!("assets/now.css"),
+        include_str!("assets/pictures.css"),
+        include_str!("assets/history.css"),
+        include_str!("assets/list.css"),
+    );
+    ([(header::CONTENT_TYPE, "text/css; charset=utf-8"), KEPT], sheets)
 }
 
-/// htmx 2.0.11, as its authors publish it (0BSD).
-pub(super) async fn htmx() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8"), KEPT], include_str!("assets/htmx.js"))
+/// One module. `live.js` calls the functions of the files before it.
+pub(super) async fn script() -> impl IntoResponse {
+    let files = concat!(
+        include_str!("assets/morph.js"),
+        include_str!("assets/times.js"),
+        include_str!("assets/live.js"),
+        "{\n",
+        include_str!("assets/controls.js"),
+        "}\n{\n",
+        include_str!("assets/copy.js"),
+        "}\n",
+    );
+    ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8"), KEPT], files)
 }
 
 pub(super) async fn icon() -> impl IntoResponse {

@@ -5,7 +5,7 @@ use maud::html;
 use v1::admin_service_server::AdminService as _;
 
 use super::{
-    components::{badge, table, when},
+    components::{badge, prose, table, when},
     layout::{Page, live, page},
     request::PageRequest,
 };
@@ -20,7 +20,7 @@ pub(super) async fn show(visit: PageRequest) -> Page {
                 (false, false, true) => (Tone::Plain, "has not joined yet"),
                 (false, false, false) => (Tone::Bad, "does not answer"),
             };
-            tr {
+            tr id={ "node-" (member.id) } {
                 th scope="row" { "node " (member.id) @if member.id == it.node { " (this one)" } }
                 td { (badge(tone, state)) }
                 td { @if member.voter { "votes" } @else { "learns" } }
@@ -46,7 +46,7 @@ pub(super) async fn show(visit: PageRequest) -> Page {
             @if it.client_certificate_expires_ms > 0 {
                 dt { "Certificate of this port" } dd { "ends " (when(it.client_certificate_expires_ms, visit.now)) }
             }
-            @for why in &it.unready { dt { "This node is not ready" } dd { (badge(Tone::Bad, why)) } }
+            @for why in &it.unready { dt { "This node" } dd { (badge(Tone::Bad, "not ready")) " " (prose(why)) } }
         }
     };
     page(&visit, "Cluster", &live(&visit, &body))

@@ -1,76 +1,62 @@
-//! The page frame, navigation, live refresh and error pages.
+//! The page frame and error pages.
 
 use axum::{
     extract::Request,
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Redirect, Response},
 };
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 use tonic::Status;
 
+pub(super) use super::live::{live, live_in};
 use super::{
     HOME,
-    changes::Change,
-    components::badge,
-    guarded, login,
-    request::{PageRequest, STAGE},
+    components::prose,
+    findings, guarded,
+    live::{frame_parts, status_line, trouble},
+    login, menu, notice,
+    request::PageRequest,
 };
-use crate::{auth::permission::Action, transport::http::problem::Problem};
-use api::document::Tone;
-
-/// The navigation, in display order.
-const PLACES: [(&str, &str); 14] = [
-    ("/ui", "Overview"),
-    ("/ui/timeline", "Timeline"),
-    ("/ui/credentials", "Credentials"),
-    ("/ui/targets", "Targets"),
-    ("/ui/identities", "Identities"),
-    ("/ui/leases", "Leases"),
-    ("/ui/consumers", "Consumers"),
-    ("/ui/schedules", "Schedules"),
-    ("/ui/rotations", "Rotations"),
-    ("/ui/revocations", "Revocations"),
-    ("/ui/grants", "Break-glass"),
-    ("/ui/findings", "Findings"),
-    ("/ui/cluster", "Cluster"),
-    (AUDIT, "Audit"),
-];
-/// Not everybody may read it.
-const AUDIT: &str = "/ui/audit";
-
-/// Turns off htmx's inline styles and `eval`, which the content security policy forbids.
-const HTMX: &str = r#"{"includeIndicatorStyles":false,"allowEval":false,"selfRequestsOnly":true}"#;
+use crate::transport::http::problem::Problem;
 
 pub(super) type Page = Result<Response, PageError>;
 
 /// A full page with navigation.
 #[expect(clippy::unnecessary_wraps, reason = "every page ends with it")]
 pub(super) fn page(visit: &PageRequest, title: &str, body: &Markup) -> Page {
-    let path = visit.address.split('?').next().unwrap_or(HOME);
-    let is_here = |place: &str| place == path || place != HOME && path.starts_with(&format!("{place}/"));
-    let done = Change::named(visit.asked("done"));
+    let count = findings::count(visit);
+    let content = html! { h1 { (title) } (without_repeated_caption(title, body)) };
+    if visit.renews {
+        return Ok(respond(
+            StatusCode::OK,
+            html! { (frame_parts(visit, count)) div id="content" { (content) } },
+        ));
+    }
+    let (notices, cookies) = notice::take(visit);
     let inner = html! {
-        header {
+        header data-now=(visit.now.0) {
             a.brand href=(HOME) { "Revolve" }
-            nav aria-label="Pages" {
-                @for (place, name) in PLACES.into_iter().filter(|(place, _)| *place != AUDIT || visit.may(Action::ReadAudit)) {
-                    a href=(place) aria-current=[is_here(place).then_some("page")] { (name) }
-                }
-            }
+            (menu::menu(visit, count))
+            (status_line(visit))
             form.me method="post" action="/ui/leave" {
                 span { (visit.caller.principal) " (" (visit.caller.role.as_str()) ")" }
                 button { "Sign out" }
             }
         }
-        main id="main" tabindex="-1" {
-            @if let Some(change) = done {
-                p.done role="status" { (badge(Tone::Good, "done")) " " (change.label()) }
-            }
-            h1 { (title) }
-            (body)
-        }
+        main id="main" tabindex="-1" { (trouble(visit)) (notices) div id="content" { (content) } }
     };
-    Ok(whole(StatusCode::OK, title, &inner))
+    let title = if count == 0 { title.to_owned() } else { format!("({count}) {title}") };
+    let mut response = whole(StatusCode::OK, &title, &inner);
+    for cookie in cookies {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
+    Ok(response)
+}
+
+/// Leaves a caption that repeats the page's title to screen readers.
+fn without_repeated_caption(title: &str, body: &Markup) -> Markup {
+    let title = html! { (title) }.into_string();
+    PreEscaped(body.0.replace(&format!("<caption>{title}"), &format!("<caption class=\"hidden\">{title}")))
 }
 
 /// A page without navigation, for sign-in and errors.
@@ -91,11 +77,10 @@ fn whole(status: StatusCode, title: &str, inner: &Markup) -> Response {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
-                meta name="htmx-config" content=(HTMX);
                 title { (title) " · Revolve" }
                 link rel="stylesheet" href={ "/ui/style.css?" (version) };
                 link rel="icon" href="/ui/icon.svg";
-                script src={ "/ui/htmx.js?" (version) } defer {}
+                script type="module" src={ "/ui/script.js?" (version) } {}
             }
             body {
                 a.skip href="#main" { "Skip to the content" }
@@ -103,6 +88,10 @@ fn whole(status: StatusCode, title: &str, inner: &Markup) -> Response {
             }
         }
     };
+    respond(status, page)
+}
+
+pub(super) fn respond(status: StatusCode, page: Markup) -> Response {
     (status, [(header::CONTENT_TYPE, "text/html; charset=utf-8")], with_marks_shown(&page.into_string()))
         .into_response()
 }
@@ -110,30 +99,6 @@ fn whole(status: StatusCode, title: &str, inner: &Markup) -> Response {
 /// Replaces the characters that hide or reorder text: an approver decides by what a reason looks like.
 fn with_marks_shown(page: &str) -> String {
     page.replace(|c| matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'), "\u{fffd}")
-}
-
-/// Content that refreshes while the page is open. It must not contain forms.
-pub(super) fn live(visit: &PageRequest, body: &Markup) -> Markup {
-    renewed(&visit.address, body)
-}
-
-/// Like [`live`], but reloads the whole page when the stage changes, because its forms depend on the stage.
-pub(super) fn live_in(visit: &PageRequest, stage: &str, body: &Markup) -> Markup {
-    let path = visit.address.split('?').next().unwrap_or(HOME);
-    renewed(&format!("{path}?{STAGE}={stage}"), body)
-}
-
-fn renewed(address: &str, body: &Markup) -> Markup {
-    html! {
-        div id="live" hx-get=(address) hx-trigger="every 2s" hx-select="#live" hx-swap="outerHTML" {
-            (body)
-            noscript { p { small { "Load the page again to see what has changed." } } }
-        }
-    }
-}
-
-pub(super) fn reload_page() -> Response {
-    [("hx-refresh", "true")].into_response()
 }
 
 /// The fallback for paths that match neither a page nor a call.
@@ -165,8 +130,8 @@ impl PageError {
     pub(super) fn into_parts(self) -> (StatusCode, Markup) {
         let (status, problem) = (self.0.status(), self.0.document());
         let explanation = html! {
-            p role="alert" { (problem.detail) }
-            @if !problem.remedy.is_empty() { p { "Next: " (problem.remedy) } }
+            p role="alert" { (prose(&problem.detail)) }
+            @if !problem.remedy.is_empty() { p { "Next: " (prose(&problem.remedy)) } }
         };
         (status, explanation)
     }

@@ -15,7 +15,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use maud::html;
 use secrecy::{ExposeSecret as _, SecretString};
 
-use super::{layout::bare, login};
+use super::{layout::bare, login, notice::Draft};
 use crate::{
     service::context::ServiceContext,
     transport::http::{operation::json, problem::Problem},
@@ -25,29 +25,43 @@ const LASTS: Duration = Duration::from_secs(600);
 /// Most links that wait to be followed.
 const AT_ONCE: usize = 1_000;
 
-/// The tokens behind the links that nobody has followed yet.
+/// What waits at this node for a browser that is signing in.
 #[derive(Default)]
-pub(crate) struct Links(Mutex<HashMap<String, (Instant, SecretString)>>);
+pub(crate) struct Links {
+    /// The tokens behind the links that nobody has followed yet.
+    tokens: Waiting<SecretString>,
+    pub(super) drafts: Waiting<Draft>,
+}
 
-impl Links {
-    /// The code of a new link.
-    fn put(&self, token: SecretString) -> Option<String> {
+/// Values that are handed out once, for a random code.
+pub(super) struct Waiting<T>(Mutex<HashMap<String, (Instant, T)>>);
+
+impl<T> Default for Waiting<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> Waiting<T> {
+    /// The code of the value; `None` if `most` are waiting.
+    pub(super) fn put(&self, value: T, ttl: Duration, most: usize) -> Option<String> {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        waiting.retain(|_, (since, _)| since.elapsed() < LASTS);
-        if waiting.len() >= AT_ONCE {
+        let now = Instant::now();
+        waiting.retain(|_, (until, _)| now < *until);
+        if waiting.len() >= most {
             return None;
         }
         let mut random = [0; 32];
         aws_lc_rs::rand::fill(&mut random).expect("the system's random generator answers");
         let code = BASE64_URL_SAFE_NO_PAD.encode(random);
-        waiting.insert(code.clone(), (Instant::now(), token));
+        waiting.insert(code.clone(), (now + ttl, value));
         Some(code)
     }
 
-    fn take(&self, code: &str) -> Option<SecretString> {
+    pub(super) fn take(&self, code: &str) -> Option<T> {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (since, token) = waiting.remove(code)?;
-        (since.elapsed() < LASTS).then_some(token)
+        let (until, value) = waiting.remove(code)?;
+        (Instant::now() < until).then_some(value)
     }
 }
 
@@ -65,7 +79,7 @@ pub(super) async fn make(
             "send the token of a person",
         ));
     }
-    let Some(code) = context.links.put(token.to_owned().into()) else {
+    let Some(code) = context.links.tokens.put(token.to_owned().into(), LASTS, AT_ONCE) else {
         let why = "too many sign-in links are pending";
         return Err(Problem::new(
             StatusCode::TOO_MANY_REQUESTS,
@@ -84,7 +98,7 @@ pub(super) async fn follow(
     Context(context): Context<Arc<ServiceContext>>,
     Path(code): Path<String>,
 ) -> Response {
-    if let Some(token) = context.links.take(&code)
+    if let Some(token) = context.links.tokens.take(&code)
         && let Ok(cookie) = login::session_cookie(&context, token.expose_secret()).await
     {
         let mut response = login::again(super::HOME);
@@ -104,10 +118,13 @@ mod tests {
 
     #[test]
     fn a_link_works_once() {
-        let links = Links::default();
-        let code = links.put("secret".to_owned().into()).unwrap();
+        let links = Links::default().tokens;
+        let code = links.put("secret".to_owned().into(), LASTS, 1).unwrap();
+        assert!(links.put("too many".to_owned().into(), LASTS, 1).is_none());
         assert!(links.take("another").is_none());
         assert_eq!(links.take(&code).unwrap().expose_secret(), "secret");
         assert!(links.take(&code).is_none());
+        let expired = links.put("secret".to_owned().into(), Duration::ZERO, 1).unwrap();
+        assert!(links.take(&expired).is_none());
     }
 }

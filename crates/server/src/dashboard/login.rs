@@ -12,7 +12,9 @@ use model::{access::token::Role, resource::sign_in::Flow};
 
 use super::{
     HOME,
+    components::prose,
     layout::{Page, bare},
+    notice,
     request::{Form, caller, check_origin, forget, keep, query},
 };
 use crate::service::context::ServiceContext;
@@ -32,7 +34,12 @@ pub(super) fn own(next: &str) -> &str {
 }
 
 pub(super) async fn ask(Context(context): Context<Arc<ServiceContext>>, request: Request) -> Response {
-    form(&context, StatusCode::OK, own(&query(request.uri(), "next")), "")
+    let why = if notice::is_interrupted(&context, request.headers()) {
+        "Your session has ended, so nothing was done. Sign in, and the form comes back filled in."
+    } else {
+        ""
+    };
+    form(&context, StatusCode::OK, own(&query(request.uri(), "next")), why)
 }
 
 pub(super) async fn with_token(Context(context): Context<Arc<ServiceContext>>, request: Request) -> Page {
@@ -60,7 +67,9 @@ pub(super) async fn session_cookie(
 pub(super) async fn leave(Context(context): Context<Arc<ServiceContext>>, request: Request) -> Page {
     check_origin(&request)?;
     let mut response = Redirect::to(PATH).into_response();
-    forget(&context).map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie));
+    for cookie in forget(&context) {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
     Ok(response)
 }
 
@@ -85,7 +94,7 @@ fn form(context: &ServiceContext, status: StatusCode, next: &str, wrong: &str) -
         (format!("/ui/sign-in/{}?{next}", row.name), row.name.to_string())
     });
     let body: Markup = html! {
-        @if !wrong.is_empty() { p role="alert" { (wrong) } }
+        @if !wrong.is_empty() { p role="alert" { (prose(wrong)) } }
         @for (to, name) in providers {
             p { a.button href=(to) { "Sign in with " (name) } }
         }

@@ -16,7 +16,7 @@ use workers::openid::ProviderError;
 use super::{
     layout::{Page, PageError},
     login::{self, own},
-    request::{cookie, query, set},
+    request::{cookie, cookie_name, query, set},
 };
 use crate::{
     auth::person::{self, provider::connect},
@@ -87,7 +87,7 @@ pub(super) async fn go(
         Redirect::to(&format!("{}{sign}{asked}", provider.authorization_endpoint)).into_response();
     let kept = format!("{name}|{verifier}|{}", BASE64_URL_SAFE_NO_PAD.encode(own(&next)));
     // The provider leads back from another site, so this cookie has to come along.
-    let cookie = set(&context, COOKIE, &kept, BACK, "Lax", LASTS);
+    let cookie = set(&context, &cookie_name(&context, COOKIE), &kept, BACK, "Lax", LASTS);
     cookie.map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie));
     Ok(response)
 }
@@ -99,7 +99,7 @@ pub(super) async fn come_back(Context(context): Context<Arc<ServiceContext>>, re
     let again = || {
         PageError::new(StatusCode::BAD_REQUEST, "this sign-in was not begun here, or too long ago".to_owned())
     };
-    let kept = cookie(&parts.headers, COOKIE).ok_or_else(again)?.to_owned();
+    let kept = cookie(&parts.headers, &cookie_name(&context, COOKIE)).ok_or_else(again)?.to_owned();
     let mut kept = kept.splitn(3, '|');
     let (Some(name), Some(verifier), Some(next)) = (kept.next(), kept.next(), kept.next()) else {
         return Err(again());

@@ -1,6 +1,13 @@
 //! Authenticates page requests and parses their forms. The token lives in a cookie that scripts and other sites cannot use.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use axum::{
     body::to_bytes,
@@ -16,7 +23,7 @@ use axum::{
 use model::{State, time::Time};
 use tonic::{Request as Call, metadata::MetadataMap};
 
-use super::{HOME, layout::PageError, login};
+use super::{HOME, layout::PageError, live, login, notice};
 use crate::{
     auth::{
         authenticator::{AUTHENTICATED, Caller},
@@ -26,15 +33,12 @@ use crate::{
     service::{admin, context::ServiceContext},
 };
 
-/// The parameter in which a refresh names the stage that its page was rendered for.
-pub(super) const STAGE: &str = "stage";
+/// The session cookie, before the name of the cluster is added. Earlier releases set it under this name alone.
 const COOKIE: &str = "revolve";
 /// An idle user must sign in again after this long.
 const IDLE: Duration = Duration::from_secs(3_600);
 /// How long a page waits for the newest state. After it, it shows what this node knows.
 const READ_WITHIN: Duration = Duration::from_secs(2);
-/// A header that htmx sends.
-const RENEWS: &str = "hx-request";
 const FORM_BYTES: usize = 64 << 10;
 
 /// An authenticated request for a page.
@@ -46,12 +50,17 @@ pub(super) struct PageRequest {
     pub(super) address: String,
     pub(super) now: Time,
     /// Whether this is a live refresh of an open page.
-    renews: bool,
+    pub(super) renews: bool,
+    /// Whether the page answers a form, so that its address cannot be asked for again.
+    pub(super) is_posted: bool,
+    /// Whether the cluster did not confirm the state that the page shows.
+    is_unconfirmed: AtomicBool,
+    headers: HeaderMap,
     context: Arc<ServiceContext>,
     extensions: Extensions,
 }
 
-pub(super) struct Form(BTreeMap<String, String>);
+pub(super) struct Form(Vec<(String, String)>);
 
 impl PageRequest {
     /// A service request on behalf of the user.
@@ -61,11 +70,6 @@ impl PageRequest {
 
     pub(super) fn may(&self, action: Action) -> bool {
         check_role(self.caller.role, action).is_ok()
-    }
-
-    /// Whether the refreshing page was rendered for another stage, so that its forms are stale.
-    pub(super) fn is_outdated(&self, stage: &str) -> bool {
-        self.renews && !matches!(self.asked(STAGE), known if known.is_empty() || known == stage)
     }
 
     /// A query parameter; empty if it is missing.
@@ -79,8 +83,28 @@ impl PageRequest {
         match tokio::time::timeout(READ_WITHIN, call.current_state()).await {
             Ok(Ok(state)) => Ok(state),
             Ok(Err(error @ CallError::Refused(_))) => Err(call.refuse(&error).into()),
-            Ok(Err(_)) | Err(_) => Ok(call.local_state()),
+            Ok(Err(_)) | Err(_) => {
+                self.is_unconfirmed.store(true, Ordering::Relaxed);
+                Ok(call.local_state())
+            }
         }
+    }
+
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed.load(Ordering::Relaxed)
+    }
+
+    /// What this node knows, without asking the cluster or checking a permission.
+    pub(super) fn local_state(&self) -> Arc<State> {
+        self.context.consensus.local()
+    }
+
+    pub(super) const fn context(&self) -> &Arc<ServiceContext> {
+        &self.context
+    }
+
+    pub(super) fn cookie(&self, name: &str) -> Option<&str> {
+        cookie(&self.headers, name)
     }
 }
 
@@ -98,7 +122,10 @@ impl FromRequestParts<Arc<ServiceContext>> for PageRequest {
             query: serde_urlencoded::from_str(query).unwrap_or_default(),
             address: address(parts),
             now: context.consensus.now(),
-            renews: parts.headers.contains_key(RENEWS),
+            renews: parts.headers.contains_key(live::SHOWN),
+            is_posted: parts.method == Method::POST,
+            is_unconfirmed: AtomicBool::new(false),
+            headers: parts.headers.clone(),
             context: Arc::clone(context),
             extensions: parts.extensions.clone(),
         })
@@ -123,7 +150,12 @@ impl Form {
 
     /// The value of a field; empty where there is none.
     pub(super) fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", |value| value.trim())
+        self.all(name).pop().unwrap_or_default()
+    }
+
+    /// The values of a repeated field.
+    pub(super) fn all(&self, name: &str) -> Vec<&str> {
+        self.fields().filter(|(field, _)| *field == name).map(|(_, value)| value.trim()).collect()
     }
 }
 
@@ -136,30 +168,37 @@ pub(super) async fn require_sign_in(
     if let Err(trouble) = check_origin(&request) {
         return trouble.into_response();
     }
-    let token = cookie(request.headers(), COOKIE).unwrap_or_default().to_owned();
-    let renews = request.headers().contains_key(RENEWS);
-    match caller(&context, &token).await {
-        Ok(caller) => {
-            let is_read = request.method() == Method::GET && !renews;
-            let mut response = AUTHENTICATED.scope(Ok(caller), next.run(request)).await;
-            if is_read && let Some(cookie) = keep(&context, &token) {
-                response.headers_mut().append(header::SET_COOKIE, cookie);
-            }
-            response
-        }
-        Err(_) => {
-            let (parts, _) = request.into_parts();
-            if token.is_empty() && said(&parts.headers, "sec-fetch-site") == Some("cross-site") {
-                // Browsers withhold the cookie after a cross-site navigation, but send it when this page redirects.
-                return login::again(&address(&parts));
-            }
-            let enter = login::address(&address(&parts));
-            match renews {
-                true => (StatusCode::UNAUTHORIZED, [("hx-redirect", enter)]).into_response(),
-                false => Redirect::to(&enter).into_response(),
-            }
-        }
+    let (headers, is_posted) = (request.headers().clone(), request.method() == Method::POST);
+    if headers.contains_key("hx-request") {
+        // A page of an earlier release is still open, and its script loads it again.
+        return [("hx-refresh", "true")].into_response();
     }
+    let token = cookie(&headers, &cookie_name(&context, COOKIE))
+        .or_else(|| cookie(&headers, COOKIE))
+        .unwrap_or_default();
+    let renews = headers.contains_key(live::SHOWN);
+    let Ok(caller) = caller(&context, token).await else {
+        if is_posted {
+            return notice::interrupt(&context, request).await;
+        }
+        let address = address(&request.into_parts().0);
+        return if renews {
+            StatusCode::UNAUTHORIZED.into_response()
+        } else if token.is_empty() && said(&headers, "sec-fetch-site") == Some("cross-site") {
+            // Browsers withhold the cookie after a cross-site navigation, but send it when this page redirects.
+            login::again(&address)
+        } else {
+            Redirect::to(&login::address(&address)).into_response()
+        };
+    };
+    let mut response = AUTHENTICATED.scope(Ok(caller), next.run(request)).await;
+    let cookie = match (is_posted, renews) {
+        (true, _) => notice::accepted(&context, &response),
+        (false, false) => keep(&context, token),
+        (false, true) => None,
+    };
+    cookie.map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie));
+    live::deliver(&headers, context.consensus.now(), response).await
 }
 
 pub(super) async fn caller(context: &ServiceContext, token: &str) -> Result<Caller, CallError> {
@@ -188,7 +227,7 @@ pub(super) fn check_origin(request: &Request) -> Result<(), PageError> {
     Err(PageError::new(StatusCode::FORBIDDEN, "this was not sent from a page of this cluster".to_owned()))
 }
 
-fn said<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(super) fn said<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
@@ -210,13 +249,19 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
         .find_map(|(key, value)| (key == name).then_some(value))
 }
 
-/// The session cookie; `None` if the token is not a valid cookie value.
-pub(super) fn keep(context: &ServiceContext, token: &str) -> Option<HeaderValue> {
-    is_plain(token).then(|| set(context, COOKIE, token, HOME, "Strict", IDLE))?
+/// Browsers share cookies between the ports of a host, so each cluster has names of its own.
+pub(super) fn cookie_name(context: &ServiceContext, name: &str) -> String {
+    format!("{name}-{:x}", context.consensus.local().founded().0)
 }
 
-pub(super) fn forget(context: &ServiceContext) -> Option<HeaderValue> {
-    set(context, COOKIE, "", HOME, "Strict", Duration::ZERO)
+/// The session cookie; `None` if the token is not a valid cookie value.
+pub(super) fn keep(context: &ServiceContext, token: &str) -> Option<HeaderValue> {
+    is_plain(token).then(|| set(context, &cookie_name(context, COOKIE), token, HOME, "Strict", IDLE))?
+}
+
+pub(super) fn forget(context: &ServiceContext) -> Vec<HeaderValue> {
+    let names = [cookie_name(context, COOKIE), COOKIE.to_owned()];
+    names.iter().filter_map(|name| set(context, name, "", HOME, "Strict", Duration::ZERO)).collect()
 }
 
 pub(super) fn set(

@@ -1,0 +1,41 @@
+// Keys, the menu, and a form that comes back after signing in.
+
+const more = document.querySelector("details#more");
+
+document.addEventListener("keydown", (event) => {
+  if (event.key === "Escape" && more?.hasAttribute("open")) {
+    more.removeAttribute("open");
+    more.querySelector("summary")?.focus();
+  }
+  const isTyping = event.target instanceof Element && event.target.matches("input:not([type=checkbox]), textarea, select");
+  const search = document.getElementById("search");
+  if (event.key !== "/" || isTyping || event.ctrlKey || event.metaKey || event.altKey || !search) return;
+  event.preventDefault();
+  search.focus();
+});
+
+for (const kind of ["click", "focusin"]) {
+  document.addEventListener(kind, ({ target }) => target instanceof Node && !more?.contains(target) && more?.removeAttribute("open"));
+}
+
+/** Moves the values into the form that they were typed in. @param {HTMLFormElement} draft */
+function restore(draft) {
+  const values = new FormData(draft);
+  const inputs = (/** @type {HTMLFormElement} */ form) => /** @type {HTMLInputElement[]} */ ([...form.elements]);
+  const fits = (/** @type {HTMLFormElement} */ form) =>
+    form.getAttribute("action") === draft.getAttribute("action") &&
+    inputs(form).every((it) => it.type !== "hidden" || values.getAll(it.name).includes(it.value)) &&
+    [...values].every(([name, value]) => inputs(form).some((it) => it.name === name && (!["hidden", "checkbox", "radio"].includes(it.type) || it.value === value)));
+  const form = [...document.forms].find((it) => it !== draft && fits(it));
+  if (!form) return;
+  for (const input of inputs(form).filter((it) => values.has(it.name) && !["hidden", "submit"].includes(it.type))) {
+    if (["checkbox", "radio"].includes(input.type)) input.checked = values.getAll(input.name).includes(input.value);
+    else input.value = String(values.get(input.name));
+  }
+  for (let part = form.closest("details"); part; part = part.parentElement?.closest("details") ?? null) part.open = true;
+  draft.remove();
+  inputs(form).find((it) => it.type !== "hidden")?.focus();
+}
+
+const draft = document.querySelector("#draft form");
+if (draft instanceof HTMLFormElement) restore(draft);
