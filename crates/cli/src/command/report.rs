@@ -2,7 +2,8 @@
 
 use api::document::Date;
 use clap::{Subcommand, builder::PossibleValuesParser};
-use model::time::{Span, Time};
+use model::time::Time;
+use server::evidence::USUAL_PERIOD;
 
 use super::text;
 use crate::{
@@ -10,9 +11,6 @@ use crate::{
     exit::{Exit, Outcome},
     report::{Controls, FRAMEWORKS, evidence, measures},
 };
-
-/// Default evidence period.
-const USUAL: Span = Span::days(90);
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -41,7 +39,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
             app.output.screen(&Controls::new(framework.as_deref(), &measured))?;
         }
         Verb::Evidence { identity, from } => {
-            let from = from.map_or(Time(now.0.saturating_sub(USUAL.0)), |from| Time(from.0));
+            let from = from.map_or(Time(now.0.saturating_sub(USUAL_PERIOD.0)), |from| Time(from.0));
             app.output.screen(&evidence::gather(&client, &identity, from, now).await?)?;
         }
     }

@@ -1,121 +1,58 @@
-//! All that is on record of one identity, in one document for an auditor.
-
-use std::collections::BTreeSet;
+//! Gathers the evidence of one identity from the cluster, and lays it out.
 
 use api::{
-    document::{AuditChain, AuditRecord, Finding, Lease, Resource, Revocation, Rotation, Timestamp},
+    document::{AuditRecord, Resource},
     resource::Kind,
     v1,
 };
 use client::Client;
-use serde::Serialize;
+use model::time::Time;
+use server::evidence::{Evidence, Sources};
 
-use super::legacy;
 use crate::{
     command::list,
     exit::CommandError,
     output::{Output, Screen, when},
 };
-use model::time::Time;
 
 /// Maximum number of rows scanned per kind.
 const LOOKED_AT: u32 = 1_000;
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Evidence {
-    made: Timestamp,
-    from: Timestamp,
-    identity: Resource,
-    credentials: Vec<Resource>,
-    /// Those of them that no schedule rotates, each in a sentence
-    legacy_keys: Vec<String>,
-    templates: Vec<Resource>,
-    rotations: Vec<Rotation>,
-    revocations: Vec<Revocation>,
-    leases: Vec<Lease>,
-    findings: Vec<Finding>,
-    /// What the audit log says of all of these
-    records: Vec<AuditRecord>,
-    /// Whether the log is whole
-    chain: AuditChain,
-}
 
 pub async fn gather(client: &Client, name: &str, from: Time, now: Time) -> Result<Evidence, CommandError> {
     let request = v1::GetResourceRequest { kind: v1::ResourceKind::Identity.into(), name: name.to_owned() };
     let identity = client.resource(request).await?.resource;
     let identity =
         identity.as_ref().and_then(Resource::of).ok_or_else(crate::command::resource::unknown_answer)?;
-    let shown = |all: &[v1::Resource]| all.iter().filter_map(Resource::of).collect::<Vec<_>>();
     let mut credentials = list::all(client, Kind::Credential).await?;
     credentials
         .retain(|it| matches!(&it.kind, Some(v1::resource::Kind::Credential(it)) if it.identity == name));
-    let mut templates = list::all(client, Kind::LeaseTemplate).await?;
-    templates.retain(|it| matches!(&it.kind, Some(v1::resource::Kind::LeaseTemplate(it)) if it.identities.iter().any(|one| one == name)));
-    let names: BTreeSet<String> = credentials.iter().filter_map(|it| Some(it.key()?.1.to_owned())).collect();
-
     let mut rotations = Vec::new();
-    for credential in &names {
-        let request = v1::ListRotationsRequest {
-            credential: credential.clone(),
-            limit: LOOKED_AT,
-            ..Default::default()
-        };
-        rotations.extend(client.rotations(request).await?.rotations.iter().map(Rotation::from));
+    for (_, credential) in credentials.iter().filter_map(v1::Resource::key) {
+        let credential = credential.to_owned();
+        let request = v1::ListRotationsRequest { credential, limit: LOOKED_AT, ..Default::default() };
+        rotations.extend(client.rotations(request).await?.rotations);
     }
     let leases = v1::ListLeasesRequest { limit: LOOKED_AT, ..Default::default() };
-    let leases = client.list_leases(leases).await?.leases;
-    let leases: Vec<Lease> = leases.iter().filter(|it| it.identity == name).map(Lease::from).collect();
-    let found = client.list_findings(v1::ListFindingsRequest::default()).await?.findings;
-    let revocations =
-        client.revocations(v1::ListRevocationsRequest { limit: LOOKED_AT, ..Default::default() }).await?;
-
-    let mut about: BTreeSet<String> = names.iter().map(|name| format!("credential/{name}")).collect();
-    about.insert(format!("identity/{name}"));
-    about.extend(leases.iter().flat_map(|it| {
-        [format!("lease/{}", it.id), format!("grant/{}", it.id), format!("task/{}", it.task)]
-    }));
-    about.extend(rotations.iter().map(|it| format!("rotation/{}", it.id)));
-    about.extend(templates.iter().filter_map(|it| Some(format!("template/{}", it.key()?.1))));
-    let is_about = |subject: &str| {
-        let mut rests = about.iter().filter_map(|it| subject.strip_prefix(it.as_str()));
-        rests.any(|rest| rest.is_empty() || rest.starts_with(['@', '/']))
-    };
-    let records = records(client, from, |it| is_about(&it.object) || it.actor == name).await?;
-    Ok(Evidence {
-        made: Timestamp(now.0),
-        from: Timestamp(from.0),
+    let revocations = v1::ListRevocationsRequest { limit: LOOKED_AT, ..Default::default() };
+    let sources = Sources {
         identity,
-        credentials: shown(&credentials),
-        legacy_keys: legacy::of_resources(client, &credentials, &found).await?,
-        templates: shown(&templates),
+        credentials,
         rotations,
-        revocations: revocations
-            .revocations
-            .iter()
-            .map(Revocation::from)
-            .filter(|it| is_about(&it.subject.replace("version/", "credential/")))
-            .collect(),
-        leases,
-        findings: found.iter().filter(|it| is_about(&it.object)).map(Finding::from).collect(),
-        records,
-        chain: AuditChain::from(&client.verify_audit(v1::VerifyAuditRequest {}).await?),
-    })
-}
-
-async fn records(
-    client: &Client,
-    from: Time,
-    is_wanted: impl Fn(&AuditRecord) -> bool,
-) -> Result<Vec<AuditRecord>, CommandError> {
+        schedules: list::all(client, Kind::Schedule).await?,
+        templates: list::all(client, Kind::LeaseTemplate).await?,
+        revocations: client.revocations(revocations).await?.revocations,
+        leases: client.list_leases(leases).await?.leases,
+        findings: client.list_findings(v1::ListFindingsRequest::default()).await?.findings,
+        chain: client.verify_audit(v1::VerifyAuditRequest {}).await?,
+    };
+    let mut evidence = Evidence::new(sources, from, now);
     let request = v1::WatchAuditRequest { after_sequence: 0, last: 0, follow: false };
     let mut stream = client.watch_audit(request).await?;
-    let mut found = Vec::new();
     while let Some(answer) = stream.message().await.map_err(|status| client::Error::of_stream(&status))? {
-        let record = answer.record.as_ref().map(AuditRecord::from);
-        found.extend(record.filter(|it| it.at.0 >= from.0 && is_wanted(it)));
+        let record = answer.record.filter(|it| evidence.covers(Time(it.at_ms), &it.actor, &it.object));
+        evidence.records.extend(record.as_ref().map(AuditRecord::from));
     }
-    Ok(found)
+    Ok(evidence)
 }
 
 impl Screen for Evidence {

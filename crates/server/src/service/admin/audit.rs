@@ -36,7 +36,7 @@ pub(super) async fn watch(
     Ok(())
 }
 
-pub(super) async fn verify(
+pub(crate) async fn verify(
     call: &Call,
     _: v1::VerifyAuditRequest,
 ) -> Result<v1::VerifyAuditResponse, CallError> {

@@ -1,0 +1,140 @@
+//! All that is on record of one identity, in one document for an auditor. The command line and the dashboard both make it from here.
+
+pub mod legacy;
+
+use std::collections::BTreeSet;
+
+use api::{
+    document::{AuditChain, AuditRecord, Finding, Lease, Resource, Revocation, Rotation, Timestamp},
+    v1::{self, resource::Kind as Wire},
+};
+use model::time::{Span, Time};
+use serde::Serialize;
+
+/// How far back the records go when nobody says.
+pub const USUAL_PERIOD: Span = Span::days(90);
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Evidence {
+    pub made: Timestamp,
+    pub from: Timestamp,
+    pub identity: Resource,
+    pub credentials: Vec<Resource>,
+    /// Those of them that no schedule rotates, each in a sentence
+    pub legacy_keys: Vec<String>,
+    pub templates: Vec<Resource>,
+    pub rotations: Vec<Rotation>,
+    pub revocations: Vec<Revocation>,
+    pub leases: Vec<Lease>,
+    pub findings: Vec<Finding>,
+    /// What the audit log says of all of these
+    pub records: Vec<AuditRecord>,
+    /// Whether the log is whole
+    pub chain: AuditChain,
+    #[serde(skip)]
+    objects: Objects,
+}
+
+/// What evidence is made of. `credentials` and `rotations` are those of the identity; the other lists may hold more.
+pub struct Sources {
+    pub identity: Resource,
+    pub credentials: Vec<v1::Resource>,
+    pub rotations: Vec<v1::Rotation>,
+    pub schedules: Vec<v1::Resource>,
+    pub templates: Vec<v1::Resource>,
+    pub revocations: Vec<v1::Revocation>,
+    pub leases: Vec<v1::Lease>,
+    pub findings: Vec<v1::Finding>,
+    pub chain: v1::VerifyAuditResponse,
+}
+
+impl Evidence {
+    /// It has no records yet: add those that it [covers](Self::covers).
+    #[must_use]
+    pub fn new(mut sources: Sources, from: Time, now: Time) -> Self {
+        let name = sources.identity.metadata.name.clone();
+        sources
+            .templates
+            .retain(|it| matches!(&it.kind, Some(Wire::LeaseTemplate(it)) if it.identities.contains(&name)));
+        sources.leases.retain(|it| it.identity == name);
+        let names: BTreeSet<&str> = sources.credentials.iter().filter_map(|it| Some(it.key()?.1)).collect();
+        let schedules = sources.schedules.iter().filter_map(|it| match &it.kind {
+            Some(Wire::Schedule(it)) if names.contains(it.credential.as_str()) => Some(it),
+            _ => None,
+        });
+        let scheduled = schedules.clone().map(|it| it.credential.clone()).collect();
+
+        let mut objects = Objects(BTreeSet::from([format!("identity/{name}")]));
+        objects.add("credential", &names);
+        objects.add("version", &names);
+        objects.add("schedule", schedules.map(|it| &it.name));
+        objects.add("rotation", sources.rotations.iter().map(|it| &it.id));
+        objects.add("template", sources.templates.iter().filter_map(|it| Some(it.key()?.1)));
+        objects.add("lease", sources.leases.iter().map(|it| &it.id));
+        objects.add("grant", sources.leases.iter().map(|it| &it.id));
+        objects.add("task", sources.leases.iter().map(|it| &it.task));
+        sources.revocations.retain(|it| objects.contains(&it.subject));
+        objects.add("revocation", sources.revocations.iter().map(|it| &it.id));
+
+        let shown = |all: &[v1::Resource]| all.iter().filter_map(Resource::of).collect();
+        let findings = sources.findings.iter().filter(|it| objects.contains(&it.object));
+        Self {
+            made: Timestamp(now.0),
+            from: Timestamp(from.0),
+            credentials: shown(&sources.credentials),
+            legacy_keys: legacy::sentences(&sources.credentials, &scheduled, &sources.findings),
+            templates: shown(&sources.templates),
+            rotations: sources.rotations.iter().map(Rotation::from).collect(),
+            revocations: sources.revocations.iter().map(Revocation::from).collect(),
+            leases: sources.leases.iter().map(Lease::from).collect(),
+            findings: findings.map(Finding::from).collect(),
+            records: Vec::new(),
+            chain: AuditChain::from(&sources.chain),
+            identity: sources.identity,
+            objects,
+        }
+    }
+
+    /// Whether a record of the audit log belongs in it.
+    #[must_use]
+    pub fn covers(&self, at: Time, principal: &str, object: &str) -> bool {
+        at.0 >= self.from.0 && (principal == self.identity.metadata.name || self.objects.contains(object))
+    }
+}
+
+/// Objects as the audit log names them.
+#[derive(Debug)]
+struct Objects(BTreeSet<String>);
+
+impl Objects {
+    fn add(&mut self, kind: &str, names: impl IntoIterator<Item = impl AsRef<str>>) {
+        self.0.extend(names.into_iter().map(|name| format!("{kind}/{}", name.as_ref())));
+    }
+
+    /// Also true of a part of one, such as `version/db@3`, and of a list that names one.
+    fn contains(&self, object: &str) -> bool {
+        if let Some(list) = object.strip_prefix("credentials/") {
+            let mut names = list.split(' ').next().unwrap_or_default().split(',');
+            return names.any(|name| self.0.contains(&format!("credential/{name}")));
+        }
+        let mut wholes = object.match_indices(['@', '/']).map(|(at, _)| &object[..at]);
+        self.0.contains(object) || wholes.any(|whole| self.0.contains(whole))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_and_lists_belong_to_an_object_and_longer_names_do_not() {
+        let objects = Objects(["credential/db", "version/db"].map(str::to_owned).into());
+        for own in ["credential/db", "credential/db/use", "version/db@3", "credentials/a,db and 2 more"] {
+            assert!(objects.contains(own), "{own}");
+        }
+        for other in ["credential/db2", "target/db", "version/db2@3", "credentials/a,db2", ""] {
+            assert!(!objects.contains(other), "{other}");
+        }
+    }
+}
