@@ -1,7 +1,12 @@
 //! The dashboard's forms and their handlers. Each makes the same call as the CLI, requires the same reason and is audited the same way.
 
+mod many;
+mod offer;
+mod refusal;
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use api::{
-    FieldError,
     document::{Span, Tone},
     resource::Kind,
     v1,
@@ -12,14 +17,27 @@ use axum::{
     response::{IntoResponse as _, Redirect},
 };
 use maud::{Markup, html};
+use model::feed::event::ReasonCode;
 use v1::{admin_service_server::AdminService as _, revocation_subject::Subject};
 
 use super::{
-    components::{badge, field, resource, table},
+    HOME,
+    components::{badge, field, prose, resource, table},
     layout::{Page, PageError, page},
     request::{Form, PageRequest},
 };
-use crate::auth::permission::Action;
+use crate::{auth::permission::Action, transport::http::problem::Problem};
+
+pub(super) use many::{MOST_AT_ONCE, for_ticked, many, report};
+pub(super) use offer::{is_offered, is_within_limits};
+
+/// The reasons for a revocation that people choose from.
+const CODES: [ReasonCode; 4] = [
+    ReasonCode::KeyCompromise,
+    ReasonCode::CessationOfOperation,
+    ReasonCode::AffiliationChanged,
+    ReasonCode::Hold,
+];
 
 macro_rules! changes {
     ($($change:ident = $path:literal, $label:literal, $action:ident, $asks:expr;)*) => {
@@ -63,7 +81,7 @@ changes! {
     Check = "check", "Check what is missing", Check, None;
     Abort = "abort", "Roll back", ControlRotation, REASON;
     Retry = "retry", "Retry", ControlRotation, None;
-    Confirm = "confirm", "Confirm", ControlRotation, Some("What you verified");
+    Confirm = "confirm", "Confirm", ControlRotation, Some("What you verified (never the secret)");
     Revoke = "revoke", "Revoke", Revoke, REASON;
     Lift = "lift", "Lift the hold", Revoke, REASON;
     Waive = "waive", "Waive acknowledgement", WaiveReceipt, REASON;
@@ -80,19 +98,43 @@ changes! {
     Unlock = "unlock", "Unlock", ManageIdentity, REASON;
 }
 
-/// The form for changing `name`, if the user's role allows it. `more` holds extra fields.
+impl Change {
+    /// Whether it ends logins for good, and so asks for more than a reason.
+    const fn is_guarded(self) -> bool {
+        matches!(self, Self::Revoke | Self::Lock)
+    }
+
+    /// The others need something of their own for each object, such as a look at it.
+    const fn is_for_many(self) -> bool {
+        !matches!(self, Self::Check | Self::Confirm | Self::Waive | Self::Ask | Self::Approve | Self::Review)
+    }
+}
+
+/// The form for changing `name`; empty if the change cannot work, or not for this user. `more` holds extra fields.
 pub(super) fn form(visit: &PageRequest, change: Change, name: &str, more: &Markup) -> Markup {
-    let id = format!("{}-{name}", change.path());
+    let state = visit.local_state();
+    if !is_offered(visit, &state, change, name) {
+        return html! {};
+    }
+    if let Some(hand_over) = offer::hand_over(&state, name).filter(|_| change == Change::Confirm) {
+        return hand_over;
+    }
+    let mut id = format!("{}-{name}", change.path());
+    if change == Change::Waive {
+        // A consumer has one such form for each event.
+        let mut hasher = DefaultHasher::new();
+        more.0.hash(&mut hasher);
+        id = format!("{id}-{:x}", hasher.finish());
+    }
     html! {
-        @if visit.may(change.action()) {
-            form.change method="post" action={ "/ui/do/" (change.path()) } {
-                input type="hidden" name="name" value=(name);
-                (more)
-                @if let Some(asks) = change.asks() {
-                    (field(&id, asks, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
-                }
-                button { (change.label()) }
+        form.change.asks[change.asks().is_some()] id={ "form-" (id) } method="post" action={ "/ui/do/" (change.path()) } {
+            input type="hidden" name="name" value=(name);
+            (more)
+            (warning(change, name, ""))
+            @if let Some(asks) = change.asks() {
+                (field(&id, asks, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
             }
+            button { (change.label()) }
         }
     }
 }
@@ -102,50 +144,69 @@ pub(super) fn button(visit: &PageRequest, change: Change, name: &str) -> Markup 
     form(visit, change, name, &html! {})
 }
 
+/// A form that is folded away until it is wanted.
+pub(super) fn guarded(visit: &PageRequest, change: Change, name: &str, summary: &str) -> Markup {
+    let form = button(visit, change, name);
+    html! {
+        @if !form.0.is_empty() { details.guarded id={ "guarded-" (change.path()) } { summary { (summary) } (form) } }
+    }
+}
+
+/// What a guarded change does, and the field in which `word` must be typed. Empty for other changes.
+fn warning(change: Change, word: &str, code: &str) -> Markup {
+    let (codes, sure) = (format!("code-{word}"), format!("sure-{word}"));
+    html! {
+        @if change == Change::Revoke {
+            p {
+                "Revolve notifies the consumers and ends the logins. With " code { "hold" } " a login keeps working, but nobody can \
+                 read it until somebody lifts the hold."
+            }
+            (field(&codes, "Kind of revocation", &html! {
+                select id=(codes) name="code" { @for it in CODES { option selected[it.as_str() == code] { (it.as_str()) } } }
+            }))
+        }
+        @if change == Change::Lock {
+            p { "Revolve revokes every credential and ends every lease. Unlocking makes new values; the old ones stay dead." }
+        }
+        @if change.is_guarded() {
+            (field(&sure, &format!("Type {word} to confirm"), &html! { input id=(sure) name="sure" required autocomplete="off"; }))
+        }
+    }
+}
+
 /// Applies a change and shows the affected object.
 pub(super) async fn make(visit: PageRequest, Path(what): Path<String>, form: Form) -> Page {
     let change = Change::named(&what).ok_or_else(|| PageError::unknown("change", &what))?;
+    if !form.get("many").is_empty() {
+        return many::make(visit, change, form).await;
+    }
     if change == Change::Check {
         return check(&visit, &form).await;
     }
-    match commit(&visit, change, &form).await {
-        Ok(seen) => Ok(Redirect::to(&format!("{seen}?done={}", change.path())).into_response()),
-        Err(trouble) => again(&visit, change, &form, trouble),
+    let name = form.get("name");
+    if change.is_guarded() && form.get("sure") != name {
+        let why = format!("type `{name}` to confirm: nothing was revoked");
+        return refusal::show(&visit, change, &form, mistake(why));
     }
-}
-
-/// Shows a refused form again with its values, so that the user can correct it.
-fn again(visit: &PageRequest, change: Change, form: &Form, trouble: PageError) -> Page {
-    let (status, explanation) = trouble.into_parts();
-    let body = html! {
-        (explanation)
-        form.again method="post" action={ "/ui/do/" (change.path()) } {
-            @for (name, value) in form.fields() {
-                @match label(change, name) {
-                    Some(label) => (field(name, label, &html! { input id=(name) name=(name) value=(value) required; })),
-                    None => input type="hidden" name=(name) value=(value);,
-                }
-            }
-            button { (change.label()) }
+    match commit(&visit, change, name, &form).await {
+        Ok(seen) => {
+            let seen = back(&form).and_then(|back| back.split('?').next()).unwrap_or(&seen);
+            Ok(Redirect::to(&format!("{seen}?done={}", change.path())).into_response())
         }
-        p { a href={ "/ui/" (place(change, form.get("name"))) } { "Cancel" } }
-    };
-    let mut page = page(visit, "That did not work", &body)?;
-    *page.status_mut() = status;
-    Ok(page)
+        Err(problem) => refusal::show(&visit, change, &form, problem),
+    }
 }
 
-/// `None` for hidden fields.
-fn label(change: Change, name: &str) -> Option<&'static str> {
-    match name {
-        "text" => change.asks(),
-        "sure" => Some("Type its name to confirm"),
-        "code" => Some("Reason"),
-        "login" => Some("Target and role"),
-        "duration" => Some("Duration"),
-        "ticket" => Some("Ticket"),
-        _ => None,
-    }
+/// The page that the form came from, if it names one of the dashboard.
+fn back(form: &Form) -> Option<&str> {
+    let back = form.get("back");
+    let rest = back.strip_prefix(HOME)?;
+    let is_plain = rest.bytes().all(|byte| byte.is_ascii_graphic());
+    (is_plain && (rest.is_empty() || rest.starts_with(['/', '?']))).then_some(back)
+}
+
+fn mistake(why: String) -> Problem {
+    Problem::new(StatusCode::BAD_REQUEST, "", why, "")
 }
 
 /// Calls the service as the signed-in user.
@@ -156,8 +217,7 @@ macro_rules! send {
 }
 
 /// Returns the page that shows the result.
-async fn commit(visit: &PageRequest, change: Change, form: &Form) -> Result<String, PageError> {
-    let name = form.get("name");
+async fn commit(visit: &PageRequest, change: Change, name: &str, form: &Form) -> Result<String, Problem> {
     match change {
         Change::Trigger => {
             let started = send!(visit.trigger_schedule(v1::TriggerScheduleRequest { name: name.to_owned() }));
@@ -169,7 +229,7 @@ async fn commit(visit: &PageRequest, change: Change, form: &Form) -> Result<Stri
         Change::Revoke => {
             return Ok(format!(
                 "/ui/revocations/{}",
-                send!(visit.create_revocation(revocation(form)?)).into_inner().id
+                send!(visit.create_revocation(revocation(name, form))).into_inner().id
             ));
         }
         Change::Pause
@@ -191,12 +251,13 @@ async fn commit(visit: &PageRequest, change: Change, form: &Form) -> Result<Stri
         | Change::Lock
         | Change::Unlock => {}
     }
-    order(visit, change, form).await?;
-    Ok(format!("/ui/{}", place(change, name)))
+    order(visit, change, name, form).await?;
+    Ok(place(change, name))
 }
 
+/// The page of the object.
 fn place(change: Change, name: &str) -> String {
-    match change {
+    let page = match change {
         Change::Ask => "grants".to_owned(),
         Change::Revoke => format!("credentials/{name}"),
         Change::EndLease => "leases".to_owned(),
@@ -209,12 +270,13 @@ fn place(change: Change, name: &str) -> String {
             format!("grants/{name}")
         }
         Change::Lock | Change::Unlock => format!("identities/{name}"),
-    }
+    };
+    format!("{HOME}/{page}")
 }
 
 /// Applies a change whose result appears on the same page.
-async fn order(visit: &PageRequest, change: Change, form: &Form) -> Result<(), PageError> {
-    let (name, text) = (form.get("name").to_owned(), form.get("text").to_owned());
+async fn order(visit: &PageRequest, change: Change, name: &str, form: &Form) -> Result<(), Problem> {
+    let (name, text) = (name.to_owned(), form.get("text").to_owned());
     let (id, reason) = (name.clone(), text.clone());
     match change {
         Change::Pause => {
@@ -233,7 +295,10 @@ async fn order(visit: &PageRequest, change: Change, form: &Form) -> Result<(), P
             drop(send!(visit.waive_receipt(waiver)));
         }
         Change::Wake => {
-            let after_revision = number(form, "after")?;
+            let after_revision = match form.get("after") {
+                "" => before_outstanding(visit, &name),
+                _ => number(form, "after")?,
+            };
             drop(send!(visit.replay_consumer(v1::ReplayConsumerRequest { name, after_revision })));
         }
         Change::Approve => drop(send!(visit.approve_grant(v1::ApproveGrantRequest { id }))),
@@ -254,16 +319,23 @@ async fn order(visit: &PageRequest, change: Change, form: &Form) -> Result<(), P
     Ok(())
 }
 
-fn number(form: &Form, field: &str) -> Result<u64, FieldError> {
-    form.get(field).parse().map_err(|_| FieldError::new(field.to_owned(), "is not a number"))
+/// The revision after which a consumer has something left to do.
+fn before_outstanding(visit: &PageRequest, name: &str) -> u64 {
+    let state = visit.local_state();
+    let row = name.parse().ok().and_then(|name| state.consumers().get(&name));
+    let oldest = row.and_then(|row| state.outstanding_of(row).next());
+    oldest.map_or(state.revision(), |event| event.revision - 1)
 }
 
-fn wanted(form: &Form) -> Result<v1::RequestGrantRequest, PageError> {
+fn number(form: &Form, field: &str) -> Result<u64, Problem> {
+    form.get(field).parse().map_err(|_| mistake(format!("`{field}` is not a number")))
+}
+
+fn wanted(form: &Form) -> Result<v1::RequestGrantRequest, Problem> {
     // A role is chosen together with its target.
     let (target, role) = form.get("login").split_once('/').unwrap_or((form.get("login"), ""));
     let unread = || format!("`{}` is not a valid duration: write it like 30m or 2h", form.get("duration"));
-    let lasts = Span::parse_nonzero(form.get("duration"))
-        .map_err(|_| PageError::new(StatusCode::BAD_REQUEST, unread()))?;
+    let lasts = Span::parse_nonzero(form.get("duration")).map_err(|_| mistake(unread()))?;
     Ok(v1::RequestGrantRequest {
         target: target.to_owned(),
         role: role.to_owned(),
@@ -273,18 +345,13 @@ fn wanted(form: &Form) -> Result<v1::RequestGrantRequest, PageError> {
     })
 }
 
-fn revocation(form: &Form) -> Result<v1::CreateRevocationRequest, PageError> {
-    let name = form.get("name").to_owned();
-    if form.get("sure") != name {
-        let why = format!("type `{name}` to confirm: nothing was revoked");
-        return Err(PageError::new(StatusCode::BAD_REQUEST, why));
-    }
-    Ok(v1::CreateRevocationRequest {
-        subject: Some(v1::RevocationSubject { subject: Some(Subject::Credential(name)) }),
+fn revocation(name: &str, form: &Form) -> v1::CreateRevocationRequest {
+    v1::CreateRevocationRequest {
+        subject: Some(v1::RevocationSubject { subject: Some(Subject::Credential(name.to_owned())) }),
         reason_code: form.get("code").to_owned(),
         reason: form.get("text").to_owned(),
         ack_within_ms: 0,
-    })
+    }
 }
 
 async fn check(visit: &PageRequest, form: &Form) -> Page {
@@ -301,7 +368,7 @@ async fn check(visit: &PageRequest, form: &Form) -> Page {
         @if found.is_empty() && away == 0 { p { "Nothing is missing: " (resource(kind, name)) " is ready." } }
         @else if found.is_empty() { p { "Nothing is missing where " (resource(kind, name)) " answers; " (away) " of its places do not." } }
         @else {
-            ul { @for it in &found { li { (it.what) @if !it.mend.is_empty() { ". Run: " code { (it.mend) } } } } }
+            ul { @for it in &found { li { (prose(&it.what)) @if !it.mend.is_empty() { ". Run: " code { (it.mend) } } } } }
             p { "Back to " (resource(kind, name)) }
         }
         @if !answer.places.is_empty() {
