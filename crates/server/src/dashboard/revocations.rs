@@ -1,149 +1,218 @@
-//! The revocation pages: delivery, enforcement, and proof that the target refuses the login.
+//! The revocation pages: proof that the target refuses the login, and what consumers have done.
 
-use api::{document::Tone, resource::Kind, v1};
-use axum::extract::Path;
-use futures::future::try_join_all;
+mod answer_times;
+mod list;
+mod picture;
+mod proof;
+mod receipts;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use api::{document::Tone, resource::Kind};
+use axum::{
+    extract::Path,
+    http::{StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
 use maud::{Markup, html};
-use model::feed::event::ReasonCode;
-use v1::admin_service_server::AdminService as _;
+use model::{
+    State,
+    feed::event::{ReasonCode, Revocation, Subject},
+    name::{CredentialName, IdentityName, RevocationId},
+};
 
+pub(crate) use self::answer_times::AnswerTimes;
+pub(super) use self::list::list;
+use self::{
+    receipts::Progress,
+    report::{End, Report},
+};
 use super::{
     changes::{Change, button},
-    components::{badge, link, object, resource, table, when},
+    components::{badge, object, resource, table, when},
+    history,
     layout::{Page, PageError, live, page},
+    owners,
     request::PageRequest,
 };
 
-const ROWS: u32 = 25;
-/// The most consumers in the matrix. The detail page shows all.
-const COLUMNS: usize = 12;
+/// Most rows of a table: the worst.
+const ROWS: usize = 100;
 
-pub(super) async fn list(visit: PageRequest) -> Page {
-    let page_token = visit.asked("before").to_owned();
-    let wanted = v1::ListRevocationsRequest { limit: ROWS, page_token };
-    let found = visit.service.list_revocations(visit.with(wanted)).await?.into_inner();
-    let all = try_join_all(found.revocations.iter().map(|it| status(&visit, &it.id))).await?;
-    let mut consumers: Vec<&str> = Vec::new();
-    for receipt in all.iter().flat_map(|it| &it.receipts) {
-        if !consumers.contains(&receipt.consumer.as_str()) && consumers.len() < COLUMNS {
-            consumers.push(&receipt.consumer);
-        }
-    }
-    consumers.sort_unstable();
-    let heads: Vec<&str> =
-        ["What", "When"].into_iter().chain(consumers.iter().copied()).chain(["Proof"]).collect();
-    let rows = html! {
-        @for it in &all {
-            @let revocation = it.revocation.clone().unwrap_or_default();
-            tr {
-                th scope="row" {
-                    (link(&format!("/ui/revocations/{}", revocation.id), &revocation.id)) " " (revocation.subject)
-                }
-                td { (when(revocation.at_ms, visit.now)) }
-                @for consumer in &consumers { td { (answers(it, consumer)) } }
-                td { (proof(it, &visit)) }
-            }
-        }
-    };
-    let body = html! {
-        @if all.is_empty() { p { "Nothing was revoked yet." } }
-        @else { (table("What was revoked, and what each consumer has done", &heads, &rows)) }
-        @if !found.next_page_token.is_empty() {
-            p { a href={ "/ui/revocations?before=" (found.next_page_token) } { "Older" } }
-        }
-    };
-    page(&visit, "Revocations", &live(&visit, &body))
-}
-
-async fn status(visit: &PageRequest, id: &str) -> Result<v1::GetRevocationResponse, PageError> {
-    let wanted = v1::GetRevocationRequest { id: id.to_owned() };
-    Ok(visit.service.get_revocation(visit.with(wanted)).await?.into_inner())
-}
-
-/// The least that a consumer has done of all events of a revocation.
-fn answers(it: &v1::GetRevocationResponse, consumer: &str) -> Markup {
-    let own = it.receipts.iter().filter(|receipt| receipt.consumer == consumer);
-    let worst =
-        own.min_by_key(|receipt| (receipt.enforced || receipt.waived, receipt.received, receipt.delivered));
-    html! { @match worst { Some(receipt) => (standing(receipt)), None => "–" } }
-}
-
-fn standing(it: &v1::ReceiptStanding) -> Markup {
-    let (tone, text) = match it {
-        it if it.waived => (Tone::Plain, "excused"),
-        it if it.enforced => (Tone::Good, "enforced"),
-        it if !it.failed.is_empty() => (Tone::Bad, "failed"),
-        it if it.overdue => (Tone::Bad, "overdue"),
-        it if it.received => (Tone::Warn, "received"),
-        it if it.delivered => (Tone::Warn, "delivered"),
-        _ => (Tone::Warn, "not delivered"),
-    };
-    badge(tone, text)
-}
-
-/// Whether every login was seen to be refused, and when the last one was. A hold leaves them working.
-fn proof(it: &v1::GetRevocationResponse, visit: &PageRequest) -> Markup {
-    let hold = it.revocation.as_ref().filter(|it| is_hold(it));
-    if let Some(hold) = hold.filter(|_| it.evidence.iter().any(|evidence| evidence.refused_ms == 0)) {
-        return badge(Tone::Plain, if hold.lifted_ms > 0 { "hold, lifted" } else { "on hold" });
-    }
-    let open = it.evidence.iter().filter(|evidence| evidence.refused_ms == 0).count();
-    let last = it.evidence.iter().map(|evidence| evidence.refused_ms).max();
-    html! {
-        @match (open, last) {
-            (_, None) => "–",
-            (0, Some(last)) => { (badge(Tone::Good, "login refused")) " " (when(last, visit.now)) },
-            (open, Some(_)) => (badge(Tone::Warn, &format!("{open} not proven yet"))),
-        }
-    }
-}
-
-fn is_hold(it: &v1::Revocation) -> bool {
-    it.reason_code == ReasonCode::Hold.as_str()
-}
-
+/// The page, or with `?as=svg` and `?as=text` a file for an incident.
 pub(super) async fn show(visit: PageRequest, Path(id): Path<String>) -> Page {
-    let it = status(&visit, &id).await?;
-    let revocation = it.revocation.clone().unwrap_or_default();
-    let body = html! {
-        dl {
-            dt { "What" } dd { (object(&revocation.subject)) }
-            dt { "Reason" } dd { (revocation.reason_code) ": " (revocation.reason) }
-            dt { "By" } dd { (revocation.by) ", " (when(revocation.at_ms, visit.now)) }
-            @if revocation.lifted_ms > 0 { dt { "Lifted" } dd { (revocation.lifted_by) ", " (when(revocation.lifted_ms, visit.now)) } }
+    let state = visit.state().await?;
+    let id: RevocationId = api::parse("id", &id)?;
+    let row =
+        state.revocations().get(&id).ok_or_else(|| PageError::unknown("revocation", &id.to_string()))?;
+    let mut theirs = owners_of(&state, &row.subject).into_iter().chain([""]);
+    if !theirs.any(|owner| owners::may_see(&visit, &state, owner)) {
+        let why = format!("your token is limited to other owners than those of {id}: sign in with another");
+        return Err(PageError::new(StatusCode::FORBIDDEN, why));
+    }
+    let (row, state) = (row.clone(), Arc::clone(&state));
+    let history = history::of(&visit, &format!("revocation/{id}")).await;
+    off_thread(move || {
+        let report = Report::of(&state, &visit.context().answer_times, &row, visit.now);
+        match visit.asked("as") {
+            "svg" => Ok(file("image/svg+xml", &format!("{id}.svg"), picture::file(&report))),
+            "text" => Ok(file("text/plain; charset=utf-8", &format!("{id}.txt"), report.text())),
+            _ => page(
+                &visit,
+                &report.title(),
+                &html! { (live(&visit, &body(&visit, &report))) p.copied role="status" {} (history) },
+            ),
         }
-        (table("Enforcement by consumers", &["Consumer", "State", "Required", "Until"], &html! {
-            @for receipt in &it.receipts {
-                tr {
-                    td { (resource(Kind::Consumer, &receipt.consumer)) }
-                    td { (standing(receipt)) " " (receipt.failed) }
-                    td { @if receipt.required { "yes" } @else { "no" } }
-                    td { (when(receipt.deadline_ms, visit.now)) }
+    })
+    .await?
+}
+
+/// A revocation of a thousand credentials with a thousand consumers must not hold up calls.
+async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PageError> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| {
+        PageError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("the page was not made: {error}; load it again"),
+        )
+    })
+}
+
+/// A person's grant belongs to the person who asked for it.
+fn owners_of<'a>(state: &'a State, subject: &Subject) -> Vec<&'a str> {
+    let of_identity = |name: &IdentityName| state.identities().get(name).map(|row| row.owner.as_str());
+    let of_credential = |name: &CredentialName| of_identity(&state.credentials().get(name)?.identity);
+    match subject {
+        Subject::Credential(name) | Subject::Version(name, _) => of_credential(name).into_iter().collect(),
+        Subject::Credentials(names) => names.iter().filter_map(of_credential).collect(),
+        Subject::Identity(name) => of_identity(name).into_iter().collect(),
+        Subject::Grant(id) => {
+            let owner = state.grants().get(id).and_then(|row| match &row.lease {
+                Some(lease) => of_identity(&lease.identity),
+                None => Some(row.requester.as_str()),
+            });
+            owner.into_iter().collect()
+        }
+    }
+}
+
+fn file(kind: &str, name: &str, content: String) -> Response {
+    let disposition = format!("attachment; filename=\"{name}\"");
+    ([(header::CONTENT_TYPE, kind.to_owned()), (header::CONTENT_DISPOSITION, disposition)], content)
+        .into_response()
+}
+
+fn body(visit: &PageRequest, report: &Report<'_>) -> Markup {
+    let row = report.row;
+    let address = |form: &str| format!("/ui/revocations/{}?as={form}", row.id);
+    html! {
+        p id="origin" {
+            "Revocation " (row.id) " of "
+            @if let Subject::Credentials(_) = row.subject { (row.subject) } @else { (object(&row.subject.to_string())) }
+            " · " (row.code.as_str()) " · by " (row.by) ", " (when(row.at.0, visit.now))
+        }
+        p.revoked-why { (row.reason) }
+        @if let Some((at, by)) = &row.lifted { p { "Lifted by " (by) ", " (when(at.0, visit.now)) } }
+        (tiles(report))
+        div.picture-frame id="picture" tabindex="0" role="region" aria-label="Time since the revocation" {
+            (picture::inline(report))
+        }
+        p.copy id="copy" {
+            button id="copy-picture" type="button" data-copy="picture" data-from=(address("svg")) { "Copy as picture" }
+            button id="copy-text" type="button" data-copy="text" data-from=(address("text")) { "Copy as text" }
+            a href=(address("svg")) download { "Download SVG" }
+            a href=(address("text")) download { "Download text" }
+        }
+        (lift(visit, row))
+        (checks(report))
+        (consumers(report))
+    }
+}
+
+fn tiles(report: &Report<'_>) -> Markup {
+    let places = report.places();
+    let refused = places.iter().filter(|it| it.end != End::Open).count();
+    let required: Vec<_> = report.receipts.iter().filter(|it| it.consumer.required).collect();
+    let enforced = required.iter().filter(|it| it.progress == Progress::Enforced).count();
+    let deadline = required.iter().filter(|it| it.progress.is_open()).map(|it| it.deadline).min();
+    let class = |tone: Tone| picture::look(tone).0;
+    html! {
+        ul.tiles id="tiles" {
+            @if !places.is_empty() {
+                li class=(class(report.proof.tone)) { b { (refused) " of " (places.len()) } "places refuse the login" }
+            }
+            @if !required.is_empty() {
+                li class=(class(if deadline.is_some() { Tone::Warn } else { Tone::Good })) {
+                    b { (enforced) " of " (required.len()) } "required consumers enforced it"
+                    @if let Some(at) = deadline { small { "Deadline " (when(at.0, report.now)) } }
                 }
             }
-        }))
-        (table("Checks at the target", &["Login", "State", "A login was refused"], &html! {
-            @for evidence in &it.evidence {
-                tr {
-                    td { (evidence.subject) }
-                    td { (evidence.state) }
-                    td {
-                        (when(evidence.refused_ms, visit.now))
-                        @for at in &evidence.places { div { (at.place) ": " (at.found) @if at.found != "refused" { " (" (at.note) ")" } } }
+            @for progress in [Progress::Failed, Progress::Overdue] {
+                @let count = receipts::count(&report.receipts, progress);
+                @if count > 0 { li.bad { b { (count) } (progress.status().1) } }
+            }
+        }
+    }
+}
+
+fn lift(visit: &PageRequest, row: &Revocation) -> Markup {
+    html! {
+        @if row.code == ReasonCode::Hold && row.lifted.is_none() {
+            @if let Subject::Identity(name) = &row.subject {
+                p { "It is the lock of an identity: unlock " (resource(Kind::Identity, name.as_str())) "." }
+            } @else {
+                (button(visit, Change::Lift, &row.id.to_string()))
+            }
+        }
+    }
+}
+
+fn checks(report: &Report<'_>) -> Markup {
+    let all = &report.proof.checks;
+    let rows = html! {
+        @for it in all.iter().take(ROWS) {
+            @let (tone, status) = it.status();
+            tr {
+                td {
+                    @match it.version {
+                        Some(version) => { (resource(Kind::Credential, version.credential.as_str())) "@" (version.number) },
+                        None => (object(&format!("grant/{}", it.login))),
                     }
                 }
-            }
-        }))
-    };
-    let may_be_lifted = is_hold(&revocation) && revocation.lifted_ms == 0;
-    let body = html! {
-        (live(&visit, &body))
-        @if may_be_lifted {
-            @match revocation.subject.strip_prefix("identity/") {
-                Some(name) => p { "It is the lock of an identity: unlock " (resource(Kind::Identity, name)) "." },
-                None => (button(&visit, Change::Lift, &id)),
+                td { (it.place) }
+                td { (badge(tone, status)) " " (it.note) }
+                td { (when(it.refused.unwrap_or_default().0, report.now)) }
             }
         }
     };
-    page(&visit, &format!("Revocation {id}"), &body)
+    html! {
+        @if !all.is_empty() { (table("Checks at the target", &["Login", "Place", "Result", "Refused by"], &rows)) }
+        @if all.len() > ROWS { p { "and " (all.len() - ROWS) " more" } }
+    }
+}
+
+fn consumers(report: &Report<'_>) -> Markup {
+    let (shown, rest) = report.receipts.split_at(report.receipts.len().min(ROWS));
+    let rows = html! {
+        @for it in shown {
+            @let (tone, status) = it.progress.status();
+            tr id={ "receipt-" (it.consumer.name) } {
+                td { (resource(Kind::Consumer, it.consumer.name.as_str())) }
+                td {
+                    (badge(tone, status)) " " (it.failure)
+                    @if let Some(at) = it.enforced { "after " (proof::after(report.row, at)) }
+                }
+                td { (it.consumer.owner) }
+                td { @if it.consumer.required { "yes" } @else { "no" } }
+                td { @if it.progress.is_open() { (when(it.deadline.0, report.now)) } @else { "–" } }
+            }
+        }
+    };
+    let heads = ["Consumer", "State", "Owner", "Required", "Deadline"];
+    html! {
+        @if !shown.is_empty() { (table("Enforcement by consumers", &heads, &rows)) }
+        @if !rest.is_empty() { p { "and " (rest.len()) " more: " (receipts::summary(rest)) } }
+    }
 }

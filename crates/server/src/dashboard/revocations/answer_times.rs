@@ -1,0 +1,156 @@
+//! Finds when consumers enforced a revocation. The state only says whether they did; the audit log says when.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Mutex, PoisonError},
+};
+
+use model::{
+    State,
+    audit::AuditRecord,
+    caps,
+    feed::event::Revocation,
+    name::RevocationId,
+    resource::consumer::Receipts,
+    time::{Span, Time},
+};
+
+use super::receipts::{Progress, Receipt};
+
+/// Most audit records that one request reads. The next request goes on from there.
+const READ: usize = 10_000;
+/// For so many revocations it is remembered what was read.
+const KEPT: usize = 16;
+/// A detail that is this long may end in the middle of a number.
+const CLIPPED_FROM: usize = caps::AUDIT_TEXT_BYTES - 8;
+
+#[derive(Default)]
+pub(crate) struct AnswerTimes(Mutex<VecDeque<Reading>>);
+
+struct Reading {
+    of: (RevocationId, Time),
+    /// The first record that was not read.
+    next: u64,
+    /// By consumer: when it enforced which range of revisions.
+    answers: HashMap<String, Vec<(Time, u64, u64)>>,
+}
+
+impl AnswerTimes {
+    /// Sets the time of those that have enforced it, as far as it is known. It blocks while it reads.
+    pub(super) fn fill(&self, state: &State, row: &Revocation, receipts: &mut [Receipt<'_>]) {
+        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let place = kept.iter().position(|it| it.of == (row.id, row.at));
+        let mut reading = place.and_then(|place| kept.remove(place)).unwrap_or_else(|| Reading {
+            of: (row.id, row.at),
+            next: first_record(state, row.at),
+            answers: HashMap::new(),
+        });
+        let mut enforced: Vec<_> =
+            receipts.iter_mut().filter(|it| it.progress == Progress::Enforced).collect();
+        if enforced.iter().any(|it| reading.time_of(it).is_none()) {
+            reading.go_on(state, row);
+        }
+        for receipt in &mut enforced {
+            // The log does not say which instance has answered.
+            let logged = reading.time_of(receipt).filter(|_| receipt.consumer.instances <= 1);
+            receipt.enforced = logged.or_else(|| measured(state, receipt));
+        }
+        kept.push_front(reading);
+        kept.truncate(KEPT);
+    }
+}
+
+impl Reading {
+    fn go_on(&mut self, state: &State, row: &Revocation) {
+        let (Some(first), Some(last)) = (row.revisions.iter().min(), row.revisions.iter().max()) else {
+            return;
+        };
+        for record in state.audit().range(self.next..).take(READ) {
+            self.next = record.sequence + 1;
+            if record.action == "feed.acknowledge" {
+                self.note(&record, *first, *last);
+            }
+        }
+    }
+
+    fn note(&mut self, record: &AuditRecord, first: u64, last: u64) {
+        if record.refused.is_some() {
+            // An answer that was refused stands in the record of its batch too.
+            let refused = record.object.strip_prefix("consumer/").and_then(|name| self.answers.get_mut(name));
+            if let Some(answers) = refused {
+                answers.retain(|(at, ..)| *at != record.at);
+            }
+            return;
+        }
+        for (name, from, to) in enforced_ranges(&record.detail) {
+            let (from, to) = (from.max(first), to.min(last));
+            if from <= to {
+                let answers = self.answers.entry(name.to_owned()).or_default();
+                if !answers.iter().any(|(_, start, end)| *start <= from && to <= *end) {
+                    answers.push((record.at, from, to));
+                }
+            }
+        }
+    }
+
+    fn time_of(&self, receipt: &Receipt<'_>) -> Option<Time> {
+        let mut covered = Receipts::default();
+        let completes = |(at, from, to): &(Time, u64, u64)| {
+            covered.cover(*from, *to);
+            receipt.revisions.iter().rev().all(|revision| covered.contains(*revision)).then_some(*at)
+        };
+        self.answers.get(receipt.consumer.name.as_str())?.iter().find_map(completes)
+    }
+}
+
+/// The enforced ranges in a detail such as `gate enforced 3-5,7 reports received 4`.
+fn enforced_ranges(detail: &str) -> Vec<(&str, u64, u64)> {
+    let mut words: Vec<&str> = detail.split(' ').collect();
+    if detail.len() >= CLIPPED_FROM {
+        words.pop();
+    }
+    let mut found = Vec::new();
+    for answer in words.chunks(3) {
+        let [name, "enforced", ranges] = answer else { continue };
+        let bounds = ranges.split(',').map(|range| range.split_once('-').unwrap_or((range, range)));
+        found.extend(
+            bounds.filter_map(|(from, to)| Some((*name, from.parse::<u64>().ok()?, to.parse::<u64>().ok()?))),
+        );
+    }
+    found
+}
+
+/// A consumer's row says how long its newest event took.
+fn measured(state: &State, receipt: &Receipt<'_>) -> Option<Time> {
+    let (enforced, took) = (&receipt.consumer.enforced, receipt.consumer.enforced_after);
+    let newest = enforced.ranges().last().map_or(enforced.cursor(), |(_, last)| *last);
+    let is_ours = receipt.revisions.last() == Some(&newest) && took > Span(0);
+    state.events().get(&newest).filter(|_| is_ours).map(|event| event.at.plus(took))
+}
+
+/// The number of the first record from `at` on.
+fn first_record(state: &State, at: Time) -> u64 {
+    let (mut low, mut high) = (1, state.audit_head().sequence + 1);
+    while low < high {
+        let middle = low + (high - low) / 2;
+        if state.audit().get(middle).is_none_or(|record| record.at < at) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    low
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_enforced_answers_are_read() {
+        let detail = "hook undelivered  gate enforced 3-5,7 enforced received 4 x enforced 1-y";
+        assert_eq!(enforced_ranges(detail), [("gate", 3, 5), ("gate", 7, 7)]);
+        let clipped = format!("{} enforced 9 gate enforced 12", "a".repeat(CLIPPED_FROM));
+        assert_eq!(enforced_ranges(&clipped).len(), 1);
+    }
+}

@@ -1,0 +1,222 @@
+//! Which logins a revocation ends, and what is known of their end.
+
+use std::collections::{BTreeSet, HashMap};
+
+use api::document::Tone;
+use model::{
+    State,
+    feed::event::{EventSubject, ReasonCode, Revocation, Subject},
+    name::IdentityName,
+    process::{
+        attempt::{AtPlace, PlaceStatus},
+        grant::{Grant, GrantEnd},
+        rotation::Stage,
+    },
+    resource::credential::{Credential, Version, VersionState},
+    time::{Span, Time},
+};
+
+/// The credentials and revoked leases of the identities that some revocations name, found in one pass.
+#[derive(Default)]
+pub(super) struct Holdings<'a>(HashMap<&'a IdentityName, (Vec<&'a Credential>, Vec<&'a Grant>)>);
+
+impl<'a> Holdings<'a> {
+    pub(super) fn of(state: &'a State, rows: &[&'a Revocation]) -> Self {
+        let mut all = Self::default();
+        for row in rows {
+            if let Subject::Identity(name) = &row.subject {
+                all.0.entry(name).or_default();
+            }
+        }
+        if all.0.is_empty() {
+            return all;
+        }
+        for row in state.credentials().values() {
+            if let Some((credentials, _)) = all.0.get_mut(&row.identity) {
+                credentials.push(row);
+            }
+        }
+        for row in state.grants().values().filter(|row| matches!(row.ended, Some((GrantEnd::Revoked, _)))) {
+            if let Some((_, leases)) = row.lease.as_ref().and_then(|lease| all.0.get_mut(&lease.identity)) {
+                leases.push(row);
+            }
+        }
+        all
+    }
+
+    pub(super) fn credentials(&self, state: &'a State, subject: &Subject) -> Vec<&'a Credential> {
+        match subject {
+            Subject::Credential(name) | Subject::Version(name, _) => {
+                state.credentials().get(name).into_iter().collect()
+            }
+            Subject::Credentials(names) => {
+                names.iter().filter_map(|name| state.credentials().get(name)).collect()
+            }
+            Subject::Identity(name) => self.0.get(name).map(|(all, _)| all.clone()).unwrap_or_default(),
+            Subject::Grant(_) => Vec::new(),
+        }
+    }
+
+    fn grants(&self, state: &'a State, row: &Revocation) -> Vec<&'a Grant> {
+        match &row.subject {
+            Subject::Grant(id) => state.grants().get(id).into_iter().collect(),
+            Subject::Identity(name) => {
+                let leases = self.0.get(name).into_iter().flat_map(|(_, leases)| leases.iter().copied());
+                leases.filter(|it| it.ended.as_ref().is_some_and(|(_, at)| *at == row.at)).collect()
+            }
+            Subject::Credential(_) | Subject::Version(..) | Subject::Credentials(_) => Vec::new(),
+        }
+    }
+}
+
+/// One login at one place.
+pub(super) struct Check<'a> {
+    /// Such as `orders-db@3` or `bg-7`.
+    pub(super) login: String,
+    pub(super) place: &'a str,
+    /// `None` while nothing was seen there.
+    pub(super) found: Option<PlaceStatus>,
+    pub(super) note: &'a str,
+    /// Since then at the latest the place refuses it.
+    pub(super) refused: Option<Time>,
+    pub(super) version: Option<&'a Version>,
+}
+
+impl<'a> Check<'a> {
+    pub(super) fn is_refused(&self) -> bool {
+        self.found == Some(PlaceStatus::Refused)
+    }
+
+    pub(super) fn status(&self) -> (Tone, &'static str) {
+        match self.found {
+            Some(PlaceStatus::Refused) => (Tone::Good, "login refused"),
+            Some(PlaceStatus::Works) => (Tone::Bad, "worked when last tried"),
+            Some(PlaceStatus::NotReached) => (Tone::Bad, "not reached"),
+            Some(PlaceStatus::CannotBeAsked) => (Tone::Warn, "cannot be asked"),
+            None => (Tone::Warn, "no refusal seen"),
+        }
+    }
+
+    fn of_version(state: &'a State, row: &'a Version) -> Vec<Self> {
+        let target = state.credentials().get(&row.credential).map_or("its target", |it| it.target.as_str());
+        let whole = || Self {
+            version: Some(row),
+            ..Self::at_target(format!("{}@{}", row.credential, row.number), target, row.refused)
+        };
+        let at_place = |at: &'a AtPlace| Self {
+            place: &at.place,
+            found: Some(at.found),
+            note: if at.found == PlaceStatus::Refused { "" } else { &at.note },
+            ..whole()
+        };
+        if row.places.is_empty() {
+            let is_over = row.state == VersionState::Destroyed && row.refused.is_none();
+            return vec![Self { note: if is_over { "it was ended without a test" } else { "" }, ..whole() }];
+        }
+        row.places.iter().map(at_place).collect()
+    }
+
+    fn at_target(login: String, place: &'a str, refused: Option<Time>) -> Self {
+        Self { login, place, found: refused.map(|_| PlaceStatus::Refused), note: "", refused, version: None }
+    }
+}
+
+pub(super) struct Proof<'a> {
+    /// Those without a refusal come first.
+    pub(super) checks: Vec<Check<'a>>,
+    pub(super) tone: Tone,
+    /// Such as `dead after 10s`.
+    pub(super) verdict: String,
+}
+
+impl<'a> Proof<'a> {
+    pub(super) fn of(state: &'a State, holdings: &Holdings<'a>, row: &'a Revocation) -> Self {
+        let (versions, grants) = (versions(state, holdings, row), holdings.grants(state, row));
+        let announced = if matches!(row.subject, Subject::Grant(_)) { grants.len() } else { versions.len() };
+        let mut checks: Vec<_> = versions.into_iter().flat_map(|it| Check::of_version(state, it)).collect();
+        // A request that ends before a user was made for it has no login.
+        let grants = grants.into_iter().filter(|it| it.principal.is_some());
+        checks.extend(grants.map(|it| Check::at_target(it.id.to_string(), it.target.as_str(), it.refused)));
+        checks.sort_by_key(Check::is_refused);
+        let (tone, verdict) = verdict(row, &checks, row.revisions.len().saturating_sub(announced));
+        Self { checks, tone, verdict }
+    }
+
+    /// A version has a time only once all places refuse it. Until then the last test at the target gives one.
+    pub(super) fn date_partial_refusals(&mut self, state: &State) {
+        let undated = self.checks.iter_mut().filter(|it| it.is_refused() && it.refused.is_none());
+        let mut by_credential: HashMap<_, Vec<_>> = HashMap::new();
+        for check in undated {
+            if let Some(version) = check.version {
+                by_credential.entry(&version.credential).or_default().push((version.number, check));
+            }
+        }
+        if by_credential.is_empty() {
+            return;
+        }
+        for rotation in state.rotations().values() {
+            for (number, check) in by_credential.get_mut(&rotation.credential).into_iter().flatten() {
+                let test = rotation.history.iter().rfind(|entry| entry.stage == Stage::ProveRefused);
+                let test = test.filter(|_| rotation.retiring.contains(&*number));
+                check.refused = check.refused.max(test.map(|entry| entry.at));
+            }
+        }
+    }
+}
+
+/// The versions that its events are about. Those of events that are no longer kept remember the revision.
+fn versions<'a>(state: &'a State, holdings: &Holdings<'a>, row: &Revocation) -> Vec<&'a Version> {
+    let (mut found, mut pruned) = (Vec::new(), BTreeSet::new());
+    for revision in &row.revisions {
+        match state.events().get(revision).map(|event| &event.about) {
+            Some(EventSubject::Version { credential, version }) => {
+                found.extend(state.versions().get(&(credential.clone(), *version)));
+            }
+            Some(EventSubject::Grant(_)) => {}
+            None => pruned.extend([*revision]),
+        }
+    }
+    if !pruned.is_empty() {
+        let all =
+            holdings.credentials(state, &row.subject).into_iter().flat_map(|it| state.versions_of(&it.name));
+        found.extend(all.filter(|it| it.revoked_revision.is_some_and(|revision| pruned.contains(&revision))));
+    }
+    found
+}
+
+/// `unknown` counts the logins of which there is no record any more.
+fn verdict(row: &Revocation, checks: &[Check<'_>], unknown: usize) -> (Tone, String) {
+    let is_proven = |it: &Check<'_>| it.is_refused() && it.refused.is_some();
+    let is_dead = unknown == 0 && checks.iter().all(is_proven);
+    let last = checks.iter().filter_map(|it| it.refused).max().filter(|_| is_dead);
+    if row.lifted.is_some() {
+        return (Tone::Plain, "hold lifted".to_owned());
+    }
+    if let Some(last) = last {
+        let text = if last < row.at {
+            "dead already".to_owned()
+        } else {
+            format!("dead after {}", after(row, last))
+        };
+        return (Tone::Good, text);
+    }
+    if row.code == ReasonCode::Hold {
+        return (Tone::Plain, "on hold, not proven dead".to_owned());
+    }
+    let open: Vec<_> = checks.iter().filter(|it| !it.is_refused()).collect();
+    let tone = if open.iter().any(|it| it.status().0 == Tone::Bad) { Tone::Bad } else { Tone::Warn };
+    let why = match open.as_slice() {
+        [] if is_dead => return (Tone::Plain, "no login to end".to_owned()),
+        [] if unknown > 0 => format!("no record is left of {unknown} of its logins"),
+        [] => "the last test is not finished".to_owned(),
+        [one] if one.found.is_none() => format!("no refusal seen at {}", one.place),
+        [one] => format!("{} {}", one.place, one.status().1),
+        _ => format!("{} of {} checks saw no refusal", open.len(), checks.len()),
+    };
+    (tone, format!("not proven dead ({why})"))
+}
+
+/// The time since the revocation. It is rounded up to a second, so that nothing looks faster than it was.
+pub(super) fn after(row: &Revocation, at: Time) -> Span {
+    Span::seconds(at.since(row.at).0.div_ceil(1_000))
+}
