@@ -184,7 +184,7 @@ fn facts(visit: &PageRequest, row: &Grant) -> Markup {
             @if it.refused_ms > 0 { dt { "Login refused" } dd { (when(it.refused_ms, now)) } }
             @if it.reviewed_ms > 0 { dt { "Reviewed" } dd { (it.reviewed_by) ": " (it.review_note) } }
             @if !it.failure.is_empty() { dt { "Failed" } dd { (prose(&it.failure)) } }
-            @for note in &it.notes { dt { "Note" } dd { (note) } }
+            @for note in &it.notes { dt { "Note" } dd { (prose(note)) } }
         }
     }
 }

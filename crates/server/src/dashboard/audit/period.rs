@@ -67,8 +67,8 @@ impl Period {
     /// From an instant on, or from so long ago.
     fn since(text: &str, now: Time, zone: &TimeZone) -> Option<Self> {
         let ago = text.strip_prefix("last ").or_else(|| text.strip_suffix(" ago")).unwrap_or(text);
-        let span =
-            [ago.to_owned(), format!("1{ago}")].into_iter().find_map(|ago| Span::parse_nonzero(&ago).ok());
+        let count = if ago.starts_with(char::is_alphabetic) { "1" } else { "" };
+        let span = Span::parse_nonzero(&format!("{count}{ago}")).ok();
         let upper = text.to_uppercase();
         let from = match (span, upper.parse::<Date>()) {
             _ if text == "now" => now,
