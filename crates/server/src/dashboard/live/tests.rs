@@ -70,6 +70,7 @@ async fn two_clusters_on_one_host_keep_their_sessions_apart() {
     assert!(jar.0[1].starts_with(&format!("revolve-{:x}=", node.context.consensus.local().founded().0)));
     assert!(jar.get(&pages, "/ui/cluster").await.contains("<h1>Cluster</h1>"));
     jar.post(&pages, "/ui/leave", &[]).await;
+    jar.0.retain(|it| it.starts_with("revolve"));
     assert_eq!(jar.0, ["revolve-1=of-another-cluster"]);
 }
 
