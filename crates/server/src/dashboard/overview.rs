@@ -1,63 +1,82 @@
-//! The overview page: cluster health, findings, holds, open rotations and active grants.
+//! The first page, Now: what needs a person, by cause and worst first, and then what goes on by itself.
 
-use api::{document::Tone, v1};
+#[cfg(test)]
+mod tests;
+
+use api::{document::Tone, resource::Kind};
 use maud::{Markup, html};
-use model::{State, process::attempt::Job, time::Time};
-use v1::admin_service_server::AdminService as _;
+use model::{
+    State,
+    finding::Kind as Finding,
+    process::{attempt::Job, rotation::Rotation},
+};
 
 use super::{
-    components::{badge, count, link, resource, table, when},
-    findings,
+    HOME,
+    causes::{self, Cause, Survey, counted},
+    changes::{Change, is_within_limits},
+    components::{badge, count, link, prose, resource, table, when},
+    filter, findings, first_steps, history,
     layout::{Page, live, page},
     request::PageRequest,
-    rotations::steps,
+    rotations::progress,
 };
-use api::resource::Kind;
+use crate::service::admin::status::may_have_user;
 
-const ROWS: usize = 50;
+const CARDS: usize = 20;
+/// Rows of each list.
+const ROWS: usize = 5;
+const GRANTS: usize = 50;
 
 pub(super) async fn show(visit: PageRequest) -> Page {
-    let status = visit.service.get_status(visit.with(v1::GetStatusRequest {})).await?.into_inner();
     let state = visit.state().await?;
-    let open = state.open_jobs().filter_map(|job| match job {
-        Job::Rotation(id) => state.rotations().get(&id),
-        Job::Grant(_) => None,
-    });
-    let open: Vec<_> = open.take(ROWS).map(|row| api::document::rotation::to_wire(&state, row)).collect();
-    let now = Time(status.now_ms);
+    let survey = causes::current(&visit, &state, &filter::selector(&visit, &state)).await;
+    let is_new = first_steps::are_open(&state);
     let body = html! {
-        (overview(&status))
-        h2 { "Findings" }
-        (findings::by_cause(&visit, &status.findings, false))
-        (on_hold(&state))
-        h2 { "Rotations in progress" }
-        @if open.is_empty() { p { "None." } }
-        @for it in &open { (under_way(it, now)) }
-        (inside(&status, now))
+        (health(&visit, &state))
+        (findings::age(&visit, survey.as_deref()))
+        @if is_new { (first_steps::show(&visit, &state)) }
+        @if let Some(survey) = &survey {
+            @if !is_new { (tiles(&visit, survey)) }
+            (troubles(&visit, &state, survey))
+            (under_way(&visit, &state, survey))
+            (paused(survey))
+        }
+        (on_hold(&visit, &state))
+        (inside(&visit, &state))
     };
-    page(&visit, "Overview", &live(&visit, &body))
+    let body = html! {
+        @if !is_new { (filter::form(&visit, HOME, &html! {})) }
+        (live(&visit, &body))
+        (history::since_last_visit(&visit).await)
+    };
+    page(&visit, "Now", &body)
 }
 
-fn overview(status: &v1::GetStatusResponse) -> Markup {
-    let (tone, text) = match (status.leader, status.reachable < status.voters) {
-        (0, _) => (Tone::Bad, "no leader: nothing rotates".to_owned()),
-        (leader, true) => (
-            Tone::Warn,
-            format!("node {leader} leads, only {} of {} answer", status.reachable, status.voters),
-        ),
-        (leader, false) => {
-            (Tone::Good, format!("node {leader} leads, {} of {} answer", status.reachable, status.voters))
+fn health(visit: &PageRequest, state: &State) -> Markup {
+    let view = visit.context().consensus.view();
+    let voters = view.members.iter().filter(|member| member.voter);
+    let (all, reached) = (voters.clone().count(), voters.filter(|it| view.reaches(state, it.id)).count());
+    let (tone, text) = match view.leader {
+        None => (Tone::Bad, "no leader: nothing rotates".to_owned()),
+        Some(id) if reached < all => {
+            (Tone::Warn, format!("node {} leads, only {reached} of {all} answer", id.0))
         }
+        Some(id) => (Tone::Good, format!("node {} leads, {reached} of {all} answer", id.0)),
     };
+    let sizes = [
+        (state.credentials().len(), Kind::Credential),
+        (state.identities().len(), Kind::Identity),
+        (state.schedules().len(), Kind::Schedule),
+    ];
     html! {
         ul.facts {
             li { (badge(tone, &text)) }
-            li { a href="/ui/credentials" { (count(status.credentials, Kind::Credential)) } }
-            li { a href="/ui/identities" { (count(status.identities, Kind::Identity)) } }
-            li { a href="/ui/schedules" { (count(status.schedules, Kind::Schedule)) } }
-            li { "rotations in progress: " (status.open_rotations) }
+            @for (size, kind) in sizes {
+                li { a href={ "/ui/" (kind.plural()) } { (count(u32::try_from(size).unwrap_or(u32::MAX), kind)) } }
+            }
         }
-        @if status.observing.is_some() {
+        @if state.is_observing() {
             p role="alert" {
                 (badge(Tone::Bad, "schedules are suspended")) " The state was restored from a backup. Next: "
                 code { "revolve cluster snapshot confirm" }
@@ -66,59 +85,144 @@ fn overview(status: &v1::GetStatusResponse) -> Markup {
     }
 }
 
-fn on_hold(state: &State) -> Markup {
-    let rows: Vec<_> =
-        state.holds().take(ROWS).map(|row| api::document::revocation::to_wire(state, row)).collect();
+fn tiles(visit: &PageRequest, survey: &Survey) -> Markup {
+    let rotations = |state| filter::address(visit, "/ui/rotations", &[("state", state), ("severity", "")]);
+    let behind = survey.causes.iter().filter(|it| it.needs_person() && it.is_about_consumers());
+    let behind: Vec<&Cause> = behind.collect();
+    let activity = &survey.activity;
+    let open = activity.moving.len() + activity.overlapping;
+    let worst = behind.first().map_or_else(|| "/ui/consumers".to_owned(), |it| findings::address(visit, it));
+    let all = [
+        (survey.total(Finding::RotationQuarantined), "rotations stopped", "bad", rotations("stopped")),
+        (survey.total(Finding::RotationFailing), "rotations failing", "warn", rotations("failing")),
+        (behind.iter().map(|it| it.total).sum(), "consumers late or failed", "bad", worst),
+        (survey.total(Finding::GrantWaiting), "access requests", "warn", "/ui/grants".to_owned()),
+        (open, "rotations under way", "", rotations("open")),
+        (activity.settled, "settled in a day", "good", rotations("settled")),
+        (activity.aborted, "rolled back in a day", "warn", rotations("aborted")),
+    ];
     html! {
-        @if !rows.is_empty() {
-            h2 { "On hold" }
-            (table("Active holds", &["Hold", "What", "Reason"], &html! {
-                @for it in &rows {
-                    tr { td { (link(&format!("/ui/revocations/{}", it.id), &it.id)) } td { (it.subject) } td { (it.reason) } }
-                }
-            }))
-        }
-    }
-}
-
-fn grant(it: &v1::Grant) -> Markup {
-    link(&format!("/ui/grants/{}", it.id), &it.id)
-}
-
-fn under_way(it: &v1::Rotation, now: Time) -> Markup {
-    html! {
-        section.under-way {
-            h3 { (link(&format!("/ui/rotations/{}", it.id), &format!("{} {}", it.id, it.credential))) }
-            (steps(it))
-            @if !it.waiting_for.is_empty() {
-                p {
-                    "Waits for "
-                    @for (at, name) in it.waiting_for.iter().enumerate() {
-                        @if at > 0 { ", " }
-                        (resource(Kind::Consumer, name))
-                    }
-                    " to use the new value."
-                    @if it.drain_until_ms > 0 { " At the latest " (when(it.drain_until_ms, now)) "." }
-                }
+        ul.tiles.totals {
+            @for (number, text, class, to) in all {
+                li class=[(number > 0 && !class.is_empty()).then_some(class)] { a href=(to) { (text) " " b { (number) } } }
             }
         }
     }
 }
 
-fn inside(status: &v1::GetStatusResponse, now: Time) -> Markup {
+fn troubles(visit: &PageRequest, state: &State, survey: &Survey) -> Markup {
+    let wanted = survey.causes.iter().filter(|it| filter::takes(visit, it.severity()));
+    let (urgent, rest): (Vec<&Cause>, Vec<&Cause>) = wanted.partition(|it| it.needs_person());
+    html! {
+        h2 #causes {
+            @match urgent.len() {
+                0 => "Nothing needs a person",
+                1 => "1 cause needs a person",
+                many => { (many) " causes need a person" },
+            }
+            @if filter::is_set(visit) { " in this selection" }
+        }
+        @for it in urgent.iter().take(CARDS) { (findings::card(visit, state, it, ROWS)) }
+        @if urgent.len() > CARDS {
+            p { a href=(filter::address(visit, "/ui/findings", &[])) { "And " (urgent.len() - CARDS) " more" } }
+        }
+        @if !rest.is_empty() {
+            h2 #notices { "Worth knowing" }
+            ul.notices { @for it in rest { li { a href=(findings::address(visit, it)) { (prose(&it.title)) } } } }
+        }
+    }
+}
+
+fn under_way(visit: &PageRequest, state: &State, survey: &Survey) -> Markup {
+    let activity = &survey.activity;
+    let moving = activity.moving.iter().take(ROWS).filter_map(|id| state.rotations().get(id));
+    let open = filter::address(visit, "/ui/rotations", &[("state", "open"), ("severity", "")]);
+    html! {
+        @if activity.overlapping > 0 || !activity.moving.is_empty() { h2 #under-way { "Under way" } }
+        @for row in moving { (rotation(visit, state, row)) }
+        @if activity.moving.len() > ROWS { p { a href=(open) { "And " (activity.moving.len() - ROWS) " more" } } }
+        @if activity.overlapping > 0 {
+            p {
+                a href=(filter::address(visit, "/ui/rotations", &[("state", "drain"), ("severity", "")])) {
+                    (counted(activity.overlapping, "rotation"))
+                }
+                @if activity.overlapping == 1 { " only waits for the end of its overlap" }
+                @else { " only wait for the end of their overlap" }
+                @if let Some(end) = activity.next_end { "; the next ends by " (when(end.0, visit.now)) }
+                "."
+            }
+        }
+    }
+}
+
+fn rotation(visit: &PageRequest, state: &State, row: &Rotation) -> Markup {
+    html! {
+        section.under-way id=(row.id) {
+            h3 { (link(&format!("/ui/rotations/{}", row.id), &format!("{} {}", row.id, row.credential))) }
+            (progress::steps(row))
+            (progress::waits(visit, state, row))
+        }
+    }
+}
+
+fn paused(survey: &Survey) -> Markup {
+    html! {
+        @if !survey.paused.is_empty() {
+            h2 #paused { "Paused" }
+            p {
+                "Nothing rotates by " (counted(survey.paused.len(), "schedule")) ": "
+                @for (at, name) in survey.paused.iter().take(CARDS).enumerate() {
+                    @if at > 0 { ", " }
+                    (resource(Kind::Schedule, name.as_str()))
+                }
+                @if survey.paused.len() > CARDS { " and " (survey.paused.len() - CARDS) " more" }
+                "."
+            }
+        }
+    }
+}
+
+fn on_hold(visit: &PageRequest, state: &State) -> Markup {
+    let holds = state.holds().filter(|it| is_within_limits(visit, state, Change::Lift, &it.id.to_string()));
+    let holds: Vec<_> = holds.collect();
+    let all = holds.len();
     let rows = html! {
-        @for it in &status.live_grants {
+        @for it in holds.iter().take(CARDS) {
             tr {
-                td { (grant(it)) }
-                td { (it.requester) }
-                td { (it.role) " at " (resource(Kind::Target, &it.target)) }
-                td { (when(it.expires_ms, now)) }
+                td { (link(&format!("/ui/revocations/{}", it.id), &it.id.to_string())) }
+                td { (it.subject) }
+                td { (it.reason) }
             }
         }
     };
     html! {
-        h2 { "Break-glass access" }
-        @if status.live_grants.is_empty() { p { "No active grants." } }
-        @else { (table("Active grants", &["Grant", "Who", "Where", "Ends"], &rows)) }
+        @if all > 0 { h2 #holds { "On hold" } (table("Active holds", &["Hold", "What", "Reason"], &rows)) }
+        @if all > CARDS { p { a href="/ui/revocations" { "And " (all - CARDS) " more" } } }
+    }
+}
+
+fn inside(visit: &PageRequest, state: &State) -> Markup {
+    let open = state.open_jobs().filter_map(|job| match job {
+        Job::Grant(id) => state.grants().get(&id),
+        Job::Rotation(_) => None,
+    });
+    let all: Vec<_> =
+        open.filter(|row| row.lease.is_none() && may_have_user(row) && !row.is_sealed()).collect();
+    let rows = html! {
+        @for it in all.iter().take(GRANTS) {
+            tr {
+                td { (link(&format!("/ui/grants/{}", it.id), &it.id.to_string())) }
+                td { (it.requester) }
+                td { (it.role) " at " (resource(Kind::Target, it.target.as_str())) }
+                td { (when(it.expires.map_or(0, |at| at.0), visit.now)) }
+            }
+        }
+    };
+    html! {
+        @if !all.is_empty() {
+            h2 #inside { "Break-glass access" }
+            (table("Active grants", &["Grant", "Who", "Where", "Ends"], &rows))
+        }
+        @if all.len() > GRANTS { p { a href="/ui/grants" { "And " (all.len() - GRANTS) " more" } } }
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn current(call: &Call, state: &State, kinds: impl IntoIterator<Item 
 }
 
 /// The nodes that do not answer the leader, and since when.
-fn silent(view: &ClusterView, now: Time) -> BTreeMap<NodeId, Time> {
+pub(crate) fn silent(view: &ClusterView, now: Time) -> BTreeMap<NodeId, Time> {
     let away = view.members.iter().filter(|member| member.reachable == Some(false));
     let since = |silent: std::time::Duration| {
         let silent = Span(u64::try_from(silent.as_millis()).unwrap_or(u64::MAX));
