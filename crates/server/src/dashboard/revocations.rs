@@ -188,7 +188,7 @@ fn checks(report: &Report<'_>) -> Markup {
         }
     };
     html! {
-        @if !all.is_empty() { (table("Checks at the target", &["Login", "Place", "Result", "Refused by"], &rows)) }
+        @if !all.is_empty() { (table("Checks at the target", &["Login", "Place", "Result", "Seen at"], &rows)) }
         @if all.len() > ROWS { p { "and " (all.len() - ROWS) " more" } }
     }
 }
