@@ -93,18 +93,20 @@ fn tiles(visit: &PageRequest, survey: &Survey) -> Markup {
     let open = activity.moving.len() + activity.overlapping;
     let worst = behind.first().map_or_else(|| "/ui/consumers".to_owned(), |it| findings::address(visit, it));
     let all = [
-        (survey.total(Finding::RotationQuarantined), "rotations stopped", "bad", rotations("stopped")),
-        (survey.total(Finding::RotationFailing), "rotations failing", "warn", rotations("failing")),
-        (behind.iter().map(|it| it.total).sum(), "consumers late or failed", "bad", worst),
-        (survey.total(Finding::GrantWaiting), "access requests", "warn", "/ui/grants".to_owned()),
-        (open, "rotations under way", "", rotations("open")),
+        (survey.total(Finding::RotationQuarantined), "rotation(s) stopped", "bad", rotations("stopped")),
+        (survey.total(Finding::RotationFailing), "rotation(s) failing", "warn", rotations("failing")),
+        (behind.iter().map(|it| it.total).sum(), "consumer(s) behind", "bad", worst),
+        (survey.total(Finding::GrantWaiting), "access request(s)", "warn", "/ui/grants".to_owned()),
+        (open, "rotation(s) under way", "", rotations("open")),
         (activity.settled, "settled in a day", "good", rotations("settled")),
         (activity.aborted, "rolled back in a day", "warn", rotations("aborted")),
     ];
     html! {
         ul.tiles.totals {
             @for (number, text, class, to) in all {
-                li class=[(number > 0 && !class.is_empty()).then_some(class)] { a href=(to) { (text) " " b { (number) } } }
+                li class=[(number > 0 && !class.is_empty()).then_some(class)] { a href=(to) {
+                    (text.replace("(s)", if number == 1 { "" } else { "s" })) " " b { (number) }
+                } }
             }
         }
     }

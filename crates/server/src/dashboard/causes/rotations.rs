@@ -143,7 +143,7 @@ impl<'a> Trouble<'a> {
             _ if !is_stopped => "Revolve tries again by itself. Mend what the error names.",
             Self::Target(_, FailureClass::WrongCredential) => {
                 "A stopped rotation waits for a person. Make that login work again at the target, or apply the target with a new \
-                 `adminPassword`; then retry."
+                 secret; then retry."
             }
             Self::Target(..) | Self::Store(_) | Self::OldLoginWorks(_) => {
                 "A stopped rotation waits for a person. Mend what the error names, then retry."
