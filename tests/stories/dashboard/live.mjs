@@ -69,7 +69,7 @@ async function refreshKeepsWhatTheReaderDoes(page) {
     await page.locator("#count", { hasText: String(count) }).waitFor();
   };
   await show(["a", "b", "c"], 71);
-  await page.getByText("Act").nth(2).click();
+  await page.locator(".live summary").nth(2).click();
   await page.getByLabel("Tick c").check();
   await page.getByLabel("Reason for c").fill("half typed");
   await page.locator(".scroll").evaluate((it) => it.scrollTo(300, 0));
