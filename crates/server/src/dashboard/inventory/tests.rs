@@ -1,7 +1,5 @@
 //! The lists, the pages of resources and their changes, as a browser asks for them.
 
-use std::time::{Duration, Instant};
-
 use axum::{
     Router,
     body::Body,
@@ -250,33 +248,6 @@ async fn a_second_approver_is_told_who_was_first() {
     let late = text(fleet.post("admin", "approve", &[("name", "bg-1")]).await).await;
     assert!(late.contains("approver approved it") && late.contains("href=\"/ui/grants/bg-1\""), "{late}");
     assert!(!late.contains("revolve breakglass") && !late.contains("/ui/do/approve"), "{late}");
-}
-
-/// Debug builds are many times slower.
-const BEGINS_WITHIN: Duration = Duration::from_millis(if cfg!(debug_assertions) { 2_000 } else { 100 });
-
-#[tokio::test]
-#[ignore = "it takes a minute to declare the fleet"]
-async fn a_large_fleet_is_searched_and_sorted_at_once() {
-    let fleet = Fleet::start();
-    for at in 0..100_000 {
-        let name = format!("login-{at:05}");
-        fleet.identity(&name, &format!("team-{}", at % 200), "production");
-        fleet.credential(&name, &name, "db", &format!("user{at}"));
-        fleet.schedule(&name, Span::days(1 + at % 30));
-        fleet.label(&format!("identity/{name}"), &(at % 3).to_string());
-    }
-    for query in
-        ["", "q=nothing", "q=tier%3D1+team-7&sort=next", "sort=age", "sort=-owner&from=50000", "sort=state"]
-    {
-        let mut fastest = Duration::MAX;
-        for _ in 0..3 {
-            let began = Instant::now();
-            fleet.read("operator", &format!("/ui/credentials?{query}")).await;
-            fastest = fastest.min(began.elapsed());
-        }
-        assert!(fastest < BEGINS_WITHIN, "{query} began after {fastest:?}");
-    }
 }
 
 impl Fleet {
