@@ -12,6 +12,10 @@ fi
 rm -rf dist build
 npm run --silent build
 npm run --silent check
+# The dashboard's scripts are checked with the same tools. They are served as one, so a function may be used in another file.
+assets=../../crates/server/src/dashboard/assets
+npx biome lint --error-on-warnings --skip=correctness/noUnusedVariables "$assets"/*.js
+npx tsc --project "$assets"
 npx tsc --project tsconfig.test.json
 npm pack --silent --pack-destination build >/dev/null
 # Without a package of their own, the tests would find the sources.

@@ -1,5 +1,7 @@
 //! Drives the dashboard in a real browser, using only what `revolve dev` prints.
 
+mod first_steps;
+
 use std::{
     fs::File,
     path::Path,

@@ -38,6 +38,14 @@ pub fn consumer_file(text: &str) {
     }
 }
 
+/// Panics when a time of the audit page ends before it begins.
+pub fn period(text: &str) {
+    let (now, zone) = (model::time::Time(1_800_000_000_000), jiff::tz::TimeZone::UTC);
+    if let Ok(period) = crate::dashboard::Period::parse(text, now, &zone) {
+        assert!(period.from < period.until);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use fuzzing::{INPUTS, survives_text};

@@ -7,6 +7,7 @@ pub mod config;
 pub mod consensus;
 mod dashboard;
 mod error;
+pub mod evidence;
 mod files;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

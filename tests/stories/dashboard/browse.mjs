@@ -1,13 +1,14 @@
 // Uses the dashboard of `revolve dev --nodes 3` as a person does, in Chromium. Any fault ends it with an error.
 // Takes the folder with its packages, a link that is signed in, the address of a node that follows, the process that leads, and a folder
 // for pictures.
+import { onAPhone, watchLeader } from "./live.mjs";
 import { open } from "./page.mjs";
 
 const [packages, link, follower, leader, pictures] = process.argv.slice(2);
 
 const WITHIN = 60_000;
 const PAGES = [
-  "", "/timeline", "/timeline?span=month&by=owner", "/credentials", "/credentials/demo", "/targets", "/targets/demo", "/identities",
+  "", "/timeline", "/timeline?span=week", "/evidence", "/timeline?span=month&by=owner", "/credentials", "/credentials/demo", "/targets", "/targets/demo", "/identities",
   "/identities/demo-app", "/leases", "/consumers", "/consumers/demo-reports", "/schedules/demo", "/rotations", "/revocations", "/grants",
   "/findings", "/cluster", "/audit", "/audit?verify=yes",
 ];
@@ -17,7 +18,7 @@ const seen = (text) => page.locator("main", { hasText: text }).waitFor();
 const step = (text) => console.log(text);
 
 await page.goto(link);
-await page.getByRole("heading", { name: "Overview" }).waitFor();
+await page.getByRole("heading", { name: "Now", exact: true }).waitFor();
 const home = `${follower}/ui`;
 await page.goto(home);
 await seen("Waits for demo-reports");
@@ -39,7 +40,7 @@ const forged = await context.request.post(`${home}/do/pause`, {
 if (forged.status() !== 403) faults.push(`a forged request is answered with ${forged.status()}`);
 
 await page.goto(home);
-await page.getByRole("row", { name: /revolve breakglass approve/ }).getByRole("link", { name: /^grant\// }).click();
+await page.getByRole("link", { name: /^See the request/ }).click();
 await page.getByRole("button", { name: "Approve" }).click();
 await seen("active");
 step("grant approved");
@@ -48,7 +49,10 @@ await page.goto(home);
 await page.getByRole("link", { name: /rot-\d+ demo-reports/ }).click();
 await seen("to say that the new value is in use");
 const rotation = page.url();
+await onAPhone({ browser, context, examine }, home);
+const turnsGrey = await watchLeader({ context, examine }, home);
 process.kill(Number(leader), "SIGKILL");
+await turnsGrey();
 step("leader killed");
 await page.getByRole("link", { name: "demo-reports" }).last().click();
 await seen("Unacknowledged events");
@@ -71,12 +75,13 @@ await page.locator("#revoke-demo").fill("seen in a log");
 await page.getByRole("button", { name: "Revoke" }).click();
 await seen("Enforcement by consumers");
 await page.getByText("enforced").first().waitFor();
+await examine();
 step("credential revoked");
 
 const plain = await browser.newContext({ javaScriptEnabled: false, storageState: await context.storageState() });
 const read = await plain.newPage();
 await read.goto(home);
-await read.getByRole("heading", { name: "Findings" }).waitFor();
+await read.getByRole("heading", { name: /needs? a person/ }).waitFor();
 step("read without scripts");
 
 await finish();

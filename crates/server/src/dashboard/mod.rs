@@ -3,17 +3,27 @@
 
 mod assets;
 mod audit;
+mod causes;
 mod changes;
 mod cluster;
 mod components;
+mod evidence;
+mod export;
+mod filter;
 mod findings;
+mod first_steps;
 mod grants;
+mod history;
 mod inventory;
 mod layout;
 mod leases;
 mod links;
+mod live;
 mod login;
+mod menu;
+mod notice;
 mod overview;
+mod owners;
 mod provider;
 mod request;
 mod revocations;
@@ -36,8 +46,15 @@ use axum::{
 
 use crate::service::context::ServiceContext;
 
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) use audit::period::Period;
+pub(crate) use grants::rights::RoleRights;
+pub(crate) use history::index::AuditIndex;
+pub(crate) use causes::SurveyCache;
 pub(crate) use layout::unknown;
 pub(crate) use links::Links;
+pub(crate) use revocations::AnswerTimes;
+pub(crate) use timeline::Calendars;
 
 /// The first page. All others are below it.
 const HOME: &str = "/ui";
@@ -67,11 +84,15 @@ pub(crate) fn routes(context: &Arc<ServiceContext>) -> Router {
         .route("/ui/leases", get(leases::list))
         .route("/ui/leases/{id}", get(grants::show))
         .route("/ui/findings", get(findings::list))
+        .route("/ui/pulse", get(live::pulse))
         .route("/ui/cluster", get(cluster::show))
         .route("/ui/audit", get(audit::show))
+        .route("/ui/evidence", get(evidence::show))
         .route("/ui/do/{what}", post(changes::make))
+        .route("/ui/done/{id}", get(changes::report))
         .route("/ui/{kind}", get(inventory::list))
         .route("/ui/{kind}/{name}", get(inventory::show))
+        .route_layer(from_fn_with_state(Arc::clone(context), history::last_visit::remember))
         .route_layer(from_fn_with_state(Arc::clone(context), request::require_sign_in));
     let open = Router::new()
         .route("/", get(async || Redirect::to(HOME)))
@@ -83,7 +104,7 @@ pub(crate) fn routes(context: &Arc<ServiceContext>) -> Router {
         .route("/ui/sign-in/{name}", get(provider::go))
         .route("/ui/style.css", get(assets::style))
         .route("/ui/icon.svg", get(assets::icon))
-        .route("/ui/htmx.js", get(assets::htmx));
+        .route("/ui/script.js", get(assets::script));
     pages.merge(open).layer(from_fn(with_headers)).with_state(Arc::clone(context))
 }
 

@@ -41,24 +41,24 @@ const PAGES: [&str; 16] = [
 ];
 
 /// A cluster in which nothing is declared, and its pages.
-fn empty() -> (Node, Router) {
+pub(super) fn empty() -> (Node, Router) {
     let node = Node::start();
     node.issue("ann", Role::Admin, None, None);
     let pages = routes(&Arc::clone(&node.context));
     (node, pages)
 }
 
-fn token(node: &Node, name: &str) -> String {
+pub(super) fn token(node: &Node, name: &str) -> String {
     let request = node.request(name, ());
     request.metadata().get("authorization").unwrap().to_str().unwrap().replace("Bearer ", "")
 }
 
-async fn get(pages: &Router, path: &str, cookie: &str) -> Response {
+pub(super) async fn get(pages: &Router, path: &str, cookie: &str) -> Response {
     let request = Request::get(path).header("cookie", cookie).body(Body::empty()).unwrap();
     pages.clone().oneshot(request).await.unwrap()
 }
 
-async fn text(response: Response) -> String {
+pub(super) async fn text(response: Response) -> String {
     String::from_utf8(to_bytes(response.into_body(), usize::MAX).await.unwrap().to_vec()).unwrap()
 }
 
@@ -73,7 +73,7 @@ async fn every_page_of_an_empty_cluster_says_so() {
         assert!(policy.starts_with("default-src 'self'"), "{path}: {policy}");
         assert!(text(response).await.contains("</h1>"), "{path}");
     }
-    assert!(text(get(&pages, "/ui", &cookie).await).await.contains("<h2>Findings</h2>"));
+    assert!(text(get(&pages, "/ui", &cookie).await).await.contains("first rotation"));
     for path in ["/ui/nothing", "/ui/credentials/none", "/ui/grants/bg-1", "/ui/rotations/x"] {
         assert_eq!(get(&pages, path, &cookie).await.status(), StatusCode::NOT_FOUND, "{path}");
     }
@@ -128,7 +128,7 @@ async fn an_address_without_a_page_says_so() {
     };
     let missing = ask("/nope", "").await;
     assert!(missing.status() == StatusCode::NOT_FOUND && missing.headers().contains_key("x-frame-options"));
-    assert!(text(missing).await.contains("there is no page `/nope`"));
+    assert!(text(missing).await.contains("there is no page <code>/nope</code>"));
     assert_eq!(ask("/ui/credentials/", "").await.headers()["location"], "/ui/credentials");
     assert_eq!(ask("/revolve.v1.AdminService/Nope", "application/grpc").await.headers()["grpc-status"], "12");
 }

@@ -1,7 +1,5 @@
 // Copies a revocation to the clipboard.
 (() => {
-  "use strict";
-
   /** @param {string} address @returns {Promise<Blob>} */
   async function picture(address) {
     // The content security policy allows images from this site only, so the file is loaded by its address.

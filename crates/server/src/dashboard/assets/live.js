@@ -70,7 +70,7 @@ function show(page) {
   const content = stages(page) === stages(document) ? ["h1", ".live"] : ["#content"];
   for (const selector of ["#count", "#cut-off", ...content]) {
     const shown = document.querySelectorAll(selector);
-    page.querySelectorAll(selector).forEach((wanted, at) => morph(shown[at], wanted));
+    for (const [at, wanted] of page.querySelectorAll(selector).entries()) morph(shown[at], wanted);
   }
   const count = Number(byId("count").dataset.count);
   document.title = `${count > 0 ? `(${count}) ` : ""}${document.querySelector("h1")?.textContent} · Revolve`;

@@ -5,6 +5,7 @@ const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-dig
 const UNITS = [[86_400, "d"], [3_600, "h"], [60, "m"], [1, "s"]];
 
 // The audit page needs the zone to know when "last night" was.
+// biome-ignore lint/suspicious/noDocumentCookie: the Cookie Store API needs HTTPS.
 document.cookie = `revolve-zone=${CLOCK.resolvedOptions().timeZone}; Path=/ui; Max-Age=31536000; SameSite=Strict`;
 
 /** @param {ParentNode} part @param {number} now The cluster's time. */

@@ -1,7 +1,7 @@
 //! The admin gRPC service. Each noun has a file, and each call has a row in the table below.
 
 mod apply;
-mod audit;
+pub(crate) mod audit;
 mod backup;
 pub(super) mod certificate;
 mod check;
@@ -9,7 +9,7 @@ mod cluster;
 mod consumer;
 mod debug;
 mod envelope;
-pub(super) mod finding;
+pub(crate) mod finding;
 mod grant;
 mod identity;
 mod job;
@@ -25,7 +25,7 @@ mod revocation;
 mod rotation;
 mod schedule;
 mod secret;
-pub(super) mod status;
+pub(crate) mod status;
 mod task;
 mod token;
 
