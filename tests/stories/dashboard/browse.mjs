@@ -54,7 +54,7 @@ const turnsGrey = await watchLeader({ context, examine }, home);
 process.kill(Number(leader), "SIGKILL");
 await turnsGrey();
 step("leader killed");
-await page.getByRole("link", { name: "demo-reports" }).last().click();
+await page.locator(`main a[href="/ui/consumers/demo-reports"]`).first().click();
 await seen("Unacknowledged events");
 // Until there is another leader, the change is refused with a reason, and somebody would try again.
 for (const until = Date.now() + WITHIN; ; ) {

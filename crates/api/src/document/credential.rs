@@ -291,7 +291,7 @@ impl ResourceMessage for v1::Credential {
     fn summary(&self) -> Summary {
         let current = self.current_version;
         let (state, tone) = match (self.rotation.as_str(), current) {
-            ("", 0) => ("no version yet".to_owned(), Tone::Warn),
+            ("", 0) => ("no version now".to_owned(), Tone::Warn),
             ("", _) => (format!("v{current}"), Tone::Good),
             (rotation, _) => (format!("v{current}, {rotation}"), Tone::Warn),
         };

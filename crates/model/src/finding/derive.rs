@@ -190,7 +190,9 @@ impl<'a> Search<'a> {
                 format!("{note}{old}")
             }
         };
-        let text = format!("the rotation of `{credential}` has stopped, and its login still works: {why}");
+        let has_login = self.state.credentials.get(credential).is_some_and(|it| it.current.is_some());
+        let login = if has_login { "its login still works" } else { "it has no login" };
+        let text = format!("the rotation of `{credential}` has stopped, and {login}: {why}");
         let next = format!("revolve rotation get {id}");
         let object = format!("rotation/{id}");
         Some(self.caused_by_failure(

@@ -120,10 +120,10 @@ impl<'a> Search<'a> {
         failing.filter_map(move |row| {
             let (id, retry, owner) = (row.id, &row.progress.retry, self.owner_of(&row.credential)?);
             let why = retry.last.as_ref().map_or_else(|| "no answer".to_owned(), |it| quoted(&it.message));
+            let times = if retry.count == 1 { "once".to_owned() } else { format!("{} times", retry.count) };
             let text = format!(
-                "the rotation of `{}` has failed {} times in `{}`: {why}",
+                "the rotation of `{}` has failed {times} in `{}`: {why}",
                 row.credential,
-                retry.count,
                 row.stage.as_str()
             );
             let next = format!("revolve rotation get {id}");

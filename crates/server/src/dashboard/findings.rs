@@ -114,7 +114,7 @@ pub(super) fn card(visit: &PageRequest, state: &State, cause: &Cause, rows: usiz
                 (next(first))
             } @else {
                 div.remedies { (for_all(visit, state, cause)) }
-                details id={ (cause.id) "-items" } open[rows > FEW_ROWS] {
+                details id={ (cause.id) "-items" } open[rows > FEW_ROWS || cause.total <= rows] {
                     summary { "Show them" }
                     (items(visit, cause, rows))
                 }

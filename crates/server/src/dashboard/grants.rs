@@ -194,7 +194,7 @@ fn obstacle(visit: &PageRequest, state: &State, row: &Grant) -> Option<&'static 
     if state.is_same_person(&row.requester, &visit.caller.principal) {
         Some("This is your request: someone else must decide.")
     } else if !visit.may(Action::DecideGrant) {
-        Some("It waits for an approver or an admin.")
+        Some("Approvers and admins decide and review it.")
     } else if !reaches(visit, state, row) {
         Some("Your token is limited to other owners or environments: another approver must decide.")
     } else {

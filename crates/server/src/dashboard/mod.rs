@@ -48,9 +48,9 @@ use crate::service::context::ServiceContext;
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use audit::period::Period;
+pub(crate) use causes::SurveyCache;
 pub(crate) use grants::rights::RoleRights;
 pub(crate) use history::index::AuditIndex;
-pub(crate) use causes::SurveyCache;
 pub(crate) use layout::unknown;
 pub(crate) use links::Links;
 pub(crate) use revocations::AnswerTimes;

@@ -39,8 +39,8 @@ pub(super) async fn show(visit: PageRequest) -> Page {
         @if let Some(survey) = &survey {
             @if !is_new { (tiles(&visit, survey)) }
             (troubles(&visit, &state, survey))
+            (paused(&state, survey))
             (under_way(&visit, &state, survey))
-            (paused(survey))
         }
         (on_hold(&visit, &state))
         (inside(&visit, &state))
@@ -167,7 +167,7 @@ fn rotation(visit: &PageRequest, state: &State, row: &Rotation) -> Markup {
     }
 }
 
-fn paused(survey: &Survey) -> Markup {
+fn paused(state: &State, survey: &Survey) -> Markup {
     html! {
         @if !survey.paused.is_empty() {
             h2 #paused { "Paused" }
@@ -176,6 +176,7 @@ fn paused(survey: &Survey) -> Markup {
                 @for (at, name) in survey.paused.iter().take(CARDS).enumerate() {
                     @if at > 0 { ", " }
                     (resource(Kind::Schedule, name.as_str()))
+                    @if let Some(why) = state.schedules().get(name).and_then(|it| it.paused.as_ref()) { " (“" (why) "”)" }
                 }
                 @if survey.paused.len() > CARDS { " and " (survey.paused.len() - CARDS) " more" }
                 "."

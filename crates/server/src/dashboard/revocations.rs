@@ -202,11 +202,11 @@ fn consumers(report: &Report<'_>) -> Markup {
                 td { (resource(Kind::Consumer, it.consumer.name.as_str())) }
                 td {
                     (badge(tone, status)) " " (it.failure)
-                    @if let Some(at) = it.enforced { "after " (proof::after(report.row, at)) }
+                    @if let Some(at) = it.enforced { @if at > it.deadline { "late, " } "after " (proof::after(report.row, at)) }
                 }
                 td { (it.consumer.owner) }
                 td { @if it.consumer.required { "yes" } @else { "no" } }
-                td { @if it.progress.is_open() { (when(it.deadline.0, report.now)) } @else { "–" } }
+                td { (when(it.deadline.0, report.now)) }
             }
         }
     };

@@ -90,18 +90,19 @@ fn key(row: &Consumer, urgency: Urgency, is_late: bool) -> Key {
 const fn advice(urgency: Urgency) -> &'static str {
     match urgency {
         Urgency::FailedOnLeak | Urgency::FailedOnRevocation => {
-            "The revoked login may still be accepted or used there. Have the owner mend the error; then resend the events, or waive \
+            "The revoked login may still be accepted or used there. Have the owner mend the error and answer again, or waive \
              the answer if you have seen to it another way."
         }
         Urgency::FailedOnRotation => {
-            "The old version may still be in use there. Have the owner mend the error; then resend the events, or waive the answer."
+            "The old version may still be in use there. Have the owner mend the error and answer again, or waive the answer."
         }
         Urgency::LateWithRevocation => {
-            "The revoked login may still be accepted or used there. Resend the events or ask the owner; waive the answer of a \
-             consumer that is gone."
+            "The revoked login may still be accepted or used there. Ask the owner. A consumer that is gone holds up every \
+             event until it is removed: `revolve consumer remove`."
         }
         Urgency::LateWithRotation => {
-            "The old version may still be in use there. Resend the events or ask the owner; waive the answer of a consumer that is gone."
+            "The old version may still be in use there. Ask the owner. A consumer that is gone holds up every event until \
+             it is removed: `revolve consumer remove`."
         }
         Urgency::Other => "There is still time to answer.",
     }
@@ -136,7 +137,7 @@ fn item(state: &State, row: &Consumer, event: &Event, open: usize) -> Item {
         None => format!("It has not answered {what}."),
     }];
     if open > 1 {
-        sentences.push(format!("{open} of its events are open."));
+        sentences.push(format!("{open} of its events are open; the button waives this one."));
     }
     if !row.undelivered.is_empty() {
         sentences.push(format!("Delivery fails: “{}”.", row.undelivered));

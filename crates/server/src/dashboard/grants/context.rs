@@ -106,7 +106,7 @@ pub(super) async fn of(
 fn rights(answer: Answer) -> Markup {
     html! {
         @match answer {
-            Answer::Awaited => "The target is being asked.",
+            Answer::Awaited => "The target is being asked. Its answer appears here in a moment.",
             Answer::Untold => "The target does not list the rights of this role. Ask its owners.",
             Answer::Failed(why) => { (badge(Tone::Warn, "unknown")) " The target did not say: " (prose(&why)) },
             Answer::Rights(rights) if rights.is_empty() => "The target lists no rights for it.",

@@ -86,7 +86,7 @@ async fn those_who_cannot_decide_are_told_why_and_get_no_button() {
     site.node.issue_within("elsewhere", Role::Approver, None, None, &["production"]);
     for (reader, why) in [
         ("olga", "This is your request"),
-        ("auditor", "waits for an approver"),
+        ("auditor", "Approvers and admins decide"),
         ("elsewhere", "Your token is limited"),
     ] {
         let page = site.read(reader, "/ui/grants/bg-3").await;

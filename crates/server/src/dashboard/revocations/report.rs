@@ -99,6 +99,9 @@ impl<'a> Report<'a> {
     pub(super) fn consumer(&self, receipt: &Receipt<'_>) -> Bar {
         let (tone, status) = receipt.progress.status();
         let (text, end) = match receipt.enforced {
+            Some(at) if at > receipt.deadline => {
+                (format!("{status} late, after {}", after(self.row, at)), End::At(at))
+            }
             Some(at) => (format!("{status} after {}", after(self.row, at)), End::At(at)),
             None if receipt.progress.is_open() => (explained(status, &receipt.failure), End::Open),
             None => (format!("{status}, time unknown"), End::Unknown),

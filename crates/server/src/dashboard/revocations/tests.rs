@@ -73,6 +73,8 @@ async fn of_a_thousand_consumers_the_worst_are_shown_and_the_rest_is_counted() {
     assert!(list.contains("1 failed, 998 not delivered, 1 enforced") && !list.contains("reader-"), "{list}");
     site.node.cluster.advance(Span::minutes(15));
     assert!(site.read(TEXT).await.contains("- reader-001: overdue\n"));
+    site.answer("reader-001", Receipt::Enforced);
+    assert!(site.read(TEXT).await.contains("- reader-001: enforced late, after 15m"));
 }
 
 #[tokio::test]
