@@ -9,7 +9,7 @@ use model::{
     refusal::Code,
     resource::{
         activity::{Answers, Review},
-        identity::{Authentication, Autonomy, Identity, KeySource},
+        identity::{Authentication, Autonomy, DeclaredTasks, Identity, KeySource},
     },
     table::Table,
     time::Time,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     FieldError,
-    field_error::{word, words},
+    field_error::{parse_all, word, words},
     or_zero, parse,
     resource::ResourceMessage,
     v1,
@@ -53,6 +53,13 @@ document! {
         /// Its working hours; sessions and leases outside them raise a finding
         #[serde(skip_serializing_if = "Option::is_none")]
         hours: Option<WindowSpec>,
+        /// With `declared` it has leases only in tasks that others declare; `own` by default
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("enum" = words(&TASKS)))]
+        tasks: Option<String>,
+        /// The identities that may declare its tasks, beside admins and operators
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        tasks_from: Vec<String>,
     }
 }
 
@@ -92,6 +99,21 @@ pub(super) const AUTONOMY: [(&str, Autonomy); 3] = [
     ("semi-autonomous", Autonomy::SemiAutonomous),
     ("autonomous", Autonomy::Autonomous),
 ];
+
+const DECLARED: &str = "declared";
+/// Whether others declare its tasks.
+const TASKS: [(&str, bool); 2] = [("own", false), (DECLARED, true)];
+
+fn declared_tasks(wire: &v1::Identity) -> Result<Option<Box<DeclaredTasks>>, FieldError> {
+    if !wire.tasks.is_empty() && word("tasks", &wire.tasks, &TASKS)? {
+        return Ok(Some(Box::new(DeclaredTasks { from: parse_all("tasksFrom", &wire.tasks_from)? })));
+    }
+    if wire.tasks_from.is_empty() {
+        Ok(None)
+    } else {
+        Err(FieldError::new("tasksFrom", "it needs `tasks: declared`"))
+    }
+}
 
 /// Parses an autonomy level, with `otherwise` as the default.
 pub(super) fn autonomy(text: &str, otherwise: Autonomy) -> Result<Autonomy, FieldError> {
@@ -171,6 +193,7 @@ impl TryFrom<v1::Identity> for PutIdentity {
         let keys_from = wire.authentication.as_ref().and_then(|it| it.keys_from.clone()).map(KeySource::from);
         Ok(Self {
             name: parse("name", &wire.name)?,
+            declared_tasks: declared_tasks(&wire)?,
             owner: wire.owner,
             purpose: wire.purpose,
             workload: wire.workload,
@@ -202,6 +225,8 @@ impl From<&Identity> for v1::Identity {
                 authorities: it.authorities,
                 keys_from: row.keys_from.as_deref().cloned().map(Into::into),
             }),
+            tasks: row.declared_tasks.as_ref().map(|_| DECLARED.to_owned()).unwrap_or_default(),
+            tasks_from: row.declared_tasks.iter().flat_map(|it| &it.from).map(ToString::to_string).collect(),
             hours: row.hours.as_deref().map(v1::Timing::from),
             autonomy: match row.autonomy {
                 Autonomy::Scripted => String::new(),

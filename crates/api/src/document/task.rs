@@ -1,8 +1,10 @@
 //! Tasks with steps.
 
+use std::collections::BTreeMap;
+
 use model::{
     State,
-    command::{EnterStep, StartTask},
+    command::{DeclareTask, EnterStep, StartTask},
     name::TaskName,
     process::task::{Task as Row, TaskLogin as Login, TaskStep as Step},
     time::{Span, Time},
@@ -47,6 +49,12 @@ document! {
         ends: Timestamp = ends_ms,
         /// `open` or `over`
         state: String,
+        /// Who wrote it for its identity
+        #[serde(skip_serializing_if = "Option::is_none")]
+        declared_by: Option<String>,
+        /// What the workload's proof must say
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        claims: BTreeMap<String, String>,
     }
 }
 
@@ -54,22 +62,41 @@ impl TryFrom<v1::StartTaskRequest> for StartTask {
     type Error = FieldError;
 
     fn try_from(wire: v1::StartTaskRequest) -> Result<Self, FieldError> {
-        let login = |wire: v1::TaskLogin| {
-            Ok(Login { target: parse("steps.logins.target", &wire.target)?, role: wire.role })
-        };
-        let step = |wire: v1::TaskStep| {
-            let logins = wire.logins.into_iter().map(login).collect::<Result<_, FieldError>>()?;
-            Ok(Step { name: wire.name, logins })
-        };
         Ok(Self {
             name: parse("name", &wire.name)?,
             identity: parse("identity", &wire.identity)?,
-            steps: wire.steps.into_iter().map(step).collect::<Result<_, FieldError>>()?,
+            steps: steps(wire.steps)?,
             parent: if wire.parent.is_empty() { None } else { Some(parse("parent", &wire.parent)?) },
             on_behalf_of: wire.on_behalf_of,
             lasts: Span(wire.lasts_ms),
         })
     }
+}
+
+impl TryFrom<v1::DeclareTaskRequest> for DeclareTask {
+    type Error = FieldError;
+
+    fn try_from(wire: v1::DeclareTaskRequest) -> Result<Self, FieldError> {
+        Ok(Self {
+            name: parse("name", &wire.name)?,
+            identity: parse("identity", &wire.identity)?,
+            steps: steps(wire.steps)?,
+            on_behalf_of: wire.on_behalf_of,
+            ttl: Span(wire.ttl_ms),
+            claims: wire.claims,
+        })
+    }
+}
+
+fn steps(wire: Vec<v1::TaskStep>) -> Result<Vec<Step>, FieldError> {
+    let login = |wire: v1::TaskLogin| {
+        Ok(Login { target: parse("steps.logins.target", &wire.target)?, role: wire.role })
+    };
+    let step = |wire: v1::TaskStep| {
+        let logins = wire.logins.into_iter().map(login).collect::<Result<_, FieldError>>()?;
+        Ok(Step { name: wire.name, logins })
+    };
+    wire.into_iter().map(step).collect()
 }
 
 impl TryFrom<v1::EnterStepRequest> for EnterStep {
@@ -97,6 +124,13 @@ pub fn to_wire(row: &Row, now: Time) -> v1::Task {
         started_ms: row.started.0,
         ends_ms: row.ended.unwrap_or(row.ends).0,
         state: if row.is_open(now) { "open" } else { "over" }.to_owned(),
+        declared_by: row
+            .declaration
+            .as_ref()
+            .and(row.origin.as_ref())
+            .map(|it| it.by.clone())
+            .unwrap_or_default(),
+        claims: row.declaration.as_ref().map(|it| it.claims.clone()).unwrap_or_default(),
     }
 }
 

@@ -46,19 +46,21 @@ const PRIVATE: Access = Access { mode: 0o600, owner: None, group: None };
 
 /// Run a program with credentials in its environment, and restart it at each rotation
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("logins").args(["lease", "step"]).multiple(true))]
 pub struct Args {
     /// The credential, whose fields become variables such as ORDERS_DB_PASSWORD; may be repeated
-    #[arg(long, value_name = "NAME", required_unless_present = "lease", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["lease", "task"], value_parser = NonEmptyStringValueParser::new())]
     credential: Vec<String>,
     /// Use a temporary login that ends with the program; sets LEASE_USERNAME, LEASE_PASSWORD …
     #[arg(long, value_name = "TARGET/ROLE", requires = "task", value_parser = leased,
         conflicts_with_all = ["credential", "consumer", "files"])]
     lease: Option<(String, String)>,
-    /// With --lease: the task that the lease belongs to
-    #[arg(long, requires = "lease", value_parser = NonEmptyStringValueParser::new())]
+    /// The task of the lease; without --lease, the program gets all logins of --step
+    #[arg(long, requires = "logins", conflicts_with_all = ["credential", "consumer", "files", "job"],
+        value_parser = NonEmptyStringValueParser::new())]
     task: Option<String>,
-    /// With --lease: authenticate with a workload token, such as a pipeline's
-    #[arg(long, value_name = "FILE", requires = "lease")]
+    /// With --task: authenticate with a workload token, such as a pipeline's
+    #[arg(long, value_name = "FILE", requires = "task")]
     proof: Option<PathBuf>,
     #[command(flatten)]
     wanted: LeaseOptions,
@@ -127,9 +129,9 @@ pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
     let on_rotation = args.on_rotation()?;
     let settings = Settings::gather(flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };
-    if let Some(((target, role), task)) = args.lease.zip(args.task) {
+    if let Some(task) = args.task {
         let door = Door::new(&app, args.proof, args.wanted.identity.clone());
-        return lease::run(&door, args.wanted.request(target, role, task), &args.env, &args.program).await;
+        return lease::run(&door, task, args.lease, args.wanted, &args.env, &args.program).await;
     }
     let identity = Identity {
         instance: args.instance.clone().map_or_else(host_name, Ok)?,

@@ -1,8 +1,9 @@
-//! `revolve exec --lease`: a program with a login of its own, which lives as long as the program does.
+//! `revolve exec --task`: a program with logins of its own, which live as long as the program does.
 
 use std::{collections::BTreeMap, ffi::OsString, process::ExitCode, time::Duration};
 
-use client::v1::{EndLeasesRequest, IssueLeaseRequest, IssueLeaseResponse, RenewLeaseRequest};
+use client::v1::{EndLeasesRequest, EnterStepRequest, IssueLeaseResponse, RenewLeaseRequest};
+use futures::future::join_all;
 use secrecy::SecretString;
 use tokio::sync::{mpsc, oneshot};
 
@@ -11,47 +12,66 @@ use super::{
     proof::Door,
     value::variable,
 };
-use crate::{app, exit::CommandError};
+use crate::{app, command::lease::LeaseOptions, exit::CommandError};
 
 const PREFIX: &str = "lease";
 /// Minimum time between renewal attempts.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Runs the program with a lease, renews the lease while it runs, and ends it with the program.
+/// Runs the program with one lease or with all of a step, renews them while it runs, and ends them with the program.
 pub async fn run(
     door: &Door<'_>,
-    wanted: IssueLeaseRequest,
+    task: String,
+    login: Option<(String, String)>,
+    options: LeaseOptions,
     mappings: &[(String, String)],
     program: &[OsString],
 ) -> Result<ExitCode, CommandError> {
-    let ttl_ms = wanted.ttl_ms;
-    let issued = door.client().await?.issue_lease(wanted).await?;
-    let (id, expires) = (issued.id.clone(), issued.expires_ms);
-    let ended = match environment(issued, mappings) {
+    let ttl_ms = options.ttl.unwrap_or_default().0;
+    let issued = match login {
+        Some((target, role)) => {
+            vec![door.client().await?.issue_lease(options.request(target, role, task)).await?]
+        }
+        None if ttl_ms > 0 => {
+            return Err(CommandError::usage(
+                "`--ttl` needs `--lease`",
+                "the logins of a step last as their templates allow",
+            ));
+        }
+        None => {
+            let request = EnterStepRequest { task, step: options.step.unwrap_or_default() };
+            door.client().await?.enter_step(request).await?.logins
+        }
+    };
+    let ended = match environment(&issued, mappings) {
         Ok(variables) => {
             let (orders, ordered) = mpsc::channel(1);
             let (done, _) = oneshot::channel();
             // The channel has room for it.
             drop(orders.send((Order::Start(variables), done)).await);
+            let renewals = join_all(issued.iter().map(|it| renew(door, &it.id, ttl_ms, it.expires_ms)));
             tokio::select! {
                 code = supervise(program, ordered) => code.map(ExitCode::from),
-                never = renew(door, &id, ttl_ms, expires) => match never {},
-                never = door.keep() => match never {},
+                (_, never) = futures::future::join(renewals, door.keep()) => match never {},
             }
         }
         Err(error) => Err(error),
     };
+    join_all(issued.iter().map(|it| end(door, &it.id))).await;
+    ended
+}
+
+async fn end(door: &Door<'_>, id: &str) {
     let reason = "the program has ended".to_owned();
-    let request = EndLeasesRequest { id: id.clone(), reason, ..Default::default() };
+    let request = EndLeasesRequest { id: id.to_owned(), reason, ..Default::default() };
     let ending = async { Ok::<_, CommandError>(door.client().await?.end_leases(request).await?) };
     if let Err(error) = ending.await {
         door.app.output.note(&format!("{id} could not be ended, and ends by itself: {}", error.chain()));
     }
-    ended
 }
 
 /// Renews the lease in the last third of its time, for as long as that is allowed.
-async fn renew(door: &Door<'_>, id: &str, ttl_ms: u64, mut expires: u64) -> std::convert::Infallible {
+async fn renew(door: &Door<'_>, id: &str, ttl_ms: u64, mut expires: u64) {
     while app::now().0 < expires {
         let left = Duration::from_millis(expires.saturating_sub(app::now().0));
         tokio::time::sleep((left * 2 / 3).max(AGAIN)).await;
@@ -63,24 +83,30 @@ async fn renew(door: &Door<'_>, id: &str, ttl_ms: u64, mut expires: u64) -> std:
         }
     }
     tracing::warn!(lease = id, "the lease has ended, and the program runs on without it");
-    std::future::pending().await
 }
 
-/// The login as variables, such as `LEASE_PASSWORD`, and under the names that were asked for.
+/// The logins as variables, and under the names that were asked for. A single login has fields such as `password`, in
+/// `LEASE_PASSWORD`; each of several has `pg-main/readonly.password`, in `LEASE_PG_MAIN_READONLY_PASSWORD`.
 fn environment(
-    issued: IssueLeaseResponse,
+    issued: &[IssueLeaseResponse],
     mappings: &[(String, String)],
 ) -> Result<Vec<(String, SecretString)>, CommandError> {
-    let own = [("username".to_owned(), issued.username), ("password".to_owned(), issued.password)];
-    let fields: BTreeMap<String, String> = issued.connection.into_iter().chain(own).collect();
+    let mut fields: BTreeMap<String, &String> = BTreeMap::new();
+    for login in issued {
+        let prefix =
+            if issued.len() == 1 { String::new() } else { format!("{}/{}.", login.target, login.role) };
+        let connection = login.connection.iter().map(|(name, text)| (name.as_str(), text));
+        let all = connection.chain([("username", &login.username), ("password", &login.password)]);
+        fields.extend(all.map(|(name, text)| (format!("{prefix}{name}"), text)));
+    }
     let mut variables: Vec<(String, SecretString)> =
-        fields.iter().map(|(name, text)| (variable(PREFIX, name), text.clone().into())).collect();
+        fields.iter().map(|(name, text)| (variable(PREFIX, name), text.as_str().into())).collect();
     for (name, field) in mappings {
         let text = fields.get(field).ok_or_else(|| {
             let known = fields.keys().cloned().collect::<Vec<_>>().join(", ");
             CommandError::usage(format!("a lease has no field `{field}`"), format!("it has {known}"))
         })?;
-        variables.push((name.clone(), text.clone().into()));
+        variables.push((name.clone(), text.as_str().into()));
     }
     Ok(variables)
 }

@@ -14,13 +14,15 @@ mod lease;
 mod notify;
 mod pending;
 mod program;
-mod proof;
+pub mod proof;
 mod render;
 mod state;
 mod status;
 mod value;
 mod value_sink;
 pub mod write;
+
+pub use value::variable;
 
 use std::{path::PathBuf, time::Duration};
 

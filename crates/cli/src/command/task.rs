@@ -1,21 +1,29 @@
 //! `revolve task`: multi-step work with leases for each step.
 
+use std::{collections::BTreeMap, path::PathBuf};
+
 use api::{
     document::{LeaseIssued, Span, Task},
-    v1::{EndLeasesRequest, EnterStepRequest, ListTasksRequest, StartTaskRequest, TaskLogin, TaskStep},
+    v1::{
+        DeclareTaskRequest, EndLeasesRequest, EnterStepRequest, ListTasksRequest, StartTaskRequest,
+        TaskLogin, TaskStep,
+    },
 };
 use clap::Subcommand;
 
 use super::text;
 use crate::{
+    agent::proof::Door,
     app::App,
-    exit::{Exit, Outcome},
+    exit::{CommandError, Exit, Outcome},
 };
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Start a task whose steps have their own logins
     Start(Start),
+    /// Write a task for another identity, which then only enters its steps
+    Declare(Declare),
     /// End the current step and show the next step's logins once
     Step {
         /// The task
@@ -24,6 +32,8 @@ pub enum Verb {
         /// The step to enter
         #[arg(value_parser = text())]
         step: String,
+        #[command(flatten)]
+        proof: Proof,
     },
     /// End a task with its logins and subtasks
     Complete {
@@ -33,7 +43,11 @@ pub enum Verb {
         /// Reason, for the audit log
         #[arg(long, default_value = "done", value_parser = text())]
         reason: String,
+        #[command(flatten)]
+        proof: Proof,
     },
+    /// Print the signed receipt of a task; exit 2 unless the end of each login is proven
+    Receipt(super::task_receipt::Get),
     /// List tasks by name
     List {
         /// Only open tasks
@@ -64,6 +78,50 @@ pub struct Start {
     lasts: Option<Span>,
 }
 
+#[derive(Debug, clap::Args)]
+pub struct Declare {
+    /// Name
+    #[arg(value_parser = text())]
+    name: String,
+    /// Identity that runs the task
+    #[arg(long, value_parser = text())]
+    identity: String,
+    /// A step with its logins, in their order: load=warehouse/writer,pg-main/readonly; may be repeated
+    #[arg(long = "step", value_name = "NAME=TARGET/ROLE,…", required = true, value_parser = step)]
+    steps: Vec<(String, Vec<(String, String)>)>,
+    /// What the workload's proof must say: run_id=4711, /kubernetes.io/pod/name=report-x7; may be repeated
+    #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim)]
+    claims: Vec<(String, String)>,
+    /// The person for whom it is done
+    #[arg(long, value_name = "PERSON", value_parser = text())]
+    on_behalf_of: Option<String>,
+    /// Maximum lifetime [default: 24h]
+    #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
+    ttl: Option<Span>,
+    #[command(flatten)]
+    proof: Proof,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Proof {
+    /// Authenticate with a workload token, such as a pipeline's
+    #[arg(long, value_name = "FILE")]
+    proof: Option<PathBuf>,
+}
+
+impl Proof {
+    async fn client(self, app: &App) -> Result<client::Client, CommandError> {
+        Door::new(app, self.proof, None).client().await
+    }
+}
+
+fn claim(text: &str) -> Result<(String, String), String> {
+    let parts = text.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
+    let (name, value) = parts.ok_or("write it like run_id=4711")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
 /// Reads `load=warehouse/writer,pg-main/readonly`.
 fn step(text: &str) -> Result<(String, Vec<(String, String)>), String> {
     let (name, logins) = text.split_once('=').unwrap_or((text, ""));
@@ -84,36 +142,36 @@ fn step(text: &str) -> Result<(String, Vec<(String, String)>), String> {
 }
 
 pub async fn run(app: &App, verb: Verb) -> Outcome {
-    let client = app.client()?;
     match verb {
         Verb::Start(start) => {
             let Start { name, steps, identity, part_of, on_behalf_of, lasts } = start;
             let first = steps.first().map(|(name, _)| name.clone()).unwrap_or_default();
-            let login = |(target, role)| TaskLogin { target, role };
-            let steps = steps
-                .into_iter()
-                .map(|(name, logins)| TaskStep { name, logins: logins.into_iter().map(login).collect() });
             let request = StartTaskRequest {
                 name: name.clone(),
                 identity: identity.unwrap_or_default(),
-                steps: steps.collect(),
+                steps: to_wire(steps),
                 parent: part_of.unwrap_or_default(),
                 on_behalf_of: on_behalf_of.unwrap_or_default(),
                 lasts_ms: lasts.unwrap_or_default().0,
             };
-            client.start_task(request).await?;
+            app.client()?.start_task(request).await?;
             app.output.note(&format!("begun; get the first logins with `revolve task step {name} {first}`"));
         }
-        Verb::Step { name, step } => {
+        Verb::Declare(wanted) => declare(app, wanted).await?,
+        Verb::Step { name, step, proof } => {
+            let client = proof.client(app).await?;
             let lent = client.enter_step(EnterStepRequest { task: name, step }).await?.logins;
             app.output.note("these logins are shown once, now; they end with the step");
             app.output.list(&lent.into_iter().map(LeaseIssued::from).collect::<Vec<_>>())?;
         }
-        Verb::Complete { name, reason } => {
+        Verb::Complete { name, reason, proof } => {
+            let client = proof.client(app).await?;
             client.end_leases(EndLeasesRequest { task: name, reason, ..Default::default() }).await?;
             app.output.note("its logins are ending; see `revolve lease list`");
         }
+        Verb::Receipt(args) => return super::task_receipt::get(app, args).await,
         Verb::List { open } => {
+            let client = app.client()?;
             let (mut tasks, mut page_token) = (Vec::new(), String::new());
             loop {
                 let page =
@@ -128,6 +186,39 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         }
     }
     Ok(Exit::Done)
+}
+
+async fn declare(app: &App, wanted: Declare) -> Result<(), CommandError> {
+    let Declare { name, identity, steps, claims: given, on_behalf_of, ttl, proof } = wanted;
+    let mut claims = BTreeMap::new();
+    for (claim, value) in given {
+        if claims.insert(claim.clone(), value).is_some() {
+            return Err(CommandError::usage(
+                format!("claim `{claim}` is given twice"),
+                "give each claim one value",
+            ));
+        }
+    }
+    let first = steps.first().map(|(name, _)| name.as_str()).unwrap_or_default();
+    let next = format!("declared; `{identity}` begins with `revolve exec --task {name} --step {first}`");
+    let request = DeclareTaskRequest {
+        name,
+        identity,
+        steps: to_wire(steps),
+        on_behalf_of: on_behalf_of.unwrap_or_default(),
+        ttl_ms: ttl.unwrap_or_default().0,
+        claims,
+    };
+    proof.client(app).await?.declare_task(request).await?;
+    app.output.note(&next);
+    Ok(())
+}
+
+fn to_wire(steps: Vec<(String, Vec<(String, String)>)>) -> Vec<TaskStep> {
+    let login = |(target, role)| TaskLogin { target, role };
+    let step =
+        |(name, logins): (String, Vec<_>)| TaskStep { name, logins: logins.into_iter().map(login).collect() };
+    steps.into_iter().map(step).collect()
 }
 
 #[cfg(test)]

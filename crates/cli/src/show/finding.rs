@@ -34,7 +34,7 @@ impl Show for Finding {
 
 impl Show for Task {
     const HEADS: &'static [&'static str] = &["name", "identity", "step", "steps", "state", "ends"];
-    const WIDE: &'static [&'static str] = &["part of", "on behalf of", "started"];
+    const WIDE: &'static [&'static str] = &["part of", "on behalf of", "started", "declared by", "bound to"];
 
     fn name(&self) -> String {
         self.name.clone()
@@ -62,6 +62,13 @@ impl Show for Task {
             self.parent.clone().unwrap_or_default().into(),
             self.on_behalf_of.clone().unwrap_or_default().into(),
             when::cell(self.started.0, now).into(),
+            self.declared_by.clone().unwrap_or_default().into(),
+            self.claims
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect::<Vec<_>>()
+                .join(" ")
+                .into(),
         ]
     }
 }

@@ -102,6 +102,11 @@ impl Decision {
             Verdict::Denied { .. } => "",
         }
     }
+
+    /// Their names, which [`Self::by`] has in backticks.
+    pub(crate) fn policy_names(&self) -> Vec<String> {
+        self.by().split('`').skip(1).step_by(2).map(str::to_owned).collect()
+    }
 }
 
 impl State {

@@ -3,6 +3,7 @@
 pub mod certificate;
 pub mod decision;
 pub mod departure;
+pub mod origin;
 pub mod person;
 mod record;
 mod role;

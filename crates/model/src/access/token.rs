@@ -1,5 +1,7 @@
 //! Bearer tokens: issue, renewal and revocation.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 pub use super::role::{Role, UnknownRole};
@@ -53,8 +55,8 @@ pub enum Terms {
     Fixed,
     /// Each use moves its end on, up to [`caps::TOKEN_MAX`].
     Sliding,
-    /// A workload exchanged a proof with this SHA-256 for it, from this address.
-    Exchanged { proof: [u8; 32], from: String },
+    /// A workload exchanged a proof with this SHA-256 and these claims for it, from this address, if that is known.
+    Exchanged { proof: [u8; 32], from: String, claims: BTreeMap<String, String> },
     /// A person signed in for it, and was in these groups then.
     SignedIn { account: Option<ProviderAccount>, groups: Vec<String> },
     /// A remote worker of this network exchanges it once for a secret of its own.
@@ -328,13 +330,15 @@ impl IssueToken {
 impl State {
     /// Notices a proof that is shown from a second address while the token for the first one works.
     fn note_proof(&mut self, token: &Token) {
-        let (Terms::Exchanged { proof, from }, Some(identity)) = (&token.terms, &token.identity) else {
+        let (Terms::Exchanged { proof, from, .. }, Some(identity)) = (&token.terms, &token.identity) else {
             return;
         };
         let before = self.tokens.range(..token.name.clone()).rev().take(caps::EXCHANGED_LOOKED_AT);
         let behind = self.tokens.range(token.name.clone()..).take(caps::EXCHANGED_LOOKED_AT);
         let other = before.chain(behind).find_map(|(_, row)| match &row.terms {
-            Terms::Exchanged { proof: same, from: other } if same == proof && other != from => Some(other),
+            Terms::Exchanged { proof: same, from: other, .. } if same == proof && other != from => {
+                Some(other)
+            }
             Terms::Exchanged { .. }
             | Terms::SignedIn { .. }
             | Terms::Fixed

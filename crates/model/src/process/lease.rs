@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::scope::Scope,
+    access::{origin::Requester, scope::Scope},
     apply::{Apply, SYSTEM, check, refuse},
     caps,
     command::{StampedCommand, who},
@@ -80,6 +80,7 @@ pub struct EndLeases {
 
 impl Apply for IssueLease {
     const SINCE: Level = Level::SECOND;
+    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("identity/{}", self.identity)
@@ -102,10 +103,20 @@ impl Apply for IssueLease {
         state.check_confirmed("a lease")?;
         check::text("task", &self.task, Code::TextRequired)?;
         check::optional_text("step", &self.step)?;
+        let requester = Requester::of(state, actor);
+        state.check_declared(&requester, &self.identity, &self.task)?;
         let (template, ttl) = state.leasable(&self.identity, &self.target, &self.role, self.ttl)?;
         let login = TaskLogin { target: self.target.clone(), role: self.role.clone() };
         let part = state.step_for(&self.task, &self.identity, &login)?;
+        let declaration = part.and_then(|(task, _)| task.declaration.as_ref());
+        if declaration.is_some()
+            && part.is_some_and(|(_, step)| !self.step.is_empty() && self.step != step.name)
+        {
+            return refuse(Code::OutsideStep, format!("task `{}` is not in step `{}`", self.task, self.step));
+        }
         state.check_room(template, &self.identity)?;
+        let origin = requester.origin(declaration.into_iter().flat_map(|it| it.claims.keys()));
+        let may = template.may.clone().map(Box::new);
         let lease = Lease {
             identity: self.identity.clone(),
             template: template.name.clone(),
@@ -117,15 +128,19 @@ impl Apply for IssueLease {
         let expires = part.map_or(Time::MAX, |(task, _)| task.ends).min(now.plus(ttl));
         state.counters.leases += 1;
         let id = GrantId::lease(state.counters.leases);
-        let asked = Grant::asked(id, actor, &self.target, &self.role, ttl, now);
+        let asked = Grant::asked(id, requester.principal, &self.target, &self.role, ttl, now);
         state.write_grant(Grant {
             stage: GrantStage::Prepare,
             expires: Some(expires),
             // Only the response to this call reveals the secret. Below that level no command records when.
             revealed: (state.level() < Level::THIRD).then_some(now),
             lease: Some(lease),
+            may,
             ..asked
         });
+        if state.level() >= Level::THIRD {
+            state.origins.put(id, origin);
+        }
         state.note_use(&self.identity);
         state.note_lease(&self.identity, &self.target);
         Ok(CommandEffect::Requested(id))
@@ -133,6 +148,7 @@ impl Apply for IssueLease {
 
     /// Some refusals are worth more than a line of the log.
     fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+        state.note_outside_task(actor, &self.task, outcome);
         let Err(refusal) = outcome else { return };
         let kinds = [(Code::OffSchedule, Kind::LeaseOffSchedule), (Code::LeaseBurst, Kind::LeaseBurst)];
         let Some((_, kind)) = kinds.into_iter().find(|(code, _)| *code == refusal.code) else { return };
@@ -146,6 +162,7 @@ impl Apply for IssueLease {
 
 impl Apply for RenewLease {
     const SINCE: Level = Level::SECOND;
+    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("lease/{}", self.id)
@@ -155,9 +172,10 @@ impl Apply for RenewLease {
         state.scopes_of_lease(self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         state.check_confirmed("a lease")?;
         let (mut grant, lease) = state.known_lease(self.id)?;
+        state.check_declared(&Requester::of(state, actor), &lease.identity, &lease.task)?;
         let (_, ttl) = state.leasable(&lease.identity, &grant.target, &grant.role, self.ttl)?;
         let login = TaskLogin { target: grant.target.clone(), role: grant.role.clone() };
         let part = state.step_for(&lease.task, &lease.identity, &login)?;
@@ -178,6 +196,13 @@ impl Apply for RenewLease {
         grant.expires = Some(expires);
         state.write_grant(grant);
         Ok(CommandEffect::Changed)
+    }
+
+    /// A renewal that comes after the end of its step is no misuse.
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+        if outcome.as_ref().is_err_and(|refusal| refusal.code == Code::OutsideTask) {
+            state.note_outside_task(actor, "", outcome);
+        }
     }
 }
 
@@ -207,6 +232,7 @@ impl Apply for ShowLease {
 
 impl Apply for EndLeases {
     const SINCE: Level = Level::SECOND;
+    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         match (&self.id, &self.identity) {
@@ -241,12 +267,24 @@ impl Apply for EndLeases {
         if ending.is_empty() && task.is_none() {
             return Ok(CommandEffect::Unchanged);
         }
-        let end = GrantEnd::Ended { by: actor.to_owned() };
+        let requester = Requester::of(state, actor);
+        // One run must not end the work of another.
+        let leases = ending.iter().filter_map(|id| state.grants.get(id)?.lease.as_ref());
+        for name in leases.map(|lease| lease.task.as_str()).chain(task.as_ref().map(TaskName::as_str)) {
+            if state.declared_task(name).is_some_and(|(row, _)| Some(&row.identity) == requester.identity()) {
+                state.check_run(&requester, name)?;
+            }
+        }
+        let end = GrantEnd::Ended { by: requester.principal.to_owned() };
         if let Some(task) = task {
             state.end_task(&task, &end);
         }
         state.end_leases(ending, &end);
         Ok(CommandEffect::Changed)
+    }
+
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+        state.note_outside_task(actor, "", outcome);
     }
 }
 
@@ -303,6 +341,7 @@ impl State {
                 format!("template `{}` has no leases at this time", template.name),
             );
         }
+        let until = until.min(self.offered_until(template, row)?);
         let longest = template.longest_for(row, now);
         if ttl > longest || ttl != Span(0) && ttl < caps::GRANT_MIN {
             let message =
@@ -310,7 +349,7 @@ impl State {
             return refuse(Code::LeaseTooLong, message);
         }
         let ttl = if ttl == Span(0) { longest } else { ttl };
-        // A lease must not outlast the identity's review date.
+        // A lease must not outlast the identity's review date, nor the exception that it needs.
         Ok((template, ttl.min(until.since(now))))
     }
 

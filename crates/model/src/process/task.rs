@@ -1,15 +1,22 @@
 //! Tasks with steps. Each step has its own logins, which end with it. A task can delegate a subtask to another
 //! identity; the subtask gets at most the current step's logins and ends with that step.
 
+mod declared;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::declared::{Declaration, DeclareTask};
 use crate::{
     State,
-    access::scope::Scope,
+    access::{
+        origin::{Origin, Requester},
+        scope::Scope,
+    },
     apply::{Apply, check, refuse},
     caps,
+    growth::AddedFields,
     level::Level,
     name::{GrantId, IdentityName, TargetName, TaskName},
     outcome::{CommandEffect, Outcome},
@@ -34,6 +41,10 @@ pub struct Task {
     /// When it ends whatever happens.
     pub ends: Time,
     pub ended: Option<Time>,
+    /// Who started or declared it; none before feature level 3.
+    pub origin: Option<Origin>,
+    /// Set if somebody else wrote it for its identity.
+    pub declaration: Option<Declaration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +63,10 @@ pub struct TaskLogin {
 impl Row for Task {
     type Key = TaskName;
     const TAG: u8 = 74;
+
+    fn added_fields(&self) -> AddedFields {
+        AddedFields::default().with(3, &self.origin).with(3, &self.declaration)
+    }
 }
 
 impl Task {
@@ -89,6 +104,7 @@ pub struct EnterStep {
 
 impl Apply for StartTask {
     const SINCE: Level = Level::SECOND;
+    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("task/{}", self.name)
@@ -107,7 +123,24 @@ impl Apply for StartTask {
         vec![Scope::Identity(&self.identity)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        let requester = Requester::of(state, actor);
+        let declaration = self.declaration(state, &requester)?;
+        self.begin(state, &requester, declaration)
+    }
+
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+        state.note_outside_task(actor, self.parent.as_ref().map_or("", TaskName::as_str), outcome);
+    }
+}
+
+impl StartTask {
+    fn begin(
+        &self,
+        state: &mut State,
+        requester: &Requester<'_>,
+        declaration: Option<Declaration>,
+    ) -> Outcome {
         state.known_identity(&self.identity)?;
         if state.level() >= Level::THIRD && state.is_locked(&self.identity) {
             return refuse(Code::IdentityLocked, format!("identity `{}` is on hold", self.identity));
@@ -118,6 +151,11 @@ impl Apply for StartTask {
         let now = state.now();
         if state.tasks.get(&self.name).is_some_and(|row| row.is_open(now)) {
             return refuse(Code::AlreadyExists, format!("task `{}` is under way", self.name));
+        }
+        // A workload must not overwrite the record of what was declared for it.
+        let replaces = state.declared_task(self.name.as_str()).is_some_and(|(old, _)| old.parent.is_none());
+        if replaces && requester.is_workload() && (declaration.is_none() || self.parent.is_some()) {
+            return refuse(Code::AlreadyExists, format!("`{}` is the name of a declared task", self.name));
         }
         let lasts = if self.lasts == Span(0) { caps::TASK_MAX } else { self.lasts };
         let mut task = Task {
@@ -130,6 +168,8 @@ impl Apply for StartTask {
             started: now,
             ends: now.plus(lasts),
             ended: None,
+            origin: (state.level() >= Level::THIRD).then(|| requester.origin([])),
+            declaration,
         };
         if let Some(parent) = &self.parent {
             self.check_part(state, parent)?;
@@ -141,12 +181,11 @@ impl Apply for StartTask {
         logins.try_for_each(|login| state.check_offered(&self.identity, &login.target, &login.role))?;
         state.forget_tasks();
         check::count("tasks", state.tasks.len() + 1, caps::TASKS)?;
+        state.keep_task(&self.name);
         state.tasks.put(self.name.clone(), task);
         Ok(CommandEffect::Changed)
     }
-}
 
-impl StartTask {
     fn check_steps(&self, state: &State) -> Result<(), Refusal> {
         if self.steps.is_empty() {
             return refuse(Code::TextRequired, "the task has no step");
@@ -195,6 +234,7 @@ impl StartTask {
 
 impl Apply for EnterStep {
     const SINCE: Level = Level::SECOND;
+    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("task/{}", self.task)
@@ -209,6 +249,8 @@ impl Apply for EnterStep {
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        let requester = Requester::of(state, actor);
+        state.check_worker(&requester, self.task.as_str())?;
         let mut task = state.open_task(&self.task)?.clone();
         let at = task.steps.iter().position(|step| step.name == self.step);
         let Some(number) = at.and_then(|at| u32::try_from(at + 1).ok()) else {
@@ -227,12 +269,16 @@ impl Apply for EnterStep {
         for login in task.steps.iter().filter(|step| step.name == self.step).flat_map(|step| &step.logins) {
             state.leasable(&task.identity, &login.target, &login.role, Span(0))?;
         }
-        let end = GrantEnd::Ended { by: actor.to_owned() };
+        let end = GrantEnd::Ended { by: requester.principal.to_owned() };
         state.end_parts_of(&self.task, &end);
         state.end_leases(state.leases_for(&self.task), &end);
         task.entered = number;
         state.tasks.put(self.task.clone(), task);
         Ok(CommandEffect::Changed)
+    }
+
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+        state.note_outside_task(actor, self.task.as_str(), outcome);
     }
 }
 
@@ -331,6 +377,7 @@ impl State {
         let over: Vec<TaskName> =
             self.tasks.values().filter(|row| !row.is_open(now)).map(|row| row.name.clone()).collect();
         for name in over {
+            self.keep_task(&name);
             self.tasks.remove(&name);
         }
     }

@@ -1,6 +1,6 @@
 //! Identities: named non-human principals with exactly one owner and one purpose.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +38,14 @@ pub struct Identity {
     pub hours: Option<Box<Timing>>,
     /// A part of `authentication`, which cannot grow.
     pub keys_from: Option<Box<KeySource>>,
+    /// Set if it works only in tasks that others have declared.
+    pub declared_tasks: Option<Box<DeclaredTasks>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredTasks {
+    /// The identities that may declare them, beside people.
+    pub from: BTreeSet<IdentityName>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -105,6 +113,16 @@ pub struct KeySource {
 }
 
 impl Identity {
+    /// Whether somebody may write its tasks who could not with `old`.
+    #[must_use]
+    pub fn has_more_task_authors_than(&self, old: &Self) -> bool {
+        match (&self.declared_tasks, &old.declared_tasks) {
+            (Some(new), Some(old)) => !new.from.is_subset(&old.from),
+            (Some(new), None) => !new.from.is_empty(),
+            (None, old) => old.is_some(),
+        }
+    }
+
     /// How it widens access compared with `old`.
     fn grows_from(&self, old: &Self) -> Option<&'static str> {
         let proof = |it: &Self| it.authentication.clone().map(|it| (it.issuer, it.claims, it.certificate));
@@ -113,6 +131,7 @@ impl Identity {
             (proof(old).zip(proof(self)).is_some_and(|(old, new)| old != new), "another proof"),
             (old.authentication.is_some() && self.has_other_keys_than(old), "keys from another place"),
             (old.hours.is_some() && self.hours != old.hours, "other `hours`"),
+            (old.declared_tasks.is_some() && self.has_more_task_authors_than(old), "tasks from more authors"),
         ];
         changes.into_iter().find_map(|(is_so, what)| is_so.then_some(what))
     }
@@ -123,7 +142,7 @@ impl Identity {
 
     fn later(&self) -> AddedFields {
         let second = AddedFields::default().with(2, &self.authentication).with(2, &self.autonomy);
-        second.with(3, &self.hours).with(3, &self.keys_from)
+        second.with(3, &self.hours).with(3, &self.keys_from).with(3, &self.declared_tasks)
     }
 }
 
@@ -171,6 +190,7 @@ impl Apply for PutIdentity {
         check::text("environment", &self.environment, Code::EnvironmentRequired)?;
         self.authentication.as_ref().map_or(Ok(()), Authentication::check)?;
         self.keys_from.as_deref().map_or(Ok(()), KeySource::check)?;
+        self.declared_tasks.as_ref().map_or(Ok(()), |it| it.check(&self.name))?;
         let identity = self.clone();
         let old = state.identities.get(&self.name);
         if old == Some(&identity) {
@@ -182,7 +202,11 @@ impl Apply for PutIdentity {
         match old.map(|old| self.grows_from(old)) {
             None => state.watch_identity(&self.name),
             Some(Some(more)) if state.level() >= Level::THIRD => {
-                let text = format!("{actor} gives identity `{}` {more}", self.name);
+                let lowered = old.filter(|old| self.autonomy < old.autonomy).map(|old| {
+                    format!(" (before: {}; after: {})", old.autonomy.as_str(), self.autonomy.as_str())
+                });
+                let text =
+                    format!("{actor} gives identity `{}` {more}{}", self.name, lowered.unwrap_or_default());
                 state.note_finding(Kind::PrivilegeGrown, self.object(), text, state.owners_of([&self.name]));
             }
             Some(_) => {}
@@ -218,6 +242,15 @@ impl Authentication {
     }
 }
 
+impl DeclaredTasks {
+    fn check(&self, own: &IdentityName) -> Result<(), Refusal> {
+        if self.from.contains(own) {
+            return refuse(Code::InvalidRequest, format!("`tasksFrom` names `{own}` itself"));
+        }
+        check::count("tasksFrom", self.from.len(), caps::LIST)
+    }
+}
+
 impl KeySource {
     fn check(&self) -> Result<(), Refusal> {
         check::optional_text("authentication.keysFrom.url", &self.url)?;
@@ -250,11 +283,21 @@ impl Apply for RemoveIdentity {
         if let Some(lease) = state.leases_of(&self.name).first() {
             return refuse(Code::InUse, format!("identity `{}` has {lease}", self.name));
         }
+        // A later identity of this name would inherit the right.
+        let names_it =
+            |row: &&Identity| row.declared_tasks.as_ref().is_some_and(|it| it.from.contains(&self.name));
+        if let Some(other) = state.identities.values().find(names_it) {
+            return refuse(
+                Code::InUse,
+                format!("identity `{}` is in `tasksFrom` of `{}`", self.name, other.name),
+            );
+        }
         if let Some(row) = state.identities.remove(&self.name) {
             state.index.remove_identity(&row);
         }
         state.standings.remove(&self.name);
         state.habits.remove(&self.name);
+        state.forget_usage(&self.name);
         Ok(CommandEffect::Changed)
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use jsonwebtoken::{dangerous::insecure_decode_claims, decode_header};
 use model::{
+    access::origin::RUN_CLAIMS,
+    caps,
     resource::identity::Authentication,
     time::{Span, Time},
 };
@@ -122,6 +124,25 @@ impl Claims {
         }
         found
     }
+
+    /// The claims that a task can be bound to: single values that fit the limits, those that name a run first.
+    pub(super) fn kept(&self) -> BTreeMap<String, String> {
+        let is_plain = |text: &str| text.len() <= caps::CLAIM_BYTES && !text.contains(char::is_control);
+        let as_text = |(name, value): (String, Value)| match value {
+            Value::String(text) => Some((name, text)),
+            Value::Bool(_) | Value::Number(_) => Some((name, value.to_string())),
+            Value::Null | Value::Array(_) | Value::Object(_) => None,
+        };
+        let mut claims: Vec<_> = self.by_name().into_iter().filter_map(as_text).collect();
+        claims.retain(|(name, value)| is_plain(name) && is_plain(value));
+        claims.sort_by_key(|(name, value)| (!RUN_CLAIMS.contains(&name.as_str()), name.len() + value.len()));
+        let mut bytes = 0;
+        let fits = |(name, value): &(String, String)| {
+            bytes += name.len() + value.len();
+            bytes <= caps::KEPT_CLAIMS_BYTES
+        };
+        claims.into_iter().take_while(fits).collect()
+    }
 }
 
 /// A claim by its name or by a JSON pointer; null when it is missing.
@@ -207,6 +228,26 @@ mod tests {
         let shown = claims.by_name();
         assert_eq!(shown.keys().collect::<Vec<_>>(), ["/k.io/x~1y~0/uid", "/~1c", "a/b"]);
         assert!(shown.iter().all(|(name, value)| claim(&claims.0, name) == value));
+    }
+
+    #[test]
+    fn the_claims_of_a_run_are_kept_however_many_others_there_are() {
+        let mut all = json!({
+            "job_id": 7, "groups": ["a"], "long": "x".repeat(300), "line": "a\nb",
+            "kubernetes.io": { "pod": { "uid": "5f0c" } },
+        });
+        let wanted = [("/kubernetes.io/pod/uid", "5f0c"), ("job_id", "7")];
+        let wanted = wanted.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(Claims(all.clone()).kept(), BTreeMap::from(wanted.clone()));
+        for number in 0..1_000 {
+            all[format!("a{number}")] = "b".into();
+        }
+        let kept = Claims(all).kept();
+        assert!(wanted.iter().all(|(name, value)| kept.get(name) == Some(value)));
+        assert!(
+            kept.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+                <= caps::KEPT_CLAIMS_BYTES
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Exchanges a workload's JWT (from Kubernetes or a pipeline, say) or certificate for a short-lived cluster token (RFC 8693, RFC 8705),
 //! so that the workload stores no secret.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use model::{
@@ -52,7 +52,8 @@ pub(crate) async fn exchange(
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
     // Leaves out the signature: an attacker can encode some signatures in a second way.
     let signed = proof.rsplit_once('.').map_or(proof, |(signed, _)| signed);
-    issue_for(context, &identity, subject(proof), terms(&state, signed.as_bytes(), from)).await
+    let claims = Claims::read(proof).map(|claims| claims.kept()).unwrap_or_default();
+    issue_for(context, &identity, subject(proof), terms(&state, signed.as_bytes(), claims, from)).await
 }
 
 /// The same for the certificate that the connection came with (RFC 8705).
@@ -66,17 +67,21 @@ pub(crate) async fn exchange_certificate(
     let identity = certified(context, &state, chain, wanted);
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
     let facts = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
-    issue_for(context, &identity, format!("certificate {}", facts.serial), terms(&state, &chain.leaf, from))
-        .await
+    let terms = terms(&state, &chain.leaf, BTreeMap::new(), from);
+    issue_for(context, &identity, format!("certificate {}", facts.serial), terms).await
 }
 
-fn terms(state: &State, proof: &[u8], from: Option<&ClientAddress>) -> Terms {
-    match from.filter(|_| state.level() >= Level::THIRD) {
-        Some(ClientAddress(from)) => {
-            Terms::Exchanged { proof: Sha256::digest(proof).into(), from: from.to_string() }
-        }
-        None => Terms::Fixed,
+fn terms(
+    state: &State,
+    proof: &[u8],
+    claims: BTreeMap<String, String>,
+    from: Option<&ClientAddress>,
+) -> Terms {
+    if state.level() < Level::THIRD {
+        return Terms::Fixed;
     }
+    let from = from.map(|ClientAddress(from)| from.to_string()).unwrap_or_default();
+    Terms::Exchanged { proof: Sha256::digest(proof).into(), from, claims }
 }
 
 /// Audits the refusal; the caller gets an OAuth error.

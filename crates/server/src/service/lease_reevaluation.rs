@@ -64,9 +64,10 @@ fn check_lent(state: &State, id: GrantId, now: Time) -> Result<(), String> {
     let renewal = RenewLease { id, ttl: Span(0), from: String::new() };
     let stamped = StampedCommand { at: now, actor: SYSTEM_ACTOR.to_owned(), command: renewal.into() };
     match state.clone().apply(&stamped) {
-        Err(Refusal { code: Code::NotLeased | Code::OffSchedule | Code::ReviewOverdue, message }) => {
-            Err(message)
-        }
+        Err(Refusal {
+            code: Code::NotLeased | Code::OffSchedule | Code::ReviewOverdue | Code::OutsideTask,
+            message,
+        }) => Err(message),
         _ => Ok(()),
     }
 }
@@ -101,5 +102,45 @@ async fn end(context: &ServiceContext, id: GrantId, reason: String) {
         Err(error) => {
             tracing::warn!(lease = %id, %error, "it is to end, and lasts on for now")
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::v1;
+    use model::command::{IssueLease, PutIdentity, PutLeaseTemplate};
+
+    use super::*;
+    use crate::testing::{Node, declare};
+
+    #[tokio::test]
+    async fn a_lease_of_a_self_written_task_ends_once_tasks_have_to_be_declared() {
+        let node = Node::start_upgraded();
+        declare(&node.cluster, &node.context.keys, []);
+        let (target, role) = ("db".to_owned(), "readers".to_owned());
+        let template = PutLeaseTemplate::try_from(v1::LeaseTemplate {
+            name: "read".into(),
+            target: target.clone(),
+            role: role.clone(),
+            max_ttl_ms: 600_000,
+            identities: vec!["orders".into()],
+            ..Default::default()
+        });
+        node.cluster.apply("test", template.unwrap().into()).unwrap();
+        let (identity, task) = ("orders".into(), "mine".into());
+        let wanted = v1::IssueLeaseRequest { identity, target, role, task, ..Default::default() };
+        node.cluster.apply("test", IssueLease::try_from(wanted).unwrap().into()).unwrap();
+        let open = async || {
+            judge(&node.context, &node.context.consensus.local()).await;
+            node.context.consensus.local().open_leases().count()
+        };
+        assert_eq!(open().await, 1);
+
+        let old =
+            node.context.consensus.local().identities().get(&"orders".parse().unwrap()).unwrap().clone();
+        node.cluster
+            .apply("test", PutIdentity { declared_tasks: Some(Box::default()), ..old }.into())
+            .unwrap();
+        assert_eq!(open().await, 0);
     }
 }

@@ -12,7 +12,7 @@ use model::{
         decision::{Decision, Verdict},
         token::{EXCHANGED, Token},
     },
-    command::Command,
+    command::{Command, IssueLease},
     feed::event::Subject,
     level::Level,
     name::{CredentialName, GrantId, IdentityName, TargetName},
@@ -114,7 +114,7 @@ fn questions(state: &State, caller: &Caller, command: &Command, now: Time) -> Ve
         let context = PolicyContext {
             role: it.role.clone(),
             task: it.task.clone(),
-            step: it.step.clone(),
+            step: step_of(state, it),
             on_behalf_of: done_for(state, &it.task),
             lasts,
             proof: proof.to_owned(),
@@ -200,6 +200,12 @@ fn person(state: &State, caller: &Caller) -> PolicyEntity {
         [] => person,
         groups => person.with("groups", groups),
     }
+}
+
+/// A lease of a declared task is for its current step, also if the request names none.
+fn step_of(state: &State, lease: &IssueLease) -> String {
+    let current = state.declared_task(&lease.task).and_then(|(task, _)| task.present());
+    current.filter(|_| lease.step.is_empty()).map_or(&lease.step, |step| &step.name).clone()
 }
 
 /// The person for whom a task with steps is done.

@@ -6,13 +6,14 @@ use api::{FieldError, v1};
 use model::{
     State,
     access::token::Role,
-    command::{EndLeases, IssueLease, RenewLease, ShowLease},
+    command::{EndLeases, EnterStep, IssueLease, RenewLease, ShowLease},
     level::Level,
     name::GrantId,
     outcome::CommandEffect,
     process::{
         grant::{Grant, GrantStage},
         lease::Lease,
+        task::TaskLogin,
     },
     refusal::Code,
     sealed::associated,
@@ -36,7 +37,25 @@ pub(super) async fn issue(
         );
     }
     call.note_object("identity", &request.identity);
-    lend(call, IssueLease::try_from(request)?).await
+    let wanted = IssueLease::try_from(request)?;
+    enter_named_step(call, &wanted).await?;
+    lend(call, wanted).await
+}
+
+/// A lease that names a step of its declared task enters that step, unless the step lacks the login.
+async fn enter_named_step(call: &Call, wanted: &IssueLease) -> Result<(), CallError> {
+    if wanted.step.is_empty() {
+        return Ok(());
+    }
+    let state = call.current_state().await?;
+    let Some((task, _)) = state.declared_task(&wanted.task) else { return Ok(()) };
+    let login = TaskLogin { target: wanted.target.clone(), role: wanted.role.clone() };
+    let has_login = task.steps.iter().any(|step| step.name == wanted.step && step.logins.contains(&login));
+    let is_entered = task.present().is_some_and(|step| step.name == wanted.step);
+    if task.identity == wanted.identity && has_login && !is_entered {
+        call.propose(EnterStep { task: task.name.clone(), step: wanted.step.clone() }).await?;
+    }
+    Ok(())
 }
 
 /// Creates a login and returns it once it works.
@@ -93,7 +112,12 @@ pub(super) async fn end(
             FieldError::new("task", "say which leases: by their task, by one id, or by an identity").into()
         );
     }
-    if call.caller.role == Role::Workload {
+    let state = call.current_state().await?;
+    let declared = state.declared_task(&request.task);
+    if let Some((task, _)) = declared.filter(|(_, it)| it.by.is_some() && it.by == call.caller.identity) {
+        // The author of a task may call it off.
+        request.identity = task.identity.to_string();
+    } else if call.caller.role == Role::Workload {
         own_identity(call, &mut request.identity)?;
     }
     call.note_object("task", &request.task);
@@ -101,7 +125,7 @@ pub(super) async fn end(
     if let Some(id) = command.id {
         call.note_object("lease", &id.to_string());
     }
-    check_meant(&*call.current_state().await?, &command)?;
+    check_meant(&state, &command)?;
     call.propose(command).await?;
     Ok(v1::EndLeasesResponse {})
 }

@@ -5,7 +5,7 @@ use futures::future::try_join_all;
 use model::{
     State,
     access::token::Role,
-    command::{EndLeases, EnterStep, IssueLease, StartTask},
+    command::{DeclareTask, EndLeases, EnterStep, IssueLease, StartTask},
     name::TaskName,
     outcome::CommandEffect,
     process::task::{Task, TaskLogin},
@@ -33,8 +33,11 @@ pub(super) async fn start(
     } else {
         // The holder of a task may delegate part of it to any identity.
         let state = call.current_state().await?;
-        let whole = own_task(call, &state, &api::parse("parent", &request.parent)?)?;
-        if whole.on_behalf_of.strip_suffix(UNPROVEN) == Some(&request.on_behalf_of) {
+        let parent = api::parse("parent", &request.parent)?;
+        check_own(call, &state, &parent)?;
+        if let Some(whole) = state.tasks().get(&parent)
+            && whole.on_behalf_of.strip_suffix(UNPROVEN) == Some(&request.on_behalf_of)
+        {
             request.on_behalf_of.clone_from(&whole.on_behalf_of);
         }
     }
@@ -45,6 +48,16 @@ pub(super) async fn start(
     }
     call.propose(StartTask::try_from(request)?).await?;
     Ok(v1::StartTaskResponse {})
+}
+
+pub(super) async fn declare(
+    call: &Call,
+    mut request: v1::DeclareTaskRequest,
+) -> Result<v1::DeclareTaskResponse, CallError> {
+    call.note_object("task", &request.name);
+    prove_person(call, &mut request.on_behalf_of);
+    call.propose(DeclareTask::try_from(request)?).await?;
+    Ok(v1::DeclareTaskResponse {})
 }
 
 /// A person's name counts as verified only when that person starts the task.
@@ -64,8 +77,7 @@ pub(super) async fn enter(
 ) -> Result<v1::EnterStepResponse, CallError> {
     call.note_object("task", &request.task);
     let command = EnterStep::try_from(request)?;
-    let state = call.current_state().await?;
-    let task = own_task(call, &state, &command.task)?;
+    check_own(call, &*call.current_state().await?, &command.task)?;
     let end = |reason: &str| EndLeases {
         id: None,
         task: command.task.to_string(),
@@ -77,6 +89,8 @@ pub(super) async fn enter(
         // A caller that retries has not received the earlier logins.
         call.propose(end("the step is entered again")).await?;
     }
+    let state = call.local_state();
+    let task = state.tasks().get(&command.task).ok_or_else(|| unknown(&command.task))?;
     let step = task.steps.iter().find(|step| step.name == command.step);
     let logins = step.into_iter().flat_map(|step| &step.logins);
     let lent = try_join_all(logins.map(|login| lend(call, wanted(task, &command.step, login)))).await;
@@ -111,9 +125,17 @@ pub(super) async fn list(
     Ok(v1::ListTasksResponse { tasks: page.rows, next_page_token: page.next })
 }
 
-/// The task, unless a workload asks for that of another.
-fn own_task<'a>(call: &Call, state: &'a State, name: &TaskName) -> Result<&'a Task, CallError> {
-    let is_own = |task: &&Task| call.caller.identity.as_ref().is_none_or(|own| *own == task.identity);
-    let unknown = || CallError::refused(Code::UnknownTask, format!("there is no task `{name}` of yours"));
-    state.tasks().get(name).filter(is_own).ok_or_else(unknown)
+/// Refuses a workload the task of another. Where tasks are declared the model refuses, because that is a finding.
+fn check_own(call: &Call, state: &State, name: &TaskName) -> Result<(), CallError> {
+    let own = call.caller.identity.as_ref();
+    let is_own = |task: &Task| own.is_none_or(|own| *own == task.identity);
+    if own.is_some_and(|own| state.needs_declared_tasks(own)) || state.tasks().get(name).is_some_and(is_own) {
+        Ok(())
+    } else {
+        Err(unknown(name))
+    }
+}
+
+fn unknown(name: &TaskName) -> CallError {
+    CallError::refused(Code::UnknownTask, format!("there is no task `{name}` of yours"))
 }

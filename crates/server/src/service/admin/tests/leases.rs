@@ -38,6 +38,27 @@ async fn the_name_of_a_person_counts_where_that_person_starts_the_task() {
 }
 
 #[tokio::test]
+async fn only_an_admin_lets_more_authors_write_the_tasks_of_an_identity() {
+    let node = Node::start_upgraded();
+    let declare = async |by: &str, tasks: &str, from: &[&str]| {
+        let Some(v1::resource::Kind::Identity(plain)) = identity().kind else { panic!("it is an identity") };
+        let tasks_from = from.iter().map(ToString::to_string).collect();
+        let resources = vec![v1::Identity { tasks: tasks.into(), tasks_from, ..plain }.into()];
+        let request = node.request(by, v1::ApplyRequest { resources, ..Default::default() });
+        node.admin().apply(request).await.map(drop).map_err(|refused| reason(&refused))
+    };
+    let (denied, invalid) = (Err("permission_denied".to_owned()), Err("invalid_request".to_owned()));
+    assert_eq!(declare("operator", "", &[]).await, Ok(()));
+    assert_eq!(declare("operator", "declared", &[]).await, Ok(()));
+    assert_eq!(declare("operator", "own", &[]).await, denied);
+    assert_eq!(declare("operator", "declared", &["queue"]).await, denied);
+    assert_eq!(declare("admin", "declared", &["queue"]).await, Ok(()));
+    assert_eq!(declare("operator", "declared", &[]).await, Ok(()));
+    assert_eq!(declare("admin", "", &["queue"]).await, invalid);
+    assert_eq!(declare("admin", "others", &[]).await, invalid);
+}
+
+#[tokio::test]
 async fn a_lease_that_there_is_not_does_not_end() {
     let node = Node::start();
     with_template(&node).await;

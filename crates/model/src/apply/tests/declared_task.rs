@@ -1,0 +1,276 @@
+//! Declared tasks: the workload enters steps that somebody else wrote, and has nothing outside of them.
+
+use super::{
+    Machine,
+    access::token,
+    lease::{by_task, issue, lease, machine, make, template},
+    machine::identity,
+    name,
+};
+use crate::{
+    access::{
+        decision::{Decision, Verdict},
+        token::{Role, Terms},
+    },
+    command::{
+        Command, DeclareTask, EnterStep, IssueLease, IssueToken, LockIdentity, PutIdentity, PutLeaseTemplate,
+        RemoveIdentity, RenewLease, StartTask, acting,
+    },
+    finding::Kind,
+    name::GrantId,
+    outcome::CommandEffect,
+    process::task::{TaskLogin, TaskStep},
+    refusal::Code,
+    resource::identity::{Authentication, DeclaredTasks},
+    time::Span,
+};
+
+const POD: &str = "/kubernetes.io/pod/uid";
+
+#[test]
+fn a_workload_has_nothing_but_the_present_step_of_a_declared_task() {
+    let (mut machine, report, queue) = stage();
+    machine.refused_by(&report, Code::OutsideTask, issue("mine"));
+    machine.refused_by(&report, Code::OutsideTask, start("mine", "report", None, "reader"));
+    machine.refused_by(&report, Code::OutsideTask, declare("mine"));
+    machine.refused_by(&report, Code::OutsideTask, enter("mine", "read"));
+    machine.refused_by("admin", Code::OutsideTask, issue("mine"));
+    assert_eq!(found(&machine, "report"), 4);
+
+    machine.ok_by(&queue, declare("nightly"));
+    machine.refused_by(&report, Code::OutsideStep, issue("nightly"));
+    machine.ok_by(&report, enter("nightly", "read"));
+    let first = lend(&mut machine, &report, issue("nightly"));
+    machine.refused_by(&report, Code::OutsideStep, IssueLease { role: "writer".into(), ..issue("nightly") });
+    machine.refused_by(&report, Code::OutsideStep, IssueLease { step: "write".into(), ..issue("nightly") });
+    machine.refused_by(&report, Code::OutsideTask, issue("another-name"));
+    machine.ok_by(&report, enter("nightly", "write"));
+    assert!(lease(&machine, first).ended.is_some());
+    machine.refused_by(&report, Code::OutsideStep, enter("nightly", "read"));
+    machine.ok_by(&report, by_task("nightly"));
+    machine.refused_by(&report, Code::TaskOver, issue("nightly"));
+    assert_eq!(found(&machine, "report"), 10);
+}
+
+#[test]
+fn only_a_named_identity_declares_and_it_gets_no_login() {
+    let (mut machine, _, queue) = stage();
+    let other = workload(&mut machine, "other", "other", &[]);
+    machine.refused_by(&other, Code::OutsideTask, declare("nightly"));
+    machine.refused_by(&queue, Code::OutsideTask, DeclareTask { identity: name("other"), ..declare("t") });
+    machine.ok_by(&other, start("own", "other", None, "reader"));
+    machine.ok_by(&other, enter("own", "read"));
+    machine.refused_by(&other, Code::OutsideTask, start("part", "report", Some("own"), "reader"));
+    assert_eq!(found(&machine, "other"), 2);
+
+    machine.ok_by(&queue, declare("nightly"));
+    machine.refused_by(&queue, Code::OutsideTask, enter("nightly", "read"));
+    machine.refused_by(&queue, Code::NotLeased, IssueLease { identity: name("queue"), ..issue("nightly") });
+    machine.refused(Code::InUse, RemoveIdentity { name: name("queue") });
+    machine.refused(Code::InvalidRequest, report_with(&["report"]));
+}
+
+#[test]
+fn a_proof_that_fits_the_worker_too_declares_nothing() {
+    let (mut machine, _, queue) = stage();
+    machine.ok(PutIdentity { authentication: report_with(&[]).authentication, ..identity("queue") });
+    let both = workload(&mut machine, "both", "queue", &[("sub", "report")]);
+    machine.refused_by(&both, Code::OutsideTask, declare("nightly"));
+    machine.ok_by(&queue, declare("nightly"));
+}
+
+#[test]
+fn a_subtask_only_narrows() {
+    let (mut machine, report, queue) = stage();
+    machine.ok_by(&queue, declare("yesterday"));
+    machine.ok(by_task("yesterday"));
+    machine.ok_by(&queue, bound("nightly", "run_id", "7"));
+    machine.ok_by(&report, enter("nightly", "read"));
+    machine.refused_by(&report, Code::BeyondParent, start("part", "report", Some("nightly"), "writer"));
+    machine.refused_by(&report, Code::AlreadyExists, start("yesterday", "report", Some("nightly"), "reader"));
+    machine.ok_by(&report, start("part", "report", Some("nightly"), "reader"));
+    let second = workload(&mut machine, "second", "report", &[("run_id", "8")]);
+    machine.refused_by(&second, Code::OutsideTask, enter("part", "read"));
+    machine.ok_by(&report, enter("part", "read"));
+    let id = lend(&mut machine, &report, issue("part"));
+    machine.ok_by(&report, enter("nightly", "write"));
+    assert!(lease(&machine, id).ended.is_some());
+}
+
+#[test]
+fn another_run_neither_uses_nor_ends_a_bound_task() {
+    let (mut machine, report, queue) = stage();
+    let second = workload(&mut machine, "second", "report", &[("run_id", "8"), (POD, "b")]);
+    let unproven = workload(&mut machine, "unproven", "report", &[]);
+    for (task, claim, value) in [("one", "run_id", "7"), ("two", "/run_id", "7"), ("three", POD, "a")] {
+        machine.ok_by(&queue, bound(task, claim, value));
+        machine.ok_by(&report, enter(task, "read"));
+        let id = lend(&mut machine, &report, issue(task));
+        make(&mut machine, id);
+        let renew = RenewLease { id, ttl: Span::minutes(30), from: String::new() };
+        for stranger in [&second, &unproven] {
+            machine.refused_by(stranger, Code::OutsideTask, enter(task, "write"));
+            machine.refused_by(stranger, Code::OutsideTask, issue(task));
+            machine.refused_by(stranger, Code::OutsideTask, renew.clone());
+            machine.refused_by(stranger, Code::OutsideTask, by_task(task));
+            machine.refused_by(stranger, Code::OutsideTask, start("part", "report", Some(task), "reader"));
+        }
+        machine.ok_by(&report, renew);
+        machine.ok_by(&queue, by_task(task));
+    }
+    assert_eq!(found(&machine, "report"), 30);
+    let without_issuer = DeclareTask { identity: name("other"), ..bound("t", "run_id", "7") };
+    machine.refused(Code::InvalidRequest, without_issuer);
+    machine.refused(Code::TextRequired, bound("t", "run_id", ""));
+}
+
+#[test]
+fn a_task_holds_only_while_its_author_may_declare() {
+    let (mut machine, report, queue) = stage();
+    machine.ok_by(&queue, declare("nightly"));
+    machine.ok_by("ann", declare("by-hand"));
+    machine.ok(report_with(&[]));
+    machine.refused_by(&report, Code::OutsideTask, enter("nightly", "read"));
+    machine.ok_by(&report, enter("by-hand", "read"));
+
+    assert!(machine.state.finding(Kind::PrivilegeGrown, "identity/report").is_none());
+    machine.ok(report_with(&["queue"]));
+    assert!(machine.state.finding(Kind::PrivilegeGrown, "identity/report").is_some());
+    machine.ok_by(&report, enter("nightly", "read"));
+    machine.ok(LockIdentity { name: name("queue"), reason: "stolen".into() });
+    machine.refused_by(&report, Code::OutsideTask, issue("nightly"));
+}
+
+#[test]
+fn tasks_and_leases_record_who_asked_and_what_decided() {
+    let (mut machine, report, queue) = stage();
+    machine.ok_by(&queue, bound("nightly", "ticket", "T-1"));
+    let declared = machine.state.tasks().get(&name("nightly")).unwrap().origin.clone().unwrap();
+    assert_eq!((declared.by.as_str(), declared.proof.as_str()), ("queue", "workload proof: sub of iss"));
+
+    machine.ok_by(&report, enter("nightly", "read"));
+    let verdict = Verdict::Allowed { by: "policies `day`, `office`".into() };
+    let decision = Decision { policies: machine.state.policy_version(), verdict, request: "{}".into() };
+    let id = lend(&mut machine, &decision.attach(&report), issue("nightly"));
+    assert_eq!(lease(&machine, id).requester, "report");
+    let origin = machine.state.origin_of(id).unwrap();
+    assert_eq!(origin.policies, ["day", "office"]);
+    assert_eq!(origin.claims.keys().collect::<Vec<_>>(), [POD, "run_id", "ticket"]);
+}
+
+/// An identity, a task and an origin with every field set.
+pub(super) fn write_golden_rows(machine: &mut Machine) {
+    let (mut own, report, queue) = stage();
+    own.ok_by(&queue, bound("declared", "run_id", "7"));
+    own.ok_by(&report, enter("declared", "read"));
+    let id = lend(&mut own, &report, issue("declared"));
+    machine.state.write_identity(report_with(&["queue"]));
+    machine.state.tasks.put(name("declared"), own.state.tasks.get(&name("declared")).unwrap().clone());
+    machine.state.origins.put(id, own.state.origin_of(id).unwrap().clone());
+}
+
+/// A move of the property tests.
+pub(super) fn any_move(number: u8) -> Command {
+    let (identity_name, logins) = (name("orders"), [].into());
+    match number % 4 {
+        0 => PutIdentity { declared_tasks: Some(Box::default()), ..identity("orders") }.into(),
+        1 => {
+            let steps = vec![TaskStep { name: "read".into(), logins }];
+            DeclareTask { identity: identity_name, steps, ..declare("nightly") }.into()
+        }
+        2 => enter("nightly", "read").into(),
+        _ => by_task("nightly").into(),
+    }
+}
+
+/// `queue` declares the tasks of `report`. Returns their actors.
+fn stage() -> (Machine, String, String) {
+    let mut machine = machine();
+    machine.ok(identity("queue"));
+    machine.ok(identity("other"));
+    machine.ok(report_with(&["queue"]));
+    for (text, role) in [("read-db", "reader"), ("write-db", "writer")] {
+        let identities = [name("report"), name("other")].into();
+        machine.ok(PutLeaseTemplate { name: name(text), role: role.into(), identities, ..template() });
+    }
+    let claims = [("run_id", "7"), (POD, "a"), ("ticket", "T-1"), ("user_email", "ann@corp")];
+    let report = workload(&mut machine, "report", "report", &claims);
+    let queue = workload(&mut machine, "queue", "queue", &[]);
+    (machine, report, queue)
+}
+
+fn report_with(from: &[&str]) -> PutIdentity {
+    let authentication = Authentication {
+        issuer: "https://issuer.example".into(),
+        audience: "revolve".into(),
+        claims: [("sub".into(), "report".into())].into(),
+        keys: String::new(),
+        certificate: String::new(),
+        authorities: String::new(),
+    };
+    let tasks = DeclaredTasks { from: from.iter().map(|it| name(it)).collect() };
+    PutIdentity {
+        authentication: Some(authentication),
+        declared_tasks: Some(Box::new(tasks)),
+        ..identity("report")
+    }
+}
+
+fn workload(machine: &mut Machine, text: &str, of: &str, claims: &[(&str, &str)]) -> String {
+    let claims = claims.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+    let issue = IssueToken {
+        principal: of.into(),
+        identity: Some(name(of)),
+        reason: "sub of iss".into(),
+        terms: Terms::Exchanged { proof: [1; 32], from: String::new(), claims },
+        ..token(&format!("exchanged.{text}"), Role::Workload)
+    };
+    let actor = acting(of, &issue.name);
+    machine.ok(issue);
+    actor
+}
+
+fn step(text: &str, role: &str) -> TaskStep {
+    TaskStep { name: text.into(), logins: [TaskLogin { target: name("db"), role: role.into() }].into() }
+}
+
+pub(super) fn declare(task: &str) -> DeclareTask {
+    DeclareTask {
+        name: name(task),
+        identity: name("report"),
+        steps: vec![step("read", "reader"), step("write", "writer")],
+        on_behalf_of: "ann".into(),
+        ttl: Span::hours(1),
+        claims: [].into(),
+    }
+}
+
+fn bound(task: &str, claim: &str, value: &str) -> DeclareTask {
+    DeclareTask { claims: [(claim.into(), value.into())].into(), ..declare(task) }
+}
+
+fn start(task: &str, by: &str, parent: Option<&str>, role: &str) -> StartTask {
+    StartTask {
+        name: name(task),
+        identity: name(by),
+        steps: vec![step("read", role)],
+        parent: parent.map(name),
+        on_behalf_of: String::new(),
+        lasts: Span(0),
+    }
+}
+
+fn enter(task: &str, step: &str) -> EnterStep {
+    EnterStep { task: name(task), step: step.into() }
+}
+
+fn lend(machine: &mut Machine, actor: &str, command: IssueLease) -> GrantId {
+    let applied = machine.ok_by(actor, command);
+    let CommandEffect::Requested(id) = applied else { panic!("{applied:?}") };
+    id
+}
+
+/// How often the identity was found outside of its task.
+fn found(machine: &Machine, identity: &str) -> u32 {
+    machine.state.finding(Kind::OutsideTask, &format!("identity/{identity}")).map_or(0, |row| row.count)
+}

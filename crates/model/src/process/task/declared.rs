@@ -1,0 +1,257 @@
+//! Declared tasks: a person or a named identity writes the steps, and the workload only enters them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{StartTask, Task, TaskStep};
+use crate::{
+    State,
+    access::{origin::Requester, scope::Scope},
+    apply::{Apply, check, refuse},
+    caps,
+    finding::Kind,
+    level::Level,
+    name::{IdentityName, TaskName},
+    outcome::Outcome,
+    refusal::{Code, Refusal},
+    resource::identity::DeclaredTasks,
+    time::Span,
+};
+
+/// Refusals that show a workload asking for more than was declared.
+const OUTSIDE: [Code; 4] = [Code::OutsideStep, Code::BeyondParent, Code::TaskOver, Code::NotLeased];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Declaration {
+    /// The identity that declared the task; none for a person.
+    pub by: Option<IdentityName>,
+    /// What the workload's proof must say.
+    pub claims: BTreeMap<String, String>,
+}
+
+/// Starts a task for another identity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclareTask {
+    pub name: TaskName,
+    pub identity: IdentityName,
+    pub steps: Vec<TaskStep>,
+    /// May be empty.
+    pub on_behalf_of: String,
+    /// 0 for as long as a task may last.
+    pub ttl: Span,
+    /// What the workload's proof must say.
+    pub claims: BTreeMap<String, String>,
+}
+
+impl Apply for DeclareTask {
+    const SINCE: Level = Level::THIRD;
+    const NEEDS_REQUESTER: bool = true;
+
+    fn object(&self) -> String {
+        format!("task/{}", self.name)
+    }
+
+    fn detail(&self) -> String {
+        let steps: Vec<&str> = self.steps.iter().map(|step| step.name.as_str()).collect();
+        let claims: Vec<String> = self.claims.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let bound = if claims.is_empty() { "" } else { "; bound to " };
+        format!("for {}: {}{bound}{}", self.identity, steps.join(", "), claims.join(", "))
+    }
+
+    fn context(&self, state: &State) -> String {
+        state.chain_of(self.name.as_str())
+    }
+
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
+        vec![Scope::Identity(&self.identity)]
+    }
+
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        let requester = Requester::of(state, actor);
+        let by = state.declarer(&requester, &self.identity, false)?;
+        self.check_claims(state)?;
+        let Self { name, identity, steps, on_behalf_of, ttl, claims } = self.clone();
+        let start = StartTask { name, identity, steps, parent: None, on_behalf_of, lasts: ttl };
+        start.begin(state, &requester, Some(Declaration { by, claims }))
+    }
+
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+        state.note_outside_task(actor, "", outcome);
+    }
+}
+
+impl DeclareTask {
+    fn check_claims(&self, state: &State) -> Result<(), Refusal> {
+        let authentication = state.known_identity(&self.identity)?.authentication.as_ref();
+        if !self.claims.is_empty() && authentication.is_none_or(|it| it.issuer.is_empty()) {
+            let message = format!(
+                "identity `{}` has no `authentication.issuer`, so its proofs have no claims",
+                self.identity
+            );
+            return refuse(Code::InvalidRequest, message);
+        }
+        check::count("claims", self.claims.len(), caps::CLAIMS)?;
+        for (name, value) in &self.claims {
+            check::text("claims", name, Code::TextRequired)?;
+            check::at_most("claims", name, caps::CLAIM_BYTES)?;
+            check::text(name, value, Code::TextRequired)?;
+            check::at_most(name, value, caps::CLAIM_BYTES)?;
+        }
+        Ok(())
+    }
+}
+
+impl StartTask {
+    /// How the task counts as declared, if its identity or its parent calls for that.
+    pub(super) fn declaration(
+        &self,
+        state: &State,
+        requester: &Requester<'_>,
+    ) -> Result<Option<Declaration>, Refusal> {
+        if let Some(parent) = &self.parent {
+            state.check_worker(requester, parent.as_str())?;
+            let whole = state.tasks.get(parent).filter(|whole| whole.identity == self.identity);
+            // A part of its own task only narrows it, and stays bound to the same run.
+            if let Some(declaration) = whole.and_then(|whole| whole.declaration.clone()) {
+                return Ok(Some(declaration));
+            }
+        }
+        if state.declared_tasks(&self.identity).is_none() {
+            return Ok(None);
+        }
+        let by = state.declarer(requester, &self.identity, self.parent.is_some())?;
+        Ok(Some(Declaration { by, claims: BTreeMap::new() }))
+    }
+}
+
+impl State {
+    /// Whether the identity works only in tasks that others have declared.
+    #[must_use]
+    pub fn needs_declared_tasks(&self, identity: &IdentityName) -> bool {
+        self.declared_tasks(identity).is_some()
+    }
+
+    /// The task of this name, if it was declared.
+    #[must_use]
+    pub fn declared_task(&self, name: &str) -> Option<(&Task, &Declaration)> {
+        let task = self.tasks.get(&name.parse().ok()?)?;
+        Some((task, task.declaration.as_ref()?))
+    }
+
+    fn declared_tasks(&self, identity: &IdentityName) -> Option<&DeclaredTasks> {
+        self.identities.get(identity)?.declared_tasks.as_deref()
+    }
+
+    /// The identity as which the requester may declare a task for `identity`; none for a person.
+    fn declarer(
+        &self,
+        requester: &Requester<'_>,
+        identity: &IdentityName,
+        is_subtask: bool,
+    ) -> Result<Option<IdentityName>, Refusal> {
+        if !requester.is_workload() {
+            return Ok(None);
+        }
+        let Some(own) = requester.identity() else {
+            return refuse(Code::TokenDead, "the token has expired");
+        };
+        if own == identity {
+            return refuse(Code::OutsideTask, format!("identity `{own}` cannot write its own task"));
+        }
+        if !is_subtask && self.needs_declared_tasks(own) {
+            let message = format!("identity `{own}` works only in declared tasks, and declares none");
+            return refuse(Code::OutsideTask, message);
+        }
+        self.check_declarer(own, identity)?;
+        if self.proves_both(requester, own, identity) {
+            let message = format!(
+                "the proof of `{own}` is also one of `{identity}`: tell them apart in `authentication`"
+            );
+            return refuse(Code::OutsideTask, message);
+        }
+        Ok(Some(own.clone()))
+    }
+
+    /// The audience does not count, because most workloads choose it themselves.
+    fn proves_both(&self, requester: &Requester<'_>, own: &IdentityName, other: &IdentityName) -> bool {
+        let authentication = |name: &IdentityName| self.identities.get(name)?.authentication.as_ref();
+        authentication(own).zip(authentication(other)).is_some_and(|(own, other)| {
+            (&own.issuer, &own.certificate) == (&other.issuer, &other.certificate)
+                && other.claims.iter().all(|(name, value)| requester.claim(name) == Some(value))
+        })
+    }
+
+    /// Holds for as long as the task is used, so that a withdrawn right ends what was declared by it.
+    fn check_declarer(&self, declarer: &IdentityName, identity: &IdentityName) -> Result<(), Refusal> {
+        let problem = if !self.declared_tasks(identity).is_some_and(|it| it.from.contains(declarer)) {
+            "it is not in `tasksFrom`"
+        } else if self.is_locked(declarer) {
+            "it is on hold"
+        } else if self.needed_until(self.known_identity(declarer)?) <= self.now() {
+            "its review is overdue"
+        } else {
+            return Ok(());
+        };
+        let message = format!("identity `{declarer}` may not declare tasks for `{identity}`: {problem}");
+        refuse(Code::OutsideTask, message)
+    }
+
+    /// Refuses work of `identity` outside of a declared task, if it needs one, and work of another run.
+    pub(crate) fn check_declared(
+        &self,
+        requester: &Requester<'_>,
+        identity: &IdentityName,
+        task: &str,
+    ) -> Result<(), Refusal> {
+        let own = self.declared_task(task).filter(|(row, _)| row.identity == *identity);
+        if self.needs_declared_tasks(identity) {
+            let Some((_, declaration)) = own else {
+                let message = format!(
+                    "identity `{identity}` works only in declared tasks, and nobody has declared `{task}` for it"
+                );
+                return refuse(Code::OutsideTask, message);
+            };
+            declaration.by.as_ref().map_or(Ok(()), |by| self.check_declarer(by, identity))?;
+        }
+        own.map_or(Ok(()), |_| self.check_run(requester, task))
+    }
+
+    /// The same for a command that names only the task.
+    pub(super) fn check_worker(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
+        let owner = self.declared_task(task).map(|(row, _)| &row.identity);
+        match (requester.identity(), owner) {
+            (Some(own), Some(owner)) if own != owner => {
+                refuse(Code::OutsideTask, format!("nobody has declared `{task}` for identity `{own}`"))
+            }
+            (Some(identity), _) | (None, Some(identity)) => self.check_declared(requester, identity, task),
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// Refuses a token whose proof lacks a claim that the task is bound to.
+    pub(crate) fn check_run(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
+        let bound = self.declared_task(task).filter(|_| requester.has_token);
+        let mut claims = bound.into_iter().flat_map(|(_, declaration)| &declaration.claims);
+        let Some((name, wanted)) = claims.find(|(name, wanted)| requester.claim(name) != Some(*wanted))
+        else {
+            return Ok(());
+        };
+        let found = requester.claim(name).map_or_else(|| "none".to_owned(), |value| format!("`{value}`"));
+        let message = format!("task `{task}` is bound to `{name}` `{wanted}`, and the proof has {found}");
+        refuse(Code::OutsideTask, message)
+    }
+
+    /// Makes a finding of a workload's refused request, where tasks are declared.
+    pub(crate) fn note_outside_task(&mut self, actor: &str, task: &str, outcome: &Outcome) {
+        let Err(refusal) = outcome else { return };
+        let requester = Requester::of(self, actor);
+        let Some(identity) = requester.identity() else { return };
+        let is_declared = self.needs_declared_tasks(identity) || self.declared_task(task).is_some();
+        if refusal.code == Code::OutsideTask || is_declared && OUTSIDE.contains(&refusal.code) {
+            let text = format!("`{identity}` asked outside of its task: {}", refusal.message);
+            let owners = self.owners_of([identity]);
+            self.note_finding(Kind::OutsideTask, format!("identity/{identity}"), text, owners);
+        }
+    }
+}
