@@ -1,7 +1,8 @@
 //! Gathers the evidence of one identity from the cluster, and lays it out.
 
+use anyhow::Context as _;
 use api::{
-    document::{AuditRecord, Resource},
+    document::{AuditRecord, Resource, Timestamp},
     resource::Kind,
     v1,
 };
@@ -12,7 +13,7 @@ use server::evidence::{Evidence, Sources};
 use crate::{
     command::list,
     exit::CommandError,
-    output::{Output, Screen, when},
+    output::{Output, Screen, complain, when},
 };
 
 /// Maximum number of rows scanned per kind.
@@ -46,6 +47,7 @@ pub async fn gather(client: &Client, name: &str, from: Time, now: Time) -> Resul
         chain: client.verify_audit(v1::VerifyAuditRequest {}).await?,
     };
     let mut evidence = Evidence::new(sources, from, now);
+    add_receipts(client, &mut evidence).await?;
     let request = v1::WatchAuditRequest { after_sequence: 0, last: 0, follow: false };
     let mut stream = client.watch_audit(request).await?;
     while let Some(answer) = stream.message().await.map_err(|status| client::Error::of_stream(&status))? {
@@ -53,6 +55,33 @@ pub async fn gather(client: &Client, name: &str, from: Time, now: Time) -> Resul
         evidence.records.extend(record.as_ref().map(AuditRecord::from));
     }
     Ok(evidence)
+}
+
+async fn add_receipts(client: &Client, evidence: &mut Evidence) -> Result<(), CommandError> {
+    let mut request = v1::ListTaskReceiptsRequest {
+        identity: evidence.identity.metadata.name.clone(),
+        from_ms: evidence.from.0,
+        limit: LOOKED_AT,
+        page_token: String::new(),
+    };
+    loop {
+        let page = match client.list_task_receipts(request.clone()).await {
+            // A node says nothing more of a call that it does not know.
+            Err(client::Error::Failed { message }) if message.is_empty() => {
+                complain("the evidence has no receipts: this node runs an older program");
+                return Ok(());
+            }
+            page => page?,
+        };
+        evidence.receipts_forgotten_until = Timestamp(page.forgotten_until_ms);
+        for receipt in page.receipts {
+            evidence.add_receipt(receipt.jws).context("a receipt cannot be read")?;
+        }
+        if page.next_page_token.is_empty() {
+            return Ok(());
+        }
+        request.page_token = page.next_page_token;
+    }
 }
 
 impl Screen for Evidence {
@@ -80,6 +109,7 @@ impl Screen for Evidence {
             ("Rotations", output.table(&self.rotations)),
             ("Revocations", output.table(&self.revocations)),
             ("Leases", output.table(&self.leases)),
+            ("Task receipts", output.table(&self.tasks)),
             ("Findings", output.table(&self.findings)),
             ("Audit log", output.table(&self.records)),
         ] {
@@ -87,6 +117,9 @@ impl Screen for Evidence {
                 "\n## {head}\n\n{}",
                 if table.lines().count() > 1 { table } else { "none\n".to_owned() }
             ));
+        }
+        if let Some(lost) = self.lost_receipts() {
+            text.push_str(&format!("\n{lost}\n"));
         }
         let state = self.chain.screen(output);
         text.push_str(&format!("\n{state}"));

@@ -3,6 +3,7 @@
 pub mod evidence;
 mod legacy;
 pub mod measures;
+mod task_receipt;
 
 use std::collections::BTreeMap;
 

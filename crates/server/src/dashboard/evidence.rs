@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::{
-    document::{self, AuditRecord, Resource},
+    document::{self, AuditRecord, Resource, Timestamp},
     resource::Kind,
     v1,
 };
@@ -25,15 +25,26 @@ use super::{
 };
 use crate::{
     auth::permission::Action,
-    evidence::{Evidence, Sources, USUAL_PERIOD},
-    service::admin,
+    error::CallError,
+    evidence::{Evidence, Sources, USUAL_PERIOD, task_receipt},
+    service::{admin, call::Call},
 };
 
 /// Rows of each part on the page. The files have all.
 const ROWS: usize = 25;
 const RECORDS: &str = "Audit log";
-const PARTS: [&str; 8] =
-    ["Credentials", "Legacy keys", "May lease", "Rotations", "Revocations", "Leases", "Findings", RECORDS];
+const RECEIPTS: &str = "Task receipts";
+const PARTS: [&str; 9] = [
+    "Credentials",
+    "Legacy keys",
+    "May lease",
+    "Rotations",
+    "Revocations",
+    "Leases",
+    RECEIPTS,
+    "Findings",
+    RECORDS,
+];
 
 /// A line of evidence, on the page and in CSV.
 struct Line {
@@ -80,7 +91,8 @@ pub(super) async fn show(visit: PageRequest) -> Page {
         admin::audit::verify(&call, v1::VerifyAuditRequest {}).await.map_err(|error| call.refuse(&error))?;
     let gather = move |state: &State, index: &AuditIndex| {
         let findings = admin::finding::current(&call, state, finding::Kind::ALL);
-        let evidence = Evidence::new(sources(state, identity, findings, chain, now)?, from, now);
+        let mut evidence = Evidence::new(sources(state, identity, findings, chain, now)?, from, now);
+        add_receipts(&mut evidence, &call, state).map_err(|error| call.refuse(&error))?;
         with_records(evidence, state, index)
     };
     let Some(format) = format else {
@@ -130,6 +142,17 @@ fn sources(
         findings,
         chain,
     })
+}
+
+fn add_receipts(evidence: &mut Evidence, call: &Call, state: &State) -> Result<(), CallError> {
+    let (name, from) = (api::parse("identity", &evidence.identity.metadata.name)?, Time(evidence.from.0));
+    evidence.receipts_forgotten_until =
+        Timestamp(state.receipts_forgotten_until(&name).unwrap_or_default().0);
+    for run in task_receipt::runs(state, |own, _| *own == name).iter().filter(|run| run.ends >= from) {
+        let jws = task_receipt::sign(&call.context.keys, state, run, call.now())?;
+        evidence.add_receipt(jws).map_err(|error| CallError::Internal(format!("a receipt: {error}")))?;
+    }
+    Ok(())
 }
 
 fn with_records(mut evidence: Evidence, state: &State, index: &AuditIndex) -> Result<Evidence, PageError> {
@@ -205,6 +228,15 @@ fn lines(evidence: &Evidence) -> Vec<Line> {
     for it in &evidence.leases {
         let detail = format!("{} at {} for task {}", it.role, it.target, it.task);
         add("Leases", it.issued.0, [&it.requester, &format!("lease/{}", it.id), &it.state, &detail]);
+    }
+    if let Some(lost) = evidence.lost_receipts() {
+        add(RECEIPTS, 0, ["", "", "", &lost]);
+    }
+    for it in &evidence.tasks {
+        let who = it.origin.as_ref().map_or(&it.identity, |origin| &origin.by);
+        let detail = std::iter::once(it.verdict()).chain(it.gaps.iter().map(String::as_str));
+        let detail = detail.collect::<Vec<_>>().join("; ");
+        add(RECEIPTS, it.started.0, [who, &format!("task/{}", it.task), it.result.as_str(), &detail]);
     }
     for it in &evidence.findings {
         add("Findings", it.since.0, [&it.owners.join(", "), &it.object, &it.kind, &it.text]);

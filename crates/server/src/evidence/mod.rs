@@ -1,6 +1,7 @@
 //! All that is on record of one identity, in one document for an auditor. The command line and the dashboard both make it from here.
 
 pub mod legacy;
+pub mod task_receipt;
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,8 @@ use api::{
 };
 use model::time::{Span, Time};
 use serde::Serialize;
+
+use task_receipt::{ReceiptError, SignedTaskReceipt, TaskReceipt};
 
 /// How far back the records go when nobody says.
 pub const USUAL_PERIOD: Span = Span::days(90);
@@ -27,11 +30,18 @@ pub struct Evidence {
     pub rotations: Vec<Rotation>,
     pub revocations: Vec<Revocation>,
     pub leases: Vec<Lease>,
+    /// Of its tasks, the newest first
+    pub receipts: Vec<SignedTaskReceipt>,
+    /// Its tasks that began up to then may be forgotten
+    pub receipts_forgotten_until: Timestamp,
     pub findings: Vec<Finding>,
     /// What the audit log says of all of these
     pub records: Vec<AuditRecord>,
     /// Whether the log is whole
     pub chain: AuditChain,
+    /// What `receipts` say
+    #[serde(skip)]
+    pub tasks: Vec<TaskReceipt>,
     #[serde(skip)]
     objects: Objects,
 }
@@ -50,7 +60,7 @@ pub struct Sources {
 }
 
 impl Evidence {
-    /// It has no records yet: add those that it [covers](Self::covers).
+    /// It has no receipts and no records yet: add those that it [covers](Self::covers).
     #[must_use]
     pub fn new(mut sources: Sources, from: Time, now: Time) -> Self {
         let name = sources.identity.metadata.name.clone();
@@ -89,11 +99,33 @@ impl Evidence {
             revocations: sources.revocations.iter().map(Revocation::from).collect(),
             leases: sources.leases.iter().map(Lease::from).collect(),
             findings: findings.map(Finding::from).collect(),
+            receipts: Vec::new(),
+            receipts_forgotten_until: Timestamp::default(),
+            tasks: Vec::new(),
             records: Vec::new(),
             chain: AuditChain::from(&sources.chain),
             identity: sources.identity,
             objects,
         }
+    }
+
+    /// Add receipts before records, which cover their tasks and leases too.
+    pub fn add_receipt(&mut self, jws: String) -> Result<(), ReceiptError> {
+        let signed = SignedTaskReceipt::from_node(jws);
+        let task = signed.read()?;
+        self.objects.add("task", [&task.task]);
+        self.objects.add("lease", task.logins.iter().map(|it| &it.lease));
+        self.objects.add("grant", task.logins.iter().map(|it| &it.lease));
+        self.receipts.push(signed);
+        self.tasks.push(task);
+        Ok(())
+    }
+
+    /// Says so if receipts of the period may be missing.
+    #[must_use]
+    pub fn lost_receipts(&self) -> Option<String> {
+        let until = Time(self.receipts_forgotten_until.0);
+        (until.0 >= self.from.0.max(1)).then(|| format!("Tasks that began until {until} may be forgotten."))
     }
 
     /// Whether a record of the audit log belongs in it.

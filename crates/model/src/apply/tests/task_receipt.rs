@@ -1,0 +1,164 @@
+//! Records for receipts: they outlast their leases and tasks, within a bound.
+
+use super::{
+    Machine,
+    lease::{ask, by_task, done, issue, lease, machine, make, template},
+    machine::identity,
+    name,
+};
+use crate::{
+    caps,
+    command::{IssueLease, PutLeaseTemplate, StartTask},
+    name::GrantId,
+    process::{
+        attempt::{AtPlace, Job, PlaceStatus, Sight, Step, StepOutcome},
+        grant::{Grant, GrantEnd},
+        lease::Lease,
+        task::TaskStep,
+        task_receipt::{KeptRecord, LoginRecord, Retention, TaskRecord, TriedPlaces},
+    },
+    table::Row,
+    time::{Span, Time},
+};
+
+fn at(place: &str, found: PlaceStatus) -> AtPlace {
+    AtPlace { place: place.into(), found, note: String::new() }
+}
+
+fn use_once(machine: &mut Machine, command: IssueLease, places: Vec<AtPlace>) -> GrantId {
+    let end = by_task(&command.task);
+    let id = ask(machine, command);
+    make(machine, id);
+    machine.ok(end);
+    let places = places.into_iter().map(|at| Sight { version: 0, at }).collect();
+    machine.attempt(Job::Grant(id), Step::Retire, done());
+    machine.attempt(Job::Grant(id), Step::Sever, done());
+    machine.attempt(Job::Grant(id), Step::ProveRefused, StepOutcome::Seen { note: String::new(), places });
+    machine.attempt(Job::Grant(id), Step::Remove, done());
+    id
+}
+
+fn logins_of(machine: &Machine, task: &str) -> Vec<LoginRecord> {
+    machine.state.login_records(|lease| lease.task == task).into_iter().map(|it| it.into_owned()).collect()
+}
+
+/// So many later leases end that those before are forgotten.
+fn crowd_out(machine: &mut Machine) {
+    let first = use_once(machine, issue("filler"), Vec::new());
+    for number in (first.number() + 1)..(first.number() + caps::ENDED_GRANTS as u64 - 1) {
+        let id = GrantId::lease(number);
+        machine.state.grants.put(id, Grant { id, ..lease(machine, first) });
+        machine.state.counters.leases = number;
+    }
+    use_once(machine, issue("filler"), Vec::new());
+}
+
+#[test]
+fn the_record_of_a_login_outlasts_its_lease_unchanged() {
+    let mut machine = machine();
+    let places = vec![at("db-2", PlaceStatus::CannotBeAsked), at("db-1", PlaceStatus::Refused)];
+    let id = use_once(&mut machine, issue("nightly"), places.clone());
+    let before = logins_of(&machine, "nightly");
+    assert_eq!((&before[0].places, before[0].is_over, before[0].refused.is_some()), (&places, true, true));
+    assert!(before[0].origin.is_some());
+    crowd_out(&mut machine);
+    assert!(!machine.state.grants().contains(&id) && !machine.state.tried_places.contains(&id));
+    assert_eq!(logins_of(&machine, "nightly"), before);
+    assert_eq!(machine.state.receipts_forgotten_until(&name("report")), None);
+}
+
+#[test]
+fn of_too_many_places_those_that_did_not_refuse_stay() {
+    let mut machine = machine();
+    let mut places = vec![at("db", PlaceStatus::Refused); caps::PLACES];
+    places.push(at("last", PlaceStatus::CannotBeAsked));
+    use_once(&mut machine, issue("nightly"), places);
+    let places = &logins_of(&machine, "nightly")[0].places;
+    assert_eq!((places.len(), places[0].place.as_str()), (caps::PLACES, "last"));
+}
+
+#[test]
+fn a_second_run_leaves_the_first_on_record() {
+    let mut machine = machine();
+    let mut starts = Vec::new();
+    for _ in 0..2 {
+        machine.ok(StartTask {
+            name: name("nightly"),
+            identity: name("report"),
+            steps: vec![TaskStep { name: "only".into(), logins: [].into() }],
+            parent: None,
+            on_behalf_of: String::new(),
+            lasts: Span(0),
+        });
+        starts.push((machine.now, machine.now));
+        machine.ok(by_task("nightly"));
+        machine.wait(Span::hours(1));
+    }
+    assert_eq!(machine.state.task_records().map(|it| (it.started, it.ends)).collect::<Vec<_>>(), starts);
+}
+
+#[test]
+fn a_busy_identity_pushes_out_only_its_own_records_and_that_is_known() {
+    let mut machine = machine();
+    machine.ok(identity("agent"));
+    machine.ok(PutLeaseTemplate { identities: [name("report"), name("agent")].into(), ..template() });
+    use_once(&mut machine, issue("quiet"), Vec::new());
+    let mut issued = Vec::new();
+    for _ in 0..4 {
+        machine.wait(Span::minutes(1));
+        issued.push(machine.now);
+        use_once(&mut machine, IssueLease { identity: name("agent"), ..issue("noisy") }, Vec::new());
+    }
+    crowd_out(&mut machine);
+    let bytes = |machine: &Machine| machine.state.retentions.values().map(|row| row.bytes).sum::<u64>();
+    let room = bytes(&machine) * 7 / 10;
+    machine.state.forget_records(room);
+    assert!(bytes(&machine) <= room);
+    assert_eq!(logins_of(&machine, "quiet").len(), 1);
+    assert_eq!(logins_of(&machine, "noisy").iter().map(|it| it.issued).collect::<Vec<_>>(), issued[2..]);
+    let forgotten = ["report", "agent"].map(|it| machine.state.receipts_forgotten_until(&name(it)));
+    assert_eq!(forgotten, [None, Some(issued[1])]);
+}
+
+#[test]
+fn records_keep_their_numbers_and_fields() {
+    assert_eq!([TriedPlaces::TAG, KeptRecord::TAG, Retention::TAG], [145, 146, 147]);
+    let retention = Retention { bytes: 1, forgotten_until: Some(Time(2)) };
+    assert_eq!(postcard::to_stdvec(&retention).unwrap(), b"\x01\x01\x02");
+    let places = vec![at("p", PlaceStatus::Refused)];
+    assert_eq!(postcard::to_stdvec(&TriedPlaces { places: places.clone() }).unwrap(), b"\x01\x01p\x01\x00");
+    let task = KeptRecord::Task(Box::new(TaskRecord {
+        name: name("t"),
+        identity: name("i"),
+        steps: vec!["s".into()],
+        parent: Some(name("p")),
+        on_behalf_of: "o".into(),
+        origin: None,
+        started: Time(3),
+        ends: Time(4),
+    }));
+    assert_eq!(postcard::to_stdvec(&task).unwrap(), b"\x00\x01t\x01i\x01\x01s\x01\x01p\x01o\x00\x03\x04");
+    let (task, step, issued_to) = ("t".into(), "s".into(), "h".into());
+    let login = KeptRecord::Login(Box::new(LoginRecord {
+        id: GrantId(7),
+        lease: Lease { identity: name("i"), template: name("m"), task, step, issued_to },
+        target: name("g"),
+        role: "r".into(),
+        may: None,
+        requester: "q".into(),
+        origin: None,
+        username: Some("u".into()),
+        issued: Time(3),
+        ended: Some((GrantEnd::Revoked, Time(4))),
+        refused: Some(Time(5)),
+        places,
+        is_over: true,
+        notes: vec!["n".into()],
+        granted: [].into(),
+        usage: None,
+        unlisted: 6,
+    }));
+    let lease = b"\x01\x07\x01i\x01m\x01t\x01s\x01h\x01g\x01r\x00\x01q\x00\x01\x01u\x03".as_slice();
+    let end = b"\x01\x02\x04\x01\x05\x01\x01p\x01\x00\x01\x01\x01n\x00\x00\x06".as_slice();
+    assert_eq!(postcard::to_stdvec(&login).unwrap(), [lease, end].concat());
+}

@@ -1,0 +1,245 @@
+//! What the receipts of tasks are made of. Leases and tasks leave their tables soon after their end; their records stay here,
+//! within [`caps::RECEIPT_BYTES`].
+
+use std::{borrow::Cow, collections::BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    access::origin::Origin,
+    caps,
+    level::Level,
+    name::{GrantId, IdentityName, TargetName, TaskName},
+    outcome::Outcome,
+    process::{
+        attempt::{AtPlace, PlaceStatus, StepOutcome},
+        grant::{Grant, GrantEnd, GrantStage},
+        lease::Lease,
+        task::Task,
+    },
+    resource::permissions::Permissions,
+    table::Row,
+    time::Time,
+    usage::{Right, Usage},
+};
+
+/// One run of a declared task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskRecord {
+    pub name: TaskName,
+    pub identity: IdentityName,
+    pub steps: Vec<String>,
+    pub parent: Option<TaskName>,
+    pub on_behalf_of: String,
+    pub origin: Option<Origin>,
+    pub started: Time,
+    /// When it ended, or will at the latest.
+    pub ends: Time,
+}
+
+/// The login of one lease, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoginRecord {
+    pub id: GrantId,
+    pub lease: Lease,
+    pub target: TargetName,
+    pub role: String,
+    pub may: Option<Box<Permissions>>,
+    pub requester: String,
+    pub origin: Option<Origin>,
+    /// None if no login was made.
+    pub username: Option<String>,
+    pub issued: Time,
+    pub ended: Option<(GrantEnd, Time)>,
+    /// When it was tried at `places`.
+    pub refused: Option<Time>,
+    pub places: Vec<AtPlace>,
+    /// Whether nothing is left to do at the target.
+    pub is_over: bool,
+    pub notes: Vec<String>,
+    /// The rights that the target listed, and what it counted.
+    pub granted: BTreeSet<Right>,
+    pub usage: Option<Usage>,
+    /// How many more rights it had than `granted` holds.
+    pub unlisted: u64,
+}
+
+/// Where the login of a lease was tried after its end. It goes with the lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TriedPlaces {
+    pub places: Vec<AtPlace>,
+}
+
+impl Row for TriedPlaces {
+    type Key = GrantId;
+    const TAG: u8 = 145;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeptRecord {
+    Task(Box<TaskRecord>),
+    Login(Box<LoginRecord>),
+}
+
+impl Row for KeptRecord {
+    /// Whose it is, when it began, and its name in the audit log.
+    type Key = (IdentityName, Time, String);
+    const TAG: u8 = 146;
+}
+
+/// How much is kept of one identity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    pub bytes: u64,
+    /// When the newest of its forgotten records began.
+    pub forgotten_until: Option<Time>,
+}
+
+impl Row for Retention {
+    type Key = IdentityName;
+    const TAG: u8 = 147;
+}
+
+impl State {
+    /// Every run of a declared task that is on record, in no order.
+    pub fn task_records(&self) -> impl Iterator<Item = Cow<'_, TaskRecord>> {
+        let kept = self.kept_records.values().filter_map(|row| match row {
+            KeptRecord::Task(task) => Some(Cow::Borrowed(&**task)),
+            KeptRecord::Login(_) => None,
+        });
+        kept.chain(self.tasks.values().map(|task| Cow::Owned(TaskRecord::from(task))))
+    }
+
+    /// The logins on record of the leases that are `wanted`, by their ids.
+    pub fn login_records(&self, wanted: impl Fn(&Lease) -> bool) -> Vec<Cow<'_, LoginRecord>> {
+        let kept = self.kept_records.values().filter_map(|row| match row {
+            KeptRecord::Login(login) => wanted(&login.lease).then_some(Cow::Borrowed(&**login)),
+            KeptRecord::Task(_) => None,
+        });
+        let present = self.grants.values().filter(|row| row.lease.as_ref().is_some_and(&wanted));
+        let mut all: Vec<_> =
+            kept.chain(present.filter_map(|row| self.login_record(row).map(Cow::Owned))).collect();
+        all.sort_by_key(|login| login.id);
+        all.dedup_by_key(|login| login.id);
+        all
+    }
+
+    /// Tasks and logins of `identity` that began up to this instant may be forgotten.
+    #[must_use]
+    pub fn receipts_forgotten_until(&self, identity: &IdentityName) -> Option<Time> {
+        self.retentions.get(identity)?.forgotten_until
+    }
+
+    /// Finishes a step of a grant, and notes where a lease's login was tried.
+    pub(super) fn finish_grant_with_places(&mut self, id: GrantId, outcome: &StepOutcome) -> Outcome {
+        let is_proof = id.is_lease() && self.known_grant(id)?.stage == GrantStage::ProveRefused;
+        let (true, StepOutcome::Seen { note, places }) = (is_proof, outcome) else {
+            return self.finish_grant(id, outcome);
+        };
+        let effect = self.finish_grant(id, &StepOutcome::Done { note: note.clone() })?;
+        let mut places: Vec<AtPlace> = places.iter().map(|sight| sight.at.clipped()).collect();
+        // Of too many places, those that did not refuse it must stay.
+        places.sort_by_key(|at| at.found == PlaceStatus::Refused);
+        places.truncate(caps::PLACES);
+        for at in places.iter_mut().filter(|at| at.found == PlaceStatus::Refused) {
+            at.note = String::new();
+        }
+        self.tried_places.put(id, TriedPlaces { places });
+        Ok(effect)
+    }
+
+    /// Call it before a grant, or anything that is known of it, is forgotten.
+    pub(crate) fn keep_login(&mut self, id: GrantId) {
+        let Some(login) = self.grants.get(&id).and_then(|row| self.login_record(row)) else { return };
+        if self.tried_places.contains(&id) {
+            self.tried_places.remove(&id);
+        }
+        let key = (login.lease.identity.clone(), login.issued, format!("lease/{id}"));
+        self.keep(key, KeptRecord::Login(Box::new(login)));
+    }
+
+    /// Call it before a task is forgotten, or replaced by another run.
+    pub(super) fn keep_task(&mut self, name: &TaskName) {
+        let Some(task) = self.tasks.get(name).map(TaskRecord::from) else { return };
+        let key = (task.identity.clone(), task.started, format!("task/{name}"));
+        self.keep(key, KeptRecord::Task(Box::new(task)));
+    }
+
+    fn login_record(&self, grant: &Grant) -> Option<LoginRecord> {
+        let measured = self.usage_of(grant.id);
+        let failure = grant.progress.retry.last.as_ref().filter(|_| !grant.stage.is_terminal());
+        let notes = grant.notes.iter().chain(failure.map(|last| &last.message));
+        Some(LoginRecord {
+            id: grant.id,
+            lease: grant.lease.clone()?,
+            target: grant.target.clone(),
+            role: grant.role.clone(),
+            may: grant.may.clone(),
+            requester: grant.requester.clone(),
+            origin: self.origin_of(grant.id).cloned(),
+            username: grant.principal.clone(),
+            issued: grant.requested,
+            ended: grant.ended.clone(),
+            refused: grant.refused,
+            places: self.tried_places.get(&grant.id).map(|row| row.places.clone()).unwrap_or_default(),
+            is_over: grant.stage.is_terminal(),
+            notes: notes.filter(|note| !note.is_empty()).cloned().collect(),
+            granted: measured.map(|it| it.granted.clone()).unwrap_or_default(),
+            usage: measured.map(|it| it.usage.clone()),
+            unlisted: measured.map_or(0, |it| it.unlisted),
+        })
+    }
+
+    fn keep(&mut self, key: <KeptRecord as Row>::Key, record: KeptRecord) {
+        if self.level() < Level::THIRD || self.kept_records.contains(&key) {
+            return;
+        }
+        let mut retention = self.retentions.get(&key.0).cloned().unwrap_or_default();
+        retention.bytes += record.bytes();
+        self.retentions.put(key.0.clone(), retention);
+        self.kept_records.put(key, record);
+        self.forget_records(caps::RECEIPT_BYTES);
+    }
+
+    /// The identity that takes the most room loses its oldest record, so that a busy one cannot push out those of others.
+    pub(crate) fn forget_records(&mut self, most_bytes: u64) {
+        while self.retentions.values().map(|row| row.bytes).sum::<u64>() > most_bytes {
+            let Some((identity, row)) = self.retentions.iter().max_by_key(|(_, row)| row.bytes) else {
+                return;
+            };
+            let first = (identity.clone(), Time(0), String::new());
+            let oldest = self.kept_records.range(first..).next().filter(|(key, _)| key.0 == *identity);
+            let Some((key, record)) = oldest else { return };
+            let bytes = row.bytes.saturating_sub(record.bytes());
+            let (key, forgotten_until) = (key.clone(), row.forgotten_until.max(Some(key.1)));
+            self.kept_records.remove(&key);
+            if bytes == 0 && !self.identities.contains(&key.0) {
+                self.retentions.remove(&key.0);
+            } else {
+                self.retentions.put(key.0, Retention { bytes, forgotten_until });
+            }
+        }
+    }
+}
+
+impl From<&Task> for TaskRecord {
+    fn from(task: &Task) -> Self {
+        Self {
+            name: task.name.clone(),
+            identity: task.identity.clone(),
+            steps: task.steps.iter().map(|step| step.name.clone()).collect(),
+            parent: task.parent.clone(),
+            on_behalf_of: task.on_behalf_of.clone(),
+            origin: task.origin.clone(),
+            started: task.started,
+            ends: task.ended.unwrap_or(task.ends),
+        }
+    }
+}
+
+impl KeptRecord {
+    fn bytes(&self) -> u64 {
+        postcard::to_stdvec(self).expect("plain data always encodes into memory").len() as u64
+    }
+}

@@ -1,0 +1,185 @@
+//! What a receipt says of a run. It claims no more than was seen.
+
+use std::collections::BTreeSet;
+
+use api::document::{Date, grant::end_reason};
+use model::{
+    State,
+    access::origin::Origin,
+    caps,
+    process::{
+        attempt::{AtPlace, PlaceStatus},
+        task_receipt::LoginRecord,
+    },
+    time::Time,
+    usage::{Coverage, Right, Usage},
+};
+
+use super::{
+    ReceiptCount, ReceiptCoverage, ReceiptLogin, ReceiptOrigin, ReceiptPlace, ReceiptResult, ReceiptRight,
+    ReceiptUsage, TaskReceipt,
+    run::{LOGINS, Run},
+};
+
+pub(super) fn of(state: &State, run: &Run<'_>, now: Time) -> TaskReceipt {
+    let now = now.max(state.now());
+    let declared = run.declared.as_deref();
+    let logins = || run.logins.iter().take(LOGINS);
+    let mut gaps = Vec::new();
+    if declared.is_some() && now < run.ends {
+        gaps.push(format!("the task goes on, until {} at the latest", run.ends));
+    }
+    gaps.extend(logins().flat_map(|login| gaps_of_login(login)));
+    gaps.extend(gaps_in_records(state, run));
+    let result = if now < run.ends || run.logins.iter().any(|login| !login.is_over) {
+        ReceiptResult::Open
+    } else if gaps.is_empty() {
+        ReceiptResult::Ended
+    } else {
+        ReceiptResult::Unproven
+    };
+    TaskReceipt {
+        task: run.task.clone(),
+        identity: run.identity.to_string(),
+        started: date(run.started),
+        ended: (run.ends <= now).then_some(date(run.ends)),
+        made: date(now),
+        result,
+        gaps,
+        declared: declared.is_some(),
+        origin: declared.and_then(|task| task.origin.as_ref()).map(origin),
+        on_behalf_of: declared.and_then(|task| said(&task.on_behalf_of)),
+        steps: declared.map(|task| task.steps.clone()).unwrap_or_default(),
+        parent: declared.and_then(|task| task.parent.as_ref()).map(ToString::to_string),
+        subtasks: run.subtasks.clone(),
+        logins: logins().map(|it| login(it)).collect(),
+        forgotten_until: state.receipts_forgotten_until(&run.identity).map(date),
+    }
+}
+
+fn gaps_of_login(login: &LoginRecord) -> Vec<String> {
+    let id = login.id;
+    if login.ended.is_none() {
+        return vec![format!("{id} has not ended")];
+    }
+    if !login.is_over {
+        let owed = if login.refused.is_some() { "removed" } else { "seen to be refused" };
+        return vec![format!("{id} is ending, and was not {owed} yet")];
+    }
+    if login.username.is_none() {
+        return Vec::new();
+    }
+    if login.refused.is_none() || login.places.is_empty() {
+        return vec![format!("it is not on record where {id} was tried")];
+    }
+    let gap = |at: &AtPlace| {
+        let what = match at.found {
+            PlaceStatus::Refused => return None,
+            PlaceStatus::Works => "was still accepted",
+            PlaceStatus::NotReached | PlaceStatus::CannotBeAsked => "was not tried",
+        };
+        let why = said(&at.note).map(|note| format!(": {note}")).unwrap_or_default();
+        Some(format!("{id} {what} at {}{why}", place_name(login, at)))
+    };
+    login.places.iter().filter_map(gap).collect()
+}
+
+/// Why the run may have had logins that the receipt does not list.
+fn gaps_in_records(state: &State, run: &Run<'_>) -> Vec<String> {
+    let mut gaps = Vec::new();
+    if run.logins.len() > LOGINS {
+        gaps.push(format!("{} more logins do not fit in a receipt", run.logins.len() - LOGINS));
+    }
+    let forgotten = state.receipts_forgotten_until(&run.identity);
+    if let Some(until) = forgotten.filter(|until| run.started.since(*until) <= run.slack()) {
+        let room = caps::RECEIPT_BYTES >> 20;
+        gaps.push(format!(
+            "logins issued until {until} may be missing: the cluster keeps {room} MiB of records"
+        ));
+    }
+    let restored = state.restoration().get(&0);
+    if let Some(row) =
+        restored.filter(|row| run.started <= row.at && row.backup_at.since(run.ends) <= run.slack())
+    {
+        gaps.push(format!(
+            "logins may be missing: the cluster was restored from a backup of {}",
+            row.backup_at
+        ));
+    }
+    gaps
+}
+
+fn login(login: &LoginRecord) -> ReceiptLogin {
+    let may = login.may.as_deref().cloned().unwrap_or_default();
+    let granted: BTreeSet<ReceiptRight> = may.rights().iter().chain(&login.granted).map(right).collect();
+    let place = |at: &AtPlace| ReceiptPlace {
+        place: place_name(login, at),
+        found: at.found.as_str().to_owned(),
+        note: said(&at.note),
+    };
+    let unread = if login.is_over { "nothing is on record" } else { "it is read when the login ends" };
+    ReceiptLogin {
+        lease: login.id.to_string(),
+        step: said(&login.lease.step),
+        target: login.target.to_string(),
+        template: login.lease.template.to_string(),
+        role: login.may.is_none().then(|| login.role.clone()),
+        username: login.username.clone(),
+        requester: login.requester.clone(),
+        origin: login.origin.as_ref().map(origin),
+        issued: date(login.issued),
+        ended: login.ended.as_ref().map(|(_, at)| date(*at)),
+        end_reason: login.ended.as_ref().map(|(end, _)| end_reason(end)),
+        granted: granted.into_iter().collect(),
+        unlisted: login.unlisted,
+        columns: may.columns.into_iter().map(|(table, names)| (table, names.into_iter().collect())).collect(),
+        rows: may.rows,
+        usage: login.usage.as_ref().map_or_else(|| usage(&Usage::unmeasured(unread)), usage),
+        tried: login.refused.filter(|_| login.username.is_some()).map(date),
+        places: login.places.iter().map(place).collect(),
+        notes: login.notes.clone(),
+    }
+}
+
+fn usage(usage: &Usage) -> ReceiptUsage {
+    let counts = |all: &[(Right, u64)]| -> Vec<ReceiptCount> {
+        all.iter().map(|(it, count)| ReceiptCount { right: right(it), count: *count }).collect()
+    };
+    ReceiptUsage {
+        coverage: match usage.coverage {
+            Coverage::Unmeasured => ReceiptCoverage::Unmeasured,
+            Coverage::Partial => ReceiptCoverage::Partial,
+            Coverage::Whole => ReceiptCoverage::Whole,
+        },
+        source: said(&usage.source),
+        gap: said(&usage.gap),
+        used: counts(&usage.used),
+        refused: counts(&usage.refused),
+    }
+}
+
+fn origin(origin: &Origin) -> ReceiptOrigin {
+    ReceiptOrigin {
+        by: origin.by.clone(),
+        proof: origin.proof.clone(),
+        claims: origin.claims.clone(),
+        policies: origin.policies.clone(),
+    }
+}
+
+fn right(right: &Right) -> ReceiptRight {
+    ReceiptRight { action: right.action.as_str().to_owned(), object: right.object.clone() }
+}
+
+/// The only place of a target has no name of its own.
+fn place_name(login: &LoginRecord, at: &AtPlace) -> String {
+    said(&at.place).unwrap_or_else(|| login.target.to_string())
+}
+
+fn said(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+const fn date(at: Time) -> Date {
+    Date(at.0)
+}

@@ -1,0 +1,112 @@
+//! Checks saved receipts without the cluster, against keys that the auditor already has. A key in the file counts for nothing.
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use jsonwebtoken::{Algorithm, DecodingKey, Validation, errors::ErrorKind};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{SignedTaskReceipt, TYPE, TaskReceipt};
+use crate::ledger_file::PublicKey;
+
+/// Largest file that is read. The evidence of an identity holds its audit records as well.
+pub const FILE_BYTES: u64 = 512 << 20;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReceiptError {
+    #[error("it is no receipt, or it is damaged")]
+    Malformed,
+    #[error("it holds no receipt")]
+    Empty,
+    #[error("it is not signed with Ed25519, as every receipt is")]
+    Algorithm,
+    #[error("none of the given keys has signed it: it was altered, or another key signed it")]
+    Signature,
+    #[error("it is signed, but is no receipt")]
+    OtherType,
+    #[error("its readable copy differs from what is signed")]
+    CopyDiffers,
+    #[error("a newer program wrote it")]
+    UnknownContent,
+    #[error("it is no key set with an Ed25519 key")]
+    KeySet,
+}
+
+#[derive(Debug, Default)]
+pub struct TrustedKeys(Vec<PublicKey>);
+
+#[derive(Debug, Serialize)]
+pub struct Verified {
+    /// The public key that signed it
+    pub key: String,
+    pub receipt: TaskReceipt,
+}
+
+impl TrustedKeys {
+    pub fn add(&mut self, key: PublicKey) {
+        self.0.push(key);
+    }
+
+    /// Adds the Ed25519 keys of a JWK set (RFC 7517, RFC 8037). Its RSA keys sign for partners, and never a receipt.
+    pub fn add_set(&mut self, text: &str) -> Result<(), ReceiptError> {
+        let set: Value = serde_json::from_str(text).map_err(|_| ReceiptError::KeySet)?;
+        let all = set["keys"].as_array().into_iter().flatten();
+        let own = all.filter(|key| key["kty"] == "OKP" && key["crv"] == "Ed25519");
+        let keys: Option<Vec<PublicKey>> = own.map(|key| key["x"].as_str()?.parse().ok()).collect();
+        self.0.extend(keys.filter(|keys| !keys.is_empty()).ok_or(ReceiptError::KeySet)?);
+        Ok(())
+    }
+}
+
+/// Checks every receipt in `text`, which is a JWS, or the JSON of a receipt, a page of them or an identity's evidence.
+pub fn verify(text: &str, keys: &TrustedKeys) -> Result<Vec<Verified>, ReceiptError> {
+    if !text.trim_start().starts_with('{') {
+        return Ok(vec![verify_one(text, None, keys)?]);
+    }
+    let file: Value = serde_json::from_str(text).map_err(|_| ReceiptError::Malformed)?;
+    let list = ["receipts", "items"].into_iter().find_map(|name| file[name].as_array());
+    let all = match (list, file.get("jws")) {
+        (Some(list), None) => list.as_slice(),
+        (None, Some(_)) => std::slice::from_ref(&file),
+        (Some(_), Some(_)) | (None, None) => return Err(ReceiptError::Malformed),
+    };
+    if all.is_empty() {
+        return Err(ReceiptError::Empty);
+    }
+    let one = |it: &Value| match (it["jws"].as_str(), it.as_object().map(|fields| fields.len())) {
+        (Some(jws), Some(2)) => verify_one(jws, Some(&it["receipt"]), keys),
+        _ => Err(ReceiptError::Malformed),
+    };
+    all.iter().map(one).collect()
+}
+
+fn verify_one(jws: &str, copy: Option<&Value>, keys: &TrustedKeys) -> Result<Verified, ReceiptError> {
+    // Mail and editors wrap long lines.
+    let jws: String = jws.split_ascii_whitespace().collect();
+    if jws.is_empty() {
+        return Err(ReceiptError::Empty);
+    }
+    let mut validation = Validation::new(Algorithm::EdDSA);
+    validation.required_spec_claims.clear();
+    validation.validate_exp = false;
+    validation.validate_aud = false;
+    for key in &keys.0 {
+        let key = URL_SAFE_NO_PAD.encode(key.as_bytes());
+        let decoding = DecodingKey::from_ed_components(&key).map_err(|_| ReceiptError::KeySet)?;
+        let signed = match jsonwebtoken::decode::<Value>(&jws, &decoding, &validation) {
+            Ok(signed) => signed,
+            Err(error) if *error.kind() == ErrorKind::InvalidSignature => continue,
+            Err(error) if *error.kind() == ErrorKind::InvalidAlgorithm => {
+                return Err(ReceiptError::Algorithm);
+            }
+            Err(_) => return Err(ReceiptError::Malformed),
+        };
+        if signed.header.typ.as_deref() != Some(TYPE) {
+            return Err(ReceiptError::OtherType);
+        }
+        if copy.is_some_and(|copy| *copy != signed.claims) {
+            return Err(ReceiptError::CopyDiffers);
+        }
+        return Ok(Verified { key, receipt: SignedTaskReceipt { jws, receipt: signed.claims }.read()? });
+    }
+    Err(ReceiptError::Signature)
+}

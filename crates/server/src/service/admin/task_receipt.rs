@@ -1,0 +1,105 @@
+//! Signed receipts of tasks. A workload gets only those of its own identity.
+
+use std::collections::BTreeSet;
+
+use api::{FieldError, v1};
+use model::{State, name::IdentityName, refusal::Code, time::Time};
+
+use super::{lease::own_identity, page};
+use crate::{
+    error::CallError,
+    evidence::task_receipt::{Run, runs, sign},
+    service::call::Call,
+};
+
+/// Most names and times in a refusal.
+const NAMED: usize = 5;
+
+pub(super) async fn get(
+    call: &Call,
+    mut request: v1::GetTaskReceiptRequest,
+) -> Result<v1::GetTaskReceiptResponse, CallError> {
+    call.note_object("task", &request.task);
+    own_identity(call, &mut request.identity)?;
+    let state = call.current_state().await?;
+    let is_meant = |identity: &IdentityName, task: &str| {
+        task == request.task && (request.identity.is_empty() || identity.as_str() == request.identity)
+    };
+    let all = runs(&state, is_meant);
+    let identities: BTreeSet<&str> = all.iter().map(|run| run.identity.as_str()).collect();
+    if identities.len() > 1 {
+        let names = identities.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
+        let message =
+            format!("several identities had a task of this name ({names}): say whose (`--identity`)");
+        return Err(FieldError::new("identity", message).into());
+    }
+    let is_run = |run: &&Run<'_>| request.started_ms == 0 || run.started == Time(request.started_ms);
+    let run = all.iter().find(is_run).ok_or_else(|| unknown(&state, &request, &all))?;
+    Ok(v1::GetTaskReceiptResponse { receipt: Some(signed(call, &state, run)?), runs: all.len() as u64 })
+}
+
+pub(super) async fn list(
+    call: &Call,
+    mut request: v1::ListTaskReceiptsRequest,
+) -> Result<v1::ListTaskReceiptsResponse, CallError> {
+    call.note_object("identity", &request.identity);
+    own_identity(call, &mut request.identity)?;
+    let identity: IdentityName = api::parse("identity", &request.identity)?;
+    let after = match request.page_token.split_once('/') {
+        None if request.page_token.is_empty() => None,
+        None => return Err(FieldError::new("page_token", "it is not what the last page returned").into()),
+        Some((started, task)) => Some((Time(api::parse("page_token", started)?), task)),
+    };
+    let state = call.current_state().await?;
+    let all = runs(&state, |own, _| *own == identity);
+    if all.is_empty() && !state.identities().contains(&identity) {
+        return Err(CallError::refused(Code::UnknownIdentity, format!("there is no identity `{identity}`")));
+    }
+    let wanted = all.iter().filter(|run| {
+        run.ends >= Time(request.from_ms)
+            && after.is_none_or(|after| (run.started, run.task.as_str()) < after)
+    });
+    let mut failure = None;
+    let rows = wanted.map_while(|run| {
+        let receipt = signed(call, &state, run).map_err(|error| failure = Some(error)).ok()?;
+        Some((format!("{}/{}", run.started.0, run.task), receipt))
+    });
+    let page = page::rows(rows, if request.limit == 0 { page::NEWEST_ROWS } else { request.limit });
+    if let Some(error) = failure {
+        return Err(error);
+    }
+    Ok(v1::ListTaskReceiptsResponse {
+        receipts: page.rows,
+        next_page_token: page.next,
+        forgotten_until_ms: state.receipts_forgotten_until(&identity).map_or(0, |at| at.0),
+    })
+}
+
+impl page::WireMessage for v1::TaskReceipt {
+    fn wire_size(&self) -> usize {
+        api::wire_size(self)
+    }
+}
+
+fn signed(call: &Call, state: &State, run: &Run<'_>) -> Result<v1::TaskReceipt, CallError> {
+    Ok(v1::TaskReceipt { jws: sign(&call.context.keys, state, run, call.now())? })
+}
+
+fn unknown(state: &State, request: &v1::GetTaskReceiptRequest, others: &[Run<'_>]) -> CallError {
+    let v1::GetTaskReceiptRequest { task, identity, .. } = request;
+    let forgotten = |name: &IdentityName| state.receipts_forgotten_until(name);
+    let (whose, until) = match identity.parse::<IdentityName>() {
+        Ok(name) => (format!(" of `{name}`"), forgotten(&name)),
+        Err(_) => (String::new(), state.identities().values().filter_map(|row| forgotten(&row.name)).max()),
+    };
+    let mut message = if others.is_empty() {
+        format!("no task `{task}`{whose} is on record")
+    } else {
+        let starts: Vec<String> = others.iter().take(NAMED).map(|run| run.started.to_string()).collect();
+        format!("no run of task `{task}` started then; the newest started at {}", starts.join(", "))
+    };
+    if let Some(until) = until {
+        message.push_str(&format!("; those that began until {until} may be forgotten"));
+    }
+    CallError::refused(Code::UnknownTask, message)
+}

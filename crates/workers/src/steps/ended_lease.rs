@@ -1,0 +1,41 @@
+//! Where the login of a lease was refused, for the receipt of its task.
+
+use std::time::Duration;
+
+use model::process::attempt::{AtPlace, PlaceStatus, Sight, StepOutcome};
+
+use crate::{
+    deadline::timeout,
+    secret::Login,
+    target::{Probe, Provider},
+};
+
+/// The end of a lease does not depend on the consumers' address, which this node may not reach.
+const CONSUMERS_AWAITED: Duration = Duration::from_secs(3);
+const CONSUMERS: &str = "the consumers' address";
+
+/// `probes` are those of the target's own places. The address that the lease was given is tried as well.
+pub(super) async fn seen(
+    note: String,
+    mut probes: Vec<(String, Probe)>,
+    login: &Login,
+    provider: &dyn Provider,
+) -> StepOutcome {
+    match timeout(CONSUMERS_AWAITED, provider.probe_for_consumers(login)).await {
+        Ok(Some((place, probe))) if place.is_empty() => probes.push((CONSUMERS.to_owned(), probe)),
+        Ok(found) => probes.extend(found),
+        Err(_) => probes.push((CONSUMERS.to_owned(), Probe::Unasked("it did not answer in time".to_owned()))),
+    }
+    let sight = |(place, probe): (String, Probe)| {
+        let (found, note) = match probe {
+            Probe::Refused(why) => (PlaceStatus::Refused, why),
+            Probe::Live => (PlaceStatus::Works, String::new()),
+            Probe::Admitted(why) => (PlaceStatus::Works, why),
+            // Nothing is owed there, as `NotReached` would say.
+            Probe::Unknown(fault) => (PlaceStatus::CannotBeAsked, fault.message),
+            Probe::Unasked(why) => (PlaceStatus::CannotBeAsked, why),
+        };
+        Sight { version: 0, at: AtPlace { place, found, note } }
+    };
+    StepOutcome::Seen { note, places: probes.into_iter().map(sight).collect() }
+}
