@@ -24,6 +24,12 @@ document! {
     struct ConsumerSpec declares v1::Consumer {
         /// The responsible person or team
         owner: String,
+        /// Where it runs. It gets no credential of another environment, and shares none without `shared`
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        environment: String,
+        /// It receives events, and no secret
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        listen_only: bool,
         /// The events it receives
         #[serde(default)]
         subscription: SubscriptionSpec,
@@ -149,6 +155,8 @@ impl TryFrom<v1::Consumer> for PutConsumer {
             silence: wire.silence.unwrap_or_default().into(),
             name: parse("name", &wire.name)?,
             owner: wire.owner,
+            environment: wire.environment,
+            listen_only: wire.listen_only,
             subscription: subscription
                 .try_into()
                 .map_err(|error: FieldError| error.within("subscription"))?,
@@ -267,6 +275,9 @@ pub fn to_wire(state: &State, row: &Consumer, now: Time) -> v1::Consumer {
         enforced_after_ms: row.enforced_after.0,
         suspended: state.suspended_for(row, now).is_some(),
         excused_until_ms: or_zero(row.waived_until.values().max().copied()),
+        environment: row.environment.clone(),
+        listen_only: row.listen_only,
+        unenforced: state.unenforced_by(row).into_iter().map(ToString::to_string).collect(),
     }
 }
 

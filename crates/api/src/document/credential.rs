@@ -105,6 +105,9 @@ document! {
         /// The rotation under way
         rotation: Option<String>,
         versions: Vec<VersionStatus>,
+        /// The consumers that have read it, and still may
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        readers: Vec<String>,
     }
 }
 
@@ -204,6 +207,7 @@ pub fn to_wire(state: &State, row: &Credential) -> v1::Credential {
         unrotated: row.unrotated.as_deref().map(v1::SharedException::from),
         access_for: row.access_for.as_ref().map(ToString::to_string).unwrap_or_default(),
         compensating_controls: row.controls.as_deref().cloned().map(v1::CompensatingControls::from),
+        readers: state.readers_of(row).into_iter().map(ToString::to_string).collect(),
     }
 }
 

@@ -7,7 +7,7 @@ use api::{
 };
 use clap::Subcommand;
 
-use super::{exam, import, kind, resource, text};
+use super::{exam, import, kind, resource, split, text};
 use crate::{
     app::App,
     confirm::confirm,
@@ -52,6 +52,8 @@ pub enum Credential {
     },
     /// List a target's logins, or print YAML that adopts them
     Import(import::Args),
+    /// Give each consumer of a shared login its own, then revoke the shared one
+    Split(split::Args),
     /// Stop managing it and leave its login working; run `secret get` first
     Release {
         /// Name
@@ -90,6 +92,7 @@ pub async fn credential(app: &App, verb: Credential) -> Outcome {
         Credential::Resource(verb) => resource::run(app, Kind::Credential, verb).await,
         Credential::Check { name } => check(app, Kind::Credential, name, Shows::Everything).await,
         Credential::Import(args) => import::run(app, args).await,
+        Credential::Split(args) => split::run(app, args).await,
         Credential::Release { name, reason, yes } => {
             let question = format!(
                 "releasing credential `{name}` (its schedule and stored password are deleted; the login keeps working)"

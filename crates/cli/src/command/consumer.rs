@@ -62,6 +62,12 @@ pub struct Register {
     /// Responsible person or team
     #[arg(long, value_parser = text())]
     owner: String,
+    /// Where it runs: it gets no credential of another environment or consumer
+    #[arg(long, value_name = "NAME", value_parser = text())]
+    environment: Option<String>,
+    /// It receives events, and no secret
+    #[arg(long)]
+    listen_only: bool,
     /// Events about this credential; may be repeated
     #[arg(long, group = "subscription", value_parser = text())]
     credential: Vec<String>,
@@ -155,6 +161,8 @@ impl Register {
             instances: if self.instances > 1 { self.instances } else { 0 },
             webhook: self.webhook.clone().map(|url| v1::Webhook { url, sign_with }).or(before.webhook),
             silence: before.silence,
+            environment: self.environment.clone().unwrap_or(before.environment),
+            listen_only: self.listen_only || before.listen_only,
             ..v1::Consumer::default()
         };
         v1::Resource { kind: Some(Consumer(consumer)), labels: declared.labels }

@@ -1,5 +1,7 @@
 //! `revolve revocation`: revokes access and tracks enforcement.
 
+mod dependents;
+
 use api::document::{Revocation, RevocationResult, RevocationStatus, Span};
 use clap::{Subcommand, ValueEnum, builder::PossibleValuesParser};
 use client::{
@@ -131,7 +133,9 @@ async fn state(app: &App, create: Create) -> Outcome {
     let client = app.client()?;
     let ack_within_ms = ack_within.unwrap_or_default().0;
     let made = if let (Some(kind), Some(name)) = (kind, name) {
-        let subject = Some(RevocationSubject { subject: Some(subject(kind, &name)?) });
+        let subject = subject(kind, &name)?;
+        dependents::show(app, &client, yes, |credential| is_ended_by(&subject, credential)).await;
+        let subject = Some(RevocationSubject { subject: Some(subject) });
         let noun = kind.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         confirm(&app.output, yes, &format!("revoking {noun} `{name}`"), &name)?;
         client
@@ -179,6 +183,7 @@ async fn selected(
         return Err(CommandError::refused("no credential fits", "see them with `revolve credential list`"));
     }
     app.output.note(&format!("these fit: {}", names.join(", ")));
+    dependents::show(app, client, yes, |credential| names.contains(&credential.name)).await;
     let count = names.len().to_string();
     let what = if names.len() == 1 { "1 credential".to_owned() } else { format!("{count} credentials") };
     confirm(&app.output, yes, &format!("revoking {what}"), &count)?;
@@ -186,6 +191,32 @@ async fn selected(
 }
 
 async fn follow(app: &App, client: &Client, id: &str, until: Until, timeout: Span) -> Outcome {
+    let status = reached(app, client, id, until, timeout).await?;
+    show(app, &status)?;
+    if matches!(until, Until::Refused) && !status.is_refused() {
+        app.output.note("it has ended, and no login was seen to be refused at some places: see above");
+        return Ok(Exit::Attention);
+    }
+    Ok(Exit::Done)
+}
+
+/// Waits until a revocation has been carried out at the target.
+pub async fn ended(
+    app: &App,
+    client: &Client,
+    id: &str,
+    timeout: Span,
+) -> Result<RevocationStatus, CommandError> {
+    reached(app, client, id, Until::Refused, timeout).await
+}
+
+async fn reached(
+    app: &App,
+    client: &Client,
+    id: &str,
+    until: Until,
+    timeout: Span,
+) -> Result<RevocationStatus, CommandError> {
     let resume = format!("revolve revocation status {id}");
     let acked = wait::until(&app.output, timeout, &resume, async || {
         let found = client.get_revocation(GetRevocationRequest { id: id.to_owned() }).await?;
@@ -197,13 +228,7 @@ async fn follow(app: &App, client: &Client, id: &str, until: Until, timeout: Spa
             Until::Refused => Poll::Pending(unproven(&status)),
         })
     });
-    let status = acked.await?;
-    show(app, &status)?;
-    if matches!(until, Until::Refused) && !status.is_refused() {
-        app.output.note("it has ended, and no login was seen to be refused at some places: see above");
-        return Ok(Exit::Attention);
-    }
-    Ok(Exit::Done)
+    acked.await
 }
 
 fn show(app: &App, status: &RevocationStatus) -> Outcome {
@@ -227,6 +252,16 @@ fn subject(kind: Kind, name: &str) -> Result<Subject, CommandError> {
             Subject::Version(parts.ok_or_else(wrong)?)
         }
     })
+}
+
+fn is_ended_by(subject: &Subject, credential: &api::v1::Credential) -> bool {
+    match subject {
+        Subject::Credential(name) | Subject::Version(VersionRef { credential: name, .. }) => {
+            credential.name == *name
+        }
+        Subject::Identity(name) => credential.identity == *name,
+        Subject::Grant(_) => false,
+    }
 }
 
 /// The codes a person may state; the end of a grant is stated by the cluster alone.

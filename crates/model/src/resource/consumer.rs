@@ -2,6 +2,7 @@
 
 mod channel;
 mod outage;
+mod readers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +32,7 @@ use crate::{
 
 pub use crate::feed::ranges::Receipts;
 pub use channel::{Channel, Webhook};
+pub use readers::Readers;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consumer {
@@ -74,6 +76,10 @@ pub struct Consumer {
     pub undelivered_since: Option<Time>,
     /// Whether the cluster has stopped posting to it.
     pub is_gone: bool,
+    /// Where it runs; empty if that is not declared.
+    pub environment: String,
+    /// Whether it gets events and no secret.
+    pub listen_only: bool,
 }
 
 impl Row for Consumer {
@@ -91,7 +97,8 @@ impl Row for Consumer {
             instances.with(2, &self.channel).with(2, &self.needs_snapshot).with(2, &self.undelivered);
         let judged = delivery.with(2, &self.by_label).with(2, &self.silence).with(2, &self.waived_until);
         let measured = judged.with(2, &self.received_after).with(2, &self.enforced_after);
-        measured.with(3, &self.turns).with(3, &self.undelivered_since).with(3, &self.is_gone)
+        let third = measured.with(3, &self.turns).with(3, &self.undelivered_since).with(3, &self.is_gone);
+        third.with(3, &self.environment).with(3, &self.listen_only)
     }
 }
 
@@ -194,6 +201,8 @@ pub struct PutConsumer {
     /// Also events about credentials that have all of these labels.
     pub labels: Labels,
     pub silence: Silence,
+    pub environment: String,
+    pub listen_only: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -236,6 +245,8 @@ impl PutConsumer {
             turns: BTreeMap::new(),
             undelivered_since: None,
             is_gone: false,
+            environment: String::new(),
+            listen_only: false,
         }
     }
 }
@@ -243,7 +254,11 @@ impl PutConsumer {
 impl Apply for PutConsumer {
     fn added_fields(&self) -> AddedFields {
         let reached = AddedFields::default().with(2, &self.instances).with(2, &self.channel);
-        reached.with(2, &self.labels).with(2, &self.silence)
+        reached
+            .with(2, &self.labels)
+            .with(2, &self.silence)
+            .with(3, &self.environment)
+            .with(3, &self.listen_only)
     }
 
     fn level(&self) -> Level {
@@ -290,6 +305,7 @@ impl Apply for PutConsumer {
         check_labels(&self.labels)?;
         self.silence.check()?;
         state.check_channel(self)?;
+        state.check_isolation(self)?;
         let (subscription, by_label) = state.selection(subscription, &self.labels);
         let old = state.consumers.get(&self.name);
         // A stream belongs to its receiver: to declare the consumer again leaves it.
@@ -303,6 +319,8 @@ impl Apply for PutConsumer {
                 && old.required == self.required
                 && old.instances == self.instances
                 && old.channel == channel
+                && old.environment == self.environment
+                && old.listen_only == self.listen_only
         });
         if unchanged {
             return Ok(CommandEffect::Unchanged);
@@ -324,6 +342,8 @@ impl Apply for PutConsumer {
         consumer.owner.clone_from(&self.owner);
         consumer.required = self.required;
         consumer.instances = self.instances;
+        consumer.environment.clone_from(&self.environment);
+        consumer.listen_only = self.listen_only;
         state.consumers.put(self.name.clone(), consumer);
         state.check_drains();
         Ok(CommandEffect::Changed)
@@ -354,6 +374,7 @@ impl Apply for RemoveConsumer {
             return refuse(Code::InUse, message);
         }
         state.timed(Timer::Waivers(self.name.clone()), |state| state.consumers.remove(&self.name));
+        state.forget_reader(&self.name);
         state.check_drains();
         Ok(CommandEffect::Changed)
     }

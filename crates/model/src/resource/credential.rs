@@ -243,6 +243,7 @@ impl Apply for RemoveCredential {
         }
         state.lost.remove(&self.name);
         state.control_watches.remove(&self.name);
+        state.readers.remove(&self.name);
         if let Some(row) = state.credentials.remove(&self.name) {
             state.index.remove_credential(&row);
         }
@@ -298,6 +299,7 @@ impl Apply for ReleaseCredential {
         }
         state.lost.remove(&self.name);
         state.control_watches.remove(&self.name);
+        state.readers.remove(&self.name);
         if let Some(row) = state.credentials.remove(&self.name) {
             state.index.remove_credential(&row);
         }

@@ -35,7 +35,9 @@ pub(super) async fn get(
     let place = associated::version(&name, version.number);
     let material = Material::from_text(call.context.keys.open(&state, sealed, &place)?);
     let reader = call.caller.consumer.clone().filter(|_| state.level() >= Level::SECOND);
-    call.propose(RecordRead { credential: name.clone(), version: version.number, reader }).await?;
+    let is_watched = reader.is_some() && state.level() >= Level::THIRD;
+    let address = if is_watched { call.address.clone() } else { String::new() };
+    call.propose(RecordRead { credential: name.clone(), version: version.number, reader, address }).await?;
     Ok(v1::GetSecretResponse {
         version: version.number,
         username: version.principal.clone(),

@@ -1,0 +1,86 @@
+//! Names who depends on credentials, before a person confirms their revocation.
+
+use api::{
+    resource::{Kind, ResourceMessage as _},
+    v1::{self, resource::Kind as Message},
+};
+use client::Client;
+
+use crate::{app::App, command::list, confirm::can_ask, exit::CommandError};
+
+/// The most credentials that get a line.
+const SHOWN: usize = 20;
+
+/// A failure is only reported: it must not stand in the way of a revocation.
+pub async fn show(app: &App, client: &Client, yes: bool, is_revoked: impl Fn(&v1::Credential) -> bool) {
+    if yes || !can_ask(&app.output) {
+        return;
+    }
+    match ask(client, is_revoked).await {
+        Ok(lines) => {
+            lines.iter().take(SHOWN).for_each(|line| app.output.note(line));
+            if lines.len() > SHOWN {
+                app.output.note(&format!("and {} more credentials", lines.len() - SHOWN));
+            }
+        }
+        Err(error) => app.output.note(&format!("who depends on it is unknown: {error}")),
+    }
+}
+
+async fn ask(
+    client: &Client,
+    is_revoked: impl Fn(&v1::Credential) -> bool,
+) -> Result<Vec<String>, CommandError> {
+    let (credentials, consumers) =
+        tokio::try_join!(list::all(client, Kind::Credential), list::all(client, Kind::Consumer))?;
+    let consumers: Vec<_> = consumers
+        .into_iter()
+        .filter_map(|row| if let Some(Message::Consumer(it)) = row.kind { Some(it) } else { None })
+        .collect();
+    let credentials = credentials
+        .into_iter()
+        .filter_map(|row| if let Some(Message::Credential(it)) = row.kind { Some(it) } else { None });
+    Ok(credentials.filter(is_revoked).map(|credential| describe(&credential, &consumers)).collect())
+}
+
+fn describe(credential: &v1::Credential, consumers: &[v1::Consumer]) -> String {
+    let reads = |it: &&v1::Consumer| credential.readers.contains(&it.name);
+    let named = |it: &v1::Consumer| format!("{} ({})", it.name, it.owner);
+    let told = consumers.iter().filter(|it| !reads(it) && it.concerns(credential));
+    let parts: [(&str, Vec<String>); 4] = [
+        ("workloads", credential.workloads.clone()),
+        ("read by", consumers.iter().filter(reads).map(named).collect()),
+        ("other subscribers", told.map(named).collect()),
+        ("stores", credential.stores.iter().map(|it| format!("{} in {}", it.path, it.store)).collect()),
+    ];
+    let parts = parts.iter().filter(|(_, names)| !names.is_empty());
+    let parts: Vec<String> = parts.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
+    format!("depending on `{}`: {}", credential.name, parts.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workloads_readers_and_subscribers_are_named_and_strangers_are_not() {
+        let consumer = |name: &str, credential: &str| v1::Consumer {
+            name: name.into(),
+            owner: format!("team-{name}"),
+            subscription: Some(v1::Subscription {
+                credentials: vec![credential.into()],
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let (workloads, readers) = (vec!["orders".into()], vec!["api".into()]);
+        let credential = v1::Credential { name: "db".into(), workloads, readers, ..Default::default() };
+        assert_eq!(
+            describe(
+                &credential,
+                &[consumer("api", "db"), consumer("gate", "db"), consumer("other", "cache")]
+            ),
+            "depending on `db`: workloads: orders; read by: api (team-api); other subscribers: gate (team-gate)"
+        );
+    }
+}

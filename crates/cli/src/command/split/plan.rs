@@ -1,0 +1,383 @@
+//! What a split has done and still has to do, derived from what is declared.
+
+use std::collections::BTreeMap;
+
+use api::{
+    document::Span,
+    resource::ResourceMessage as _,
+    v1::{self, resource::Kind as Message},
+};
+use serde::Serialize;
+
+use crate::{agent::variable, command::resource::unknown_answer, exit::CommandError};
+
+/// The label of what a split declares. Its value is the shared credential.
+const SPLIT_FROM: &str = "split-from";
+
+/// The cluster's resources, and the choices of the command line.
+pub struct Declared {
+    pub shared: v1::Resource,
+    /// All identities, credentials, schedules and consumers.
+    pub resources: Vec<v1::Resource>,
+    /// By consumer.
+    pub users: BTreeMap<String, Vec<String>>,
+    pub every: Option<Span>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Plan {
+    pub credential: String,
+    pub usernames: Vec<String>,
+    pub schedule: Option<String>,
+    pub has_stores: bool,
+    pub moves: Vec<Move>,
+    /// Consumers with a wide subscription that have not been seen to read it.
+    pub unseen: Vec<String>,
+    /// What the target lacks.
+    pub missing: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Move {
+    pub consumer: String,
+    pub credential: String,
+    pub usernames: Vec<String>,
+    /// What the application's owner has to change.
+    pub change: String,
+    pub has_moved: bool,
+    /// False for a consumer that takes the login from a store.
+    #[serde(skip)]
+    pub must_read: bool,
+    /// Consumers that listen for the shared credential, and so for this one too.
+    #[serde(skip)]
+    pub listeners: Vec<String>,
+    #[serde(skip)]
+    pub to_declare: Vec<v1::Resource>,
+}
+
+/// The messages of one kind, each with its resource.
+macro_rules! all {
+    ($declared:expr, $kind:ident) => {
+        $declared.resources.iter().filter_map(|resource| {
+            if let Some(Message::$kind(it)) = &resource.kind { Some((it, resource)) } else { None }
+        })
+    };
+}
+
+impl Plan {
+    pub fn new(declared: &Declared) -> Result<Self, CommandError> {
+        let Some(Message::Credential(shared)) = &declared.shared.kind else {
+            return Err(unknown_answer().into());
+        };
+        let (mut moves, mut unseen) = (Vec::new(), Vec::new());
+        for (consumer, _) in all!(declared, Consumer).filter(|(it, _)| !it.listen_only) {
+            let is_begun = declared.own_of(shared, consumer).is_some();
+            if is_begun || names(consumer, &shared.name) || shared.readers.contains(&consumer.name) {
+                moves.push(declared.move_of(shared, consumer)?);
+            } else if consumer.concerns(shared) {
+                unseen.push(consumer.name.clone());
+            }
+        }
+        declared.check(shared, &moves)?;
+        Ok(Self {
+            credential: shared.name.clone(),
+            usernames: shared.usernames.clone(),
+            schedule: declared.schedule_of(&shared.name).map(|it| it.name.clone()),
+            has_stores: !shared.stores.is_empty(),
+            moves,
+            unseen,
+            missing: Vec::new(),
+        })
+    }
+
+    pub fn text(&self) -> String {
+        let (name, users) = (&self.credential, self.usernames.join(", "));
+        let mut lines = vec![format!("credential `{name}` ({users}) is split in this order:")];
+        for (at, one) in self.moves.iter().enumerate() {
+            let Move { consumer, credential, .. } = one;
+            let done = if one.has_moved { "  done" } else { "" };
+            lines.push(format!(
+                "{}. `{consumer}` moves to `{credential}` ({}){done}",
+                at + 1,
+                one.usernames.join(", ")
+            ));
+            lines.extend((!one.has_moved).then(|| format!("   {}", one.change)));
+        }
+        let end = if self.has_stores { "is left for you to revoke" } else { "is revoked" };
+        lines.push(format!("{}. `{name}` {end}", self.moves.len() + 1));
+        if !self.unseen.is_empty() {
+            let unseen = self.unseen.join(", ");
+            lines.push(format!(
+                "\nNot moved, because they were never seen to read it, though they may: {unseen}"
+            ));
+        }
+        if !self.missing.is_empty() {
+            lines.push(format!(
+                "\nPrepare the target first. Give each new user those rights of {users} that it needs."
+            ));
+            lines.extend(self.missing.iter().map(|what| format!("- {what}")));
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+impl Declared {
+    fn check(&self, shared: &v1::Credential, moves: &[Move]) -> Result<(), CommandError> {
+        let name = &shared.name;
+        let refuse = |why: String, next: &str| Err(CommandError::refused(why, next));
+        let signs = |it: &v1::Consumer| it.webhook.as_ref().is_some_and(|hook| hook.sign_with == *name);
+        if !shared.access_for.is_empty() || all!(self, Consumer).any(|(it, _)| signs(it)) {
+            let why = format!("Revolve itself uses `{name}`, to log in or to sign");
+            return refuse(why, "give Revolve a credential of its own first");
+        }
+        if let Some(stranger) = self.users.keys().find(|it| !moves.iter().any(|one| one.consumer == **it)) {
+            return refuse(format!("consumer `{stranger}` does not use `{name}`"), "correct --user");
+        }
+        let is_begun = moves.iter().any(|one| one.to_declare.is_empty());
+        let least = shared.workloads.len().max(if is_begun { 1 } else { 2 });
+        if moves.len() < least {
+            let why = format!(
+                "a split of `{name}` needs a consumer for each of its workloads, {least} at least, and it has {}",
+                moves.len()
+            );
+            return refuse(why, &format!("revolve consumer register NAME --owner OWNER --credential {name}"));
+        }
+        Ok(())
+    }
+
+    fn move_of(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> Result<Move, CommandError> {
+        let known = self.own_of(shared, consumer);
+        let own = known.cloned().unwrap_or_else(|| self.credential_for(shared, consumer));
+        let is_reader = shared.readers.contains(&consumer.name);
+        let must_read = is_reader || shared.stores.is_empty();
+        let has_moved = own.current_version > 0
+            && names(consumer, &own.name)
+            && !names(consumer, &shared.name)
+            && !consumer.unenforced.contains(&own.name)
+            && (!must_read || own.readers.contains(&consumer.name));
+        let is_declared = known.is_some() && (has_moved || self.schedule_of(&own.name).is_some());
+        let listeners = all!(self, Consumer).filter(|(it, _)| it.listen_only && names(it, &shared.name));
+        Ok(Move {
+            consumer: consumer.name.clone(),
+            change: change(shared, &own, consumer, must_read),
+            to_declare: if is_declared { Vec::new() } else { self.resources_for(shared, &own, consumer)? },
+            listeners: listeners.map(|(it, _)| it.name.clone()).collect(),
+            credential: own.name,
+            usernames: own.usernames,
+            has_moved,
+            must_read,
+        })
+    }
+
+    /// The credential that this split has declared for a consumer.
+    fn own_of(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> Option<&v1::Credential> {
+        let name = own_name(shared, consumer);
+        all!(self, Credential)
+            .find(|(it, resource)| it.name == name && is_of(resource, shared))
+            .map(|(it, _)| it)
+    }
+
+    fn schedule_of(&self, credential: &str) -> Option<&v1::Schedule> {
+        all!(self, Schedule).map(|(it, _)| it).find(|it| it.credential == credential)
+    }
+
+    fn credential_for(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> v1::Credential {
+        let (name, suffix) = (own_name(shared, consumer), consumer.name.replace(['-', '.'], "_"));
+        let derived = || shared.usernames.iter().map(|user| format!("{user}_{suffix}")).collect();
+        let beside = |place: &v1::Placement| v1::Placement {
+            path: format!("{}-{}", place.path, consumer.name),
+            ..place.clone()
+        };
+        v1::Credential {
+            identity: name.clone(),
+            name,
+            target: shared.target.clone(),
+            strategy: shared.strategy.clone(),
+            usernames: self.users.get(&consumer.name).cloned().unwrap_or_else(derived),
+            stores: shared.stores.iter().map(beside).collect(),
+            ..v1::Credential::default()
+        }
+    }
+
+    /// The identity, the credential and the schedule of one consumer, which have one name.
+    fn resources_for(
+        &self,
+        shared: &v1::Credential,
+        own: &v1::Credential,
+        consumer: &v1::Consumer,
+    ) -> Result<Vec<v1::Resource>, CommandError> {
+        let name = &own.name;
+        let identities = all!(self, Identity).map(|(it, resource)| (&it.name, resource));
+        let credentials = all!(self, Credential).map(|(it, resource)| (&it.name, resource));
+        let schedules = all!(self, Schedule).map(|(it, resource)| (&it.name, resource));
+        if identities.chain(credentials).chain(schedules).any(|(it, row)| it == name && !is_of(row, shared)) {
+            let why = format!("an identity, credential or schedule is named `{name}` already");
+            return Err(CommandError::refused(why, "remove it, or register the consumer under another name"));
+        }
+        let (old, old_resource) =
+            all!(self, Identity).find(|(it, _)| it.name == shared.identity).ok_or_else(unknown_answer)?;
+        if old.locked {
+            let why =
+                format!("identity `{}` is locked, and a split would give its users new logins", old.name);
+            return Err(CommandError::refused(why, "unlock it first"));
+        }
+        let identity = v1::Identity {
+            name: name.clone(),
+            owner: consumer.owner.clone(),
+            purpose: old.purpose.clone(),
+            workload: consumer.name.clone(),
+            environment: old.environment.clone(),
+            review_by_ms: old.review_by_ms,
+            autonomy: old.autonomy.clone(),
+            hours: old.hours.clone(),
+            ..v1::Identity::default()
+        };
+        let labelled = |kind, labels: &BTreeMap<String, String>| {
+            let mut labels = labels.clone();
+            labels.insert(SPLIT_FROM.to_owned(), shared.name.clone());
+            v1::Resource { kind: Some(kind), labels }
+        };
+        Ok(vec![
+            labelled(Message::Identity(identity), &old_resource.labels),
+            labelled(Message::Credential(own.clone()), &self.shared.labels),
+            labelled(Message::Schedule(self.schedule_for(shared, name)?), &BTreeMap::new()),
+        ])
+    }
+
+    fn schedule_for(&self, shared: &v1::Credential, name: &str) -> Result<v1::Schedule, CommandError> {
+        let old = self.schedule_of(&shared.name).cloned().unwrap_or_default();
+        let every = self.every.map(|every| v1::Timing { every_ms: every.0, ..v1::Timing::default() });
+        let Some(timing) = every.or_else(|| old.timing.clone()) else {
+            let why = format!("`{}` has no schedule for the new credentials to take over", shared.name);
+            return Err(CommandError::usage(why, "add --every 90d, or another interval"));
+        };
+        Ok(v1::Schedule { name: name.to_owned(), credential: name.to_owned(), timing: Some(timing), ..old })
+    }
+}
+
+fn own_name(shared: &v1::Credential, consumer: &v1::Consumer) -> String {
+    format!("{}-{}", shared.name, consumer.name)
+}
+
+fn is_of(resource: &v1::Resource, shared: &v1::Credential) -> bool {
+    resource.labels.get(SPLIT_FROM) == Some(&shared.name)
+}
+
+fn names(consumer: &v1::Consumer, credential: &str) -> bool {
+    consumer.subscription.iter().flat_map(|it| &it.credentials).any(|name| name == credential)
+}
+
+fn change(shared: &v1::Credential, own: &v1::Credential, consumer: &v1::Consumer, must_read: bool) -> String {
+    let how = if must_read {
+        let (old, new) = (variable(&shared.name, "password"), variable(&own.name, "password"));
+        format!(
+            "read `{}` in place of `{}` (default variables too: {old} becomes {new})",
+            own.name, shared.name
+        )
+    } else {
+        let places: Vec<_> = own.stores.iter().map(|it| format!("`{}` in `{}`", it.path, it.store)).collect();
+        format!("read {}, and acknowledge its event", places.join(" or "))
+    };
+    let is_wide = |it: &v1::Subscription| it.all || !it.targets.is_empty() || !it.labels.is_empty();
+    let narrow = if consumer.subscription.iter().any(is_wide) {
+        ", and narrow its subscription, which may cover the others' credentials"
+    } else {
+        ""
+    };
+    format!("when it is its turn, {} makes it {how}{narrow}", consumer.owner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readers_and_named_subscribers_move_and_listeners_do_not() {
+        let plan = Plan::new(&declared(shared())).unwrap();
+        let moves: Vec<_> = plan.moves.iter().map(|it| (&*it.credential, &*it.usernames[0])).collect();
+        assert_eq!(moves, [("db-api", "app_api"), ("db-night-job", "app_night_job")]);
+        assert_eq!(plan.moves[0].listeners, ["gate"]);
+        assert_eq!(plan.unseen, ["partner"]);
+        assert!(plan.text().contains("DB_PASSWORD becomes DB_API_PASSWORD"), "{}", plan.text());
+    }
+
+    #[test]
+    fn a_consumer_has_moved_when_it_has_read_and_enforced_its_own_and_left_the_shared_one() {
+        let has_moved = |readers: &[&str], unenforced: &[&str], named: &[&str]| {
+            let mut declared = declared(shared());
+            declared.resources[0] =
+                v1::Consumer { unenforced: texts(unenforced), ..consumer("api", named) }.into();
+            let own = v1::Credential {
+                name: "db-api".into(),
+                current_version: 1,
+                readers: texts(readers),
+                ..Default::default()
+            };
+            let labels = [(SPLIT_FROM.to_owned(), "db".to_owned())].into();
+            declared.resources.push(v1::Resource { labels, ..own.into() });
+            Plan::new(&declared).unwrap().moves[0].has_moved
+        };
+        assert!(has_moved(&["api"], &[], &["db-api"]));
+        assert!(!has_moved(&[], &[], &["db-api"]));
+        assert!(!has_moved(&["api"], &["db-api"], &["db-api"]));
+        assert!(!has_moved(&["api"], &[], &["db", "db-api"]));
+    }
+
+    #[test]
+    fn a_consumer_of_a_store_gets_a_secret_beside_the_shared_one() {
+        let stores =
+            vec![v1::Placement { store: "aws".into(), path: "prod/db".into(), ..Default::default() }];
+        let text = Plan::new(&declared(v1::Credential { stores, ..shared() })).unwrap().text();
+        assert!(text.contains("`prod/db-api` in `aws`") && text.contains("left for you to revoke"), "{text}");
+    }
+
+    #[test]
+    fn what_would_lock_somebody_out_or_overwrite_a_resource_is_refused() {
+        let refused = |declared: Declared, why: &str| {
+            let said = Plan::new(&declared).unwrap_err().to_string();
+            assert!(said.contains(why), "{said}");
+        };
+        refused(declared(v1::Credential { workloads: texts(&["a", "b", "c"]), ..shared() }), "3 at least");
+        refused(declared(v1::Credential { readers: Vec::new(), ..shared() }), "it has 1");
+        refused(declared(v1::Credential { access_for: "target/pg".into(), ..shared() }), "Revolve itself");
+        refused(Declared { every: None, ..declared(shared()) }, "no schedule");
+        let users = [("gate".to_owned(), texts(&["gate"]))].into();
+        refused(Declared { users, ..declared(shared()) }, "`gate` does not use");
+        let mut taken = declared(shared());
+        taken.resources.push(v1::Identity { name: "db-api".into(), ..Default::default() }.into());
+        refused(taken, "named `db-api` already");
+    }
+
+    fn shared() -> v1::Credential {
+        v1::Credential {
+            name: "db".into(),
+            identity: "app".into(),
+            usernames: texts(&["app"]),
+            readers: texts(&["night-job"]),
+            ..Default::default()
+        }
+    }
+
+    fn declared(shared: v1::Credential) -> Declared {
+        let all = Some(v1::Subscription { all: true, ..Default::default() });
+        let resources = vec![
+            consumer("api", &["db"]).into(),
+            v1::Consumer { listen_only: true, ..consumer("gate", &["db"]) }.into(),
+            v1::Consumer { subscription: all.clone(), ..consumer("night-job", &[]) }.into(),
+            v1::Consumer { subscription: all, ..consumer("partner", &[]) }.into(),
+            v1::Identity { name: "app".into(), ..Default::default() }.into(),
+        ];
+        Declared { shared: shared.into(), resources, users: BTreeMap::new(), every: Some(Span(86_400_000)) }
+    }
+
+    fn consumer(name: &str, credentials: &[&str]) -> v1::Consumer {
+        let subscription = Some(v1::Subscription { credentials: texts(credentials), ..Default::default() });
+        v1::Consumer { name: name.into(), subscription, ..Default::default() }
+    }
+
+    fn texts(texts: &[&str]) -> Vec<String> {
+        texts.iter().map(|text| (*text).to_owned()).collect()
+    }
+}

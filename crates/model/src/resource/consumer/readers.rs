@@ -1,0 +1,220 @@
+//! Who reads which credential, and the rules that keep a login with one consumer and in one environment.
+//!
+//! Only declarations with `environment` or `listenOnly` are refused. Among the others, sharing is a finding.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Consumer, PutConsumer};
+use crate::{
+    State,
+    apply::{check, refuse},
+    caps,
+    finding::Kind,
+    level::Level,
+    name::{ConsumerName, CredentialName},
+    refusal::{Code, Refusal},
+    resource::credential::Credential,
+    table::Row,
+    time::Time,
+};
+
+/// The consumers that have read a credential, each with its addresses and their last read, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Readers {
+    pub consumers: BTreeMap<ConsumerName, Vec<(String, Time)>>,
+}
+
+impl Row for Readers {
+    type Key = CredentialName;
+    const TAG: u8 = 150;
+}
+
+impl Consumer {
+    /// Whether its subscription lists the credential by name.
+    #[must_use]
+    pub fn names(&self, credential: &CredentialName) -> bool {
+        let by_label = &self.by_label;
+        let named = if by_label.labels.is_empty() { &self.subscription.credentials } else { &by_label.named };
+        named.contains(credential)
+    }
+
+    fn may_read(&self, credential: &Credential) -> bool {
+        !self.listen_only && self.subscription.covers_credential(&credential.name, &credential.target)
+    }
+}
+
+impl State {
+    /// The consumers that have read a credential, and still may.
+    #[must_use]
+    pub fn readers_of(&self, credential: &Credential) -> BTreeSet<&ConsumerName> {
+        let first = self.standings.get(&credential.identity).and_then(|it| it.readers.get(&credential.name));
+        let all = self.readers.get(&credential.name).into_iter().flat_map(|row| row.consumers.keys());
+        let still_may =
+            |name: &&ConsumerName| self.consumers.get(name).is_some_and(|it| it.may_read(credential));
+        all.chain(first).filter(still_may).collect()
+    }
+
+    /// The credentials that some consumer has read.
+    pub(crate) fn read_credentials(&self) -> impl Iterator<Item = &Credential> {
+        let first = self.standings.values().flat_map(|row| row.readers.keys());
+        let names: BTreeSet<&CredentialName> = self.readers.keys().chain(first).collect();
+        names.into_iter().filter_map(|name| self.credentials.get(name))
+    }
+
+    /// The credentials in its subscription with events that it has not enforced. A waiver does not count.
+    #[must_use]
+    pub fn unenforced_by<'a>(&'a self, consumer: &'a Consumer) -> BTreeSet<&'a CredentialName> {
+        let waived = consumer.waived.iter().filter(|revision| !consumer.enforced.contains(**revision));
+        let events = self.outstanding_of(consumer).chain(waived.filter_map(|it| self.events.get(it)));
+        let credentials = events.filter_map(|event| match &event.about {
+            super::EventSubject::Version { credential, .. } => Some(credential),
+            super::EventSubject::Grant(_) => None,
+        });
+        credentials.filter(|name| consumer.names(name)).collect()
+    }
+
+    /// What `apply` says of a consumer that names a credential which another one reads.
+    #[must_use]
+    pub fn sharing_warning(&self, put: &PutConsumer) -> Option<String> {
+        let named = put.subscription.credentials.iter().filter_map(|name| self.credentials.get(name));
+        named.filter(|row| !put.listen_only && !self.is_shared(row)).find_map(|row| {
+            let other = self.readers_of(row).into_iter().find(|name| **name != put.name)?;
+            Some(sharing(row, other, &put.name))
+        })
+    }
+
+    /// Refuses a consumer that would newly name a credential of another environment, or of another consumer.
+    pub(super) fn check_isolation(&self, put: &PutConsumer) -> Result<(), Refusal> {
+        check::optional_text("environment", &put.environment)?;
+        let old = self.consumers.get(&put.name);
+        let old = old.filter(|old| old.environment == put.environment && old.listen_only == put.listen_only);
+        for name in put.subscription.credentials.iter().filter(|name| !old.is_some_and(|old| old.names(name)))
+        {
+            let credential = self.known_credential(name)?;
+            self.check_environment(&put.name, &put.environment, credential, Code::InvalidRequest)?;
+            if put.listen_only || self.is_shared(credential) {
+                continue;
+            }
+            let is_bound = |other: &&Consumer| !put.environment.is_empty() || !other.environment.is_empty();
+            if let Some(other) = self.users_beside(&put.name, credential).find(is_bound) {
+                return refuse(Code::SharedExceptionRequired, sharing(credential, &other.name, &put.name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a read that crosses environments, or by which a wide subscription would begin to share a login.
+    pub(crate) fn check_read(&self, name: &CredentialName, reader: &ConsumerName) -> Result<(), Refusal> {
+        let (Some(credential), Some(consumer)) = (self.credentials.get(name), self.consumers.get(reader))
+        else {
+            return Ok(());
+        };
+        if consumer.listen_only {
+            let message = format!("consumer `{reader}` is `listenOnly`, and is given no secret");
+            return refuse(Code::PermissionDenied, message);
+        }
+        self.check_environment(reader, &consumer.environment, credential, Code::PermissionDenied)?;
+        let is_allowed = consumer.environment.is_empty()
+            || consumer.names(name)
+            || self.is_shared(credential)
+            || self.readers_of(credential).contains(reader);
+        if !is_allowed && let Some(other) = self.users_beside(reader, credential).next() {
+            return refuse(Code::SharedExceptionRequired, sharing(credential, &other.name, reader));
+        }
+        Ok(())
+    }
+
+    /// Records a read, and notices more machines than the consumer has instances.
+    pub(crate) fn note_read_from(&mut self, name: &CredentialName, reader: &ConsumerName, address: &str) {
+        let Some(consumer) = self.consumers.get(reader).filter(|_| self.level() >= Level::THIRD) else {
+            return;
+        };
+        let (owner, declared) = (consumer.owner.clone(), consumer.instances.max(1));
+        let mut row = self.readers.get(name).cloned().unwrap_or_default();
+        row.consumers.retain(|known, _| self.consumers.contains(known));
+        if row.consumers.len() >= caps::LIST && !row.consumers.contains_key(reader) {
+            return;
+        }
+        let addresses = row.consumers.entry(reader.clone()).or_default();
+        let in_use =
+            if address.is_empty() { Vec::new() } else { note_address(addresses, address, self.now()) };
+        self.readers.put(name.clone(), row);
+        if in_use.len() > usize::try_from(declared).unwrap_or(usize::MAX) {
+            let text = format!(
+                "consumer `{reader}` has `instances: {declared}`, and reads `{name}` from {} addresses: {}",
+                in_use.len(),
+                in_use.join(", ")
+            );
+            let text = crate::apply::clip(&text, caps::TEXT_BYTES).to_owned();
+            self.note_finding(Kind::CredentialReused, format!("consumer/{reader}"), text, vec![owner]);
+        }
+    }
+
+    /// A later consumer of the same name has read nothing.
+    pub(super) fn forget_reader(&mut self, reader: &ConsumerName) {
+        let read = self.readers.iter().filter(|(_, row)| row.consumers.contains_key(reader));
+        let read: Vec<CredentialName> = read.map(|(name, _)| name.clone()).collect();
+        for name in read {
+            self.readers.update(&name, |row| row.consumers.remove(reader));
+        }
+    }
+
+    fn check_environment(
+        &self,
+        consumer: &ConsumerName,
+        environment: &str,
+        credential: &Credential,
+        code: Code,
+    ) -> Result<(), Refusal> {
+        let theirs = &self.known_identity(&credential.identity)?.environment;
+        if environment.is_empty() || environment.to_lowercase() == theirs.to_lowercase() {
+            return Ok(());
+        }
+        let message = format!(
+            "consumer `{consumer}` runs in `{environment}`, and credential `{}` belongs to `{theirs}`: register a consumer for each \
+             environment",
+            credential.name
+        );
+        refuse(code, message)
+    }
+
+    fn is_shared(&self, credential: &Credential) -> bool {
+        credential.shared.as_ref().is_some_and(|exception| exception.ends > self.now())
+    }
+
+    /// The other consumers that have read a credential, or name it in order to.
+    fn users_beside<'a>(
+        &'a self,
+        consumer: &'a ConsumerName,
+        credential: &'a Credential,
+    ) -> impl Iterator<Item = &'a Consumer> {
+        let readers = self.readers_of(credential);
+        let others = self.consumers.values().filter(move |row| row.name != *consumer && !row.listen_only);
+        others.filter(move |row| row.names(&credential.name) || readers.contains(&row.name))
+    }
+}
+
+fn sharing(credential: &Credential, first: &ConsumerName, second: &ConsumerName) -> String {
+    format!(
+        "consumers `{first}` and `{second}` would share credential `{}`: give each its own (`revolve credential split`), mark one \
+         that needs no secret `listenOnly`, or declare `shared` on the credential",
+        credential.name
+    )
+}
+
+/// Adds a read, and returns the addresses in use side by side: the recent ones, and those since this one last read.
+fn note_address(addresses: &mut Vec<(String, Time)>, address: &str, now: Time) -> Vec<String> {
+    addresses.retain(|(_, at)| now.since(*at) <= caps::HABIT_LASTS);
+    let last = addresses.iter().position(|(known, _)| known == address);
+    if let Some(last) = last {
+        addresses.remove(last);
+    }
+    addresses.push((address.to_owned(), now));
+    let recent = addresses.iter().position(|(_, at)| now.since(*at) <= caps::READS_SIDE_BY_SIDE);
+    let first = recent.into_iter().chain(last).min().unwrap_or_default();
+    let in_use = addresses.iter().skip(first).map(|(known, _)| known.clone()).collect();
+    addresses.drain(..addresses.len().saturating_sub(caps::READER_ADDRESSES));
+    in_use
+}
