@@ -1,11 +1,12 @@
 //! `revolve identity` and `revolve owner`: locks, reviews, risk levels and departures.
 
 mod explain;
+mod reach;
 
 use std::path::PathBuf;
 
 use api::{
-    document::{Date, RevocationResult},
+    document::{Date, RevocationResult, Span},
     resource::Kind,
     v1::{
         LockIdentityRequest, RecordDepartureRequest, ReviewIdentityRequest, SetRiskRequest,
@@ -33,6 +34,15 @@ pub enum Verb {
         /// Compare with this identity alone
         #[arg(long, value_name = "NAME", value_parser = text())]
         identity: Option<String>,
+    },
+    /// Show what it is granted beside what it has used
+    Reach {
+        /// Name
+        #[arg(value_parser = text())]
+        name: String,
+        /// How far to look back; 90d by default and at most
+        #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
+        window: Option<Span>,
     },
     /// Revoke all its access and issue nothing until it is unlocked
     Lock {
@@ -146,6 +156,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
     match verb {
         Verb::Resource(verb) => return resource::run(app, Kind::Identity, verb).await,
         Verb::Explain { token, identity } => return explain::run(app, &token, identity.as_deref()).await,
+        Verb::Reach { name, window } => return reach::run(app, name, window).await,
         Verb::Lock { name, reason, yes } => {
             let what = format!(
                 "locking identity `{name}` (all its logins end; its credentials get new values at unlock)"

@@ -7,13 +7,17 @@ use model::{
     State, Work,
     command::{Command, IssueToken, RecordNews, SetZones},
     name::CredentialName,
-    process::attempt::{Liveness, StepOutcome},
+    process::{
+        attempt::{Liveness, StepOutcome},
+        grant::Grant,
+    },
     resource::{
         notification::{FindingChanges, Notification},
         target::Target,
     },
     sealed::{Ciphertext, Place},
     time::Time,
+    usage::{Measurement, Usage},
 };
 
 use workers::{
@@ -26,6 +30,8 @@ use crate::{auth::bootstrap_token::BootstrapToken, keys::Keyring, time_zones::Ne
 
 /// The reason in the audit log.
 const FIRST_DATA_KEY: &str = "the cluster is formed";
+/// How long the removal of a login waits for its measurement. The login is refused by then.
+const MEASURE_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct NodeExecutor {
     pub(crate) keys: Arc<Keyring>,
@@ -97,6 +103,22 @@ impl StepExecutor for NodeExecutor {
                 }
                 None => StoreLook::default(),
             }
+        })
+    }
+
+    fn measure<'a>(&'a self, state: &'a State, lease: &'a Grant) -> BoxFuture<'a, Measurement> {
+        Box::pin(async move {
+            let (user, tools) = (lease.principal.clone().unwrap_or_default(), Arc::clone(&self.tools));
+            let measured = match task::check(state, &*self.keys, &lease.target, None) {
+                Ok(check) => workers::steps::measure(check, user, tools, MEASURE_WITHIN)
+                    .await
+                    .map_err(|fault| fault.message),
+                Err(error) => Err(error.to_string_with_causes()),
+            };
+            measured.unwrap_or_else(|cause| {
+                let usage = Usage::unmeasured(format!("the target did not tell: {cause}"));
+                Measurement { usage, ..Measurement::default() }.bounded()
+            })
         })
     }
 

@@ -19,13 +19,17 @@ use model::{
     State, Work,
     command::{Command, RecordNews, SetZones},
     name::{CredentialName, NodeId},
-    process::attempt::{Liveness, StepOutcome},
+    process::{
+        attempt::{Liveness, StepOutcome},
+        grant::Grant,
+    },
     resource::{
         notification::{FindingChanges, Notification},
         target::Target,
     },
     sealed::{Ciphertext, Place},
     time::{Span, Time},
+    usage::{Measurement, Usage},
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -80,6 +84,12 @@ pub trait StepExecutor: Send + Sync + 'static {
         _within: Duration,
     ) -> BoxFuture<'a, StoreLook> {
         Box::pin(async { StoreLook::default() })
+    }
+
+    /// Asks the target what the login of a lease was granted and did. A failure is an answer too, with its cause as the gap.
+    fn measure<'a>(&'a self, _state: &'a State, _lease: &'a Grant) -> BoxFuture<'a, Measurement> {
+        let usage = Usage::unmeasured("this node cannot ask targets");
+        Box::pin(async { Measurement { usage, ..Measurement::default() } })
     }
 
     /// Sends a notification and returns the result to commit.

@@ -15,6 +15,7 @@ use model::{
     outcome::{CommandEffect, Outcome},
     process::attempt::{Attempt, Failure, FailureClass, Job, Step, StepOutcome},
     time::{Span, Time},
+    usage::Measurement,
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -104,9 +105,9 @@ impl Worker {
             let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else { break };
             self.start(steps, work, target.map(|target| target.name.clone()), slot);
         }
-        // A revocation or the end of a grant must not wait for rotations.
+        // A revocation or the end of a grant must not wait for rotations, nor for measurements.
         for work in state.pressing(*node, now) {
-            if self.busy().contains_key(&work.job) {
+            if self.busy().contains_key(&work.job) || state.lease_to_measure(work.job).is_some() {
                 continue;
             }
             let Ok(slot) = Arc::clone(&self.reserve).try_acquire_owned() else { break };
@@ -155,20 +156,31 @@ impl Worker {
 
 /// The time limit counts from before `Begin` is proposed. So it ends before the model's own, which counts from the commit.
 async fn perform(context: &Context, work: &Work) {
+    let measured = measure(context, work).await;
     let allowed = context.runtime.uptime() + runtime::duration(work.timeout);
     if is_mutated(Mutation::EffectBeforeIntent) {
         drop(act(context, work, 0, allowed).await);
     }
-    if let Some(fence) = begin(context, work).await {
+    if let Some(fence) = begin(context, work, measured).await {
         let deadline = context.runtime.now().plus(work.timeout).plus(caps::ATTEMPT_GRACE);
         let outcome = act(context, work, fence, allowed).await;
         finish(context, work.job, fence, outcome, deadline).await;
     }
 }
 
+/// What the login of a lease did, if `work` is its first removal. Asking changes nothing, so it needs no intent.
+async fn measure(context: &Context, work: &Work) -> Option<Box<Measurement>> {
+    if work.step != Step::Remove {
+        return None;
+    }
+    let state = context.consensus.local();
+    let lease = state.lease_to_measure(work.job)?;
+    Some(Box::new(context.executor.measure(&state, lease).await))
+}
+
 /// None when another node has begun it, or it is not owed any more.
-async fn begin(context: &Context, work: &Work) -> Option<u64> {
-    let command = Begin { job: work.job, step: work.step, node: context.node };
+async fn begin(context: &Context, work: &Work, measured: Option<Box<Measurement>>) -> Option<u64> {
+    let command = Begin { job: work.job, step: work.step, node: context.node, measured };
     match context.consensus.propose(context.actor(), command.into()).await {
         Ok(Ok(CommandEffect::Begun { fence })) => Some(fence),
         Ok(Ok(_)) => None,
@@ -371,6 +383,7 @@ mod tests {
                 autonomy: model::resource::identity::Autonomy::default(),
                 hours: None,
                 keys_from: None,
+                declared_tasks: None,
             }
             .into(),
             PutTarget {

@@ -37,8 +37,15 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
     let ending = RetireRequest { login, survivor: None };
     match task.step {
         Step::Install => {
-            let temporary =
-                Temporary { login: login.clone(), role: grant.role.clone(), valid_until: grant.valid_until };
+            if grant.is_confined {
+                crate::target::pass(super::check::too_wide(provider, &grant.role).await?.as_slice())?;
+            }
+            let temporary = Temporary {
+                login: login.clone(),
+                role: grant.role.clone(),
+                may: grant.may.clone(),
+                valid_until: grant.valid_until,
+            };
             let note = provider.install_temporary(&temporary).await?;
             crash_point!("grant.install.done");
             provider.verify(login).await.map_err(lasting)?;
@@ -52,7 +59,7 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
         Step::Verify => provider.verify(login).await.map(|verified| done(verified.note)),
         Step::Retire => provider.retire(&ending).await.map(done),
         Step::Sever => sever(&ending, provider).await,
-        Step::ProveRefused => prove_refused(task, tools, login, provider).await,
+        Step::ProveRefused => prove_refused(task, grant, tools, login, provider).await,
         Step::Remove => provider.remove(&login.principal, &grant.role).await.map(done),
         Step::Prepare | Step::Publish | Step::Rollback | Step::Watch => Err(no_such_step(task.step, "grant")),
     }
@@ -67,13 +74,15 @@ async fn sever(ending: &RetireRequest<'_>, provider: &dyn Provider) -> Result<St
 /// Nothing else waits for the end of a grant, so each place has to answer.
 async fn prove_refused(
     task: &Task,
+    grant: &Grant,
     tools: &dyn Tools,
     login: &Login,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let name = &login.principal;
     let mut notes = Vec::new();
-    for (place, probe) in provider.probe_everywhere(login).await {
+    let probes = provider.probe_everywhere(login).await;
+    for (place, probe) in probes.clone() {
         let at = if place.is_empty() { place } else { format!(" at {place}") };
         let message = match probe {
             Probe::Refused(why) | Probe::Unasked(why) => {
@@ -86,6 +95,9 @@ async fn prove_refused(
         };
         let retry_after = wait(task, tools, FailureClass::Retryable);
         return Ok(StepOutcome::StillLive { message, retry_after });
+    }
+    if grant.id.is_lease() {
+        return Ok(super::ended_lease::seen(joined(notes), probes, login, provider).await);
     }
     Ok(done(joined(notes)))
 }

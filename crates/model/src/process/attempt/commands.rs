@@ -9,11 +9,13 @@ use crate::{
     State,
     apply::{Apply, clip, refuse},
     caps,
+    growth::AddedFields,
     level::Level,
     mutations::{Mutation, is_mutated},
     name::NodeId,
     outcome::{CommandEffect, Outcome},
     refusal::Code,
+    usage::Measurement,
 };
 
 /// Intent: an attempt begins.
@@ -22,6 +24,8 @@ pub struct Begin {
     pub job: Job,
     pub step: Step,
     pub node: NodeId,
+    /// What the login of a lease did. It comes with the intent to remove the login, so that no crash loses it.
+    pub measured: Option<Box<Measurement>>,
 }
 
 /// Outcome: an attempt has ended.
@@ -34,6 +38,10 @@ pub struct Finish {
 }
 
 impl Apply for Begin {
+    fn added_fields(&self) -> AddedFields {
+        AddedFields::default().with(3, &self.measured)
+    }
+
     fn object(&self) -> String {
         self.job.object()
     }
@@ -68,6 +76,9 @@ impl Apply for Begin {
             return refuse(Code::AttemptInFlight, message);
         }
         let deadline = state.now().plus(process.step_timeout()).plus(caps::ATTEMPT_GRACE);
+        if let (Some(measured), Some(id)) = (&self.measured, state.lease_to_measure(job).map(|it| it.id)) {
+            state.record_lease_usage(id, measured);
+        }
         state.counters.fence += 1;
         let fence = state.counters.fence;
         let attempt = Attempt { fence, step, node: self.node, begun: state.now(), deadline };

@@ -1,0 +1,332 @@
+//! What logins did is recorded once and added up; only what was seen to go unused is dropped.
+
+use super::{
+    Machine,
+    findings::found,
+    lease::{ask, by_task, done, issue, machine, make, template},
+    machine::{begin, failed, identity},
+    name,
+};
+use crate::{
+    caps,
+    command::{
+        Begin, Command, PutLeaseTemplate, RaiseLevel, RecordUsage, RemoveIdentity, RemoveLeaseTemplate,
+        ShowLease,
+    },
+    finding::Kind,
+    level::Level,
+    name::GrantId,
+    outcome::CommandEffect,
+    process::attempt::{FailureClass, Job, Step},
+    refusal::{Code, Refusal},
+    resource::permissions::Permissions,
+    table::Row,
+    time::{Span, Time},
+    usage::{
+        Access, Action, Coverage, LoginUsage, Measurement, Right, Suggestion, Threshold, Usage,
+        UsageCounters, UsageSum,
+    },
+};
+
+const THREE: Threshold = Threshold { runs: 3, age: Span(0) };
+
+#[test]
+fn a_measurement_comes_with_the_first_removal_and_is_never_overwritten() {
+    let mut machine = machine();
+    let id = refused_lease(&mut machine);
+    let (job, first) = (Job::Grant(id), whole(&["s.a", "s.b"], &[("s.a", 2)]));
+    let fence = begin_removal(&mut machine, id, first.clone());
+    assert_eq!(machine.state.usage_of(id).unwrap().usage, first.usage);
+    machine.finish(job, fence, failed(FailureClass::Unreachable, Span(0)));
+    assert!(machine.state.lease_to_measure(job).is_none());
+    let fence = begin_removal(&mut machine, id, whole(&[], &[]));
+    machine.finish(job, fence, done());
+    let kept = machine.state.usage_of(id).unwrap();
+    assert_eq!((&kept.granted, &kept.usage), (&first.granted, &first.usage));
+    assert_eq!(sum(&machine).runs, 1);
+}
+
+#[test]
+fn below_the_third_level_nothing_is_measured() {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::SECOND });
+    machine.ok(identity("report"));
+    machine.ok(template());
+    let job = Job::Grant(refused_lease(&mut machine));
+    assert!(machine.state.lease_to_measure(job).is_none());
+    assert_eq!(Command::from(begin(job, Step::Remove)).level(), Level::FIRST);
+    let with = Begin { measured: Some(Box::default()), ..begin(job, Step::Remove) };
+    assert_eq!(Command::from(with).level(), Level::THIRD);
+}
+
+#[test]
+fn sums_outlive_grants_and_end_with_their_identity() {
+    let mut machine = machine();
+    let first = run(&mut machine, whole(&["s.a"], &[("s.a", 2)]));
+    let ended = machine.state.grants.get(&first).unwrap().clone();
+    for _ in 0..caps::ENDED_GRANTS {
+        machine.state.counters.leases += 1;
+        let id = GrantId::lease(machine.state.counters.leases);
+        machine.state.grants.put(id, crate::process::grant::Grant { id, ..ended.clone() });
+    }
+    run(&mut machine, whole(&["s.a"], &[("s.a", 3)]));
+    assert!(machine.state.usage_of(first).is_none());
+    assert_eq!(sum(&machine).rights[&read("s.a")].used, 5);
+    machine.ok(RemoveLeaseTemplate { name: name("read-db") });
+    machine.ok(RemoveIdentity { name: name("report") });
+    assert!(machine.state.usage_sums.is_empty());
+}
+
+#[test]
+fn a_right_is_unused_only_in_a_window_without_a_gap() {
+    let mut machine = machine();
+    run(&mut machine, whole(&["s.a", "s.b"], &[("s.b", 1)]));
+    run(&mut machine, unmeasured());
+    machine.wait(Span::days(2));
+    run(&mut machine, whole(&["s.a", "s.b", "s.c"], &[("s.a", 1)]));
+    let verdicts = |days| -> Vec<&str> {
+        let from = Time(machine.now.0 - Span::days(days).0);
+        sum(&machine).verdicts(from).map(|(.., verdict)| verdict.as_str()).collect()
+    };
+    assert_eq!(verdicts(1), ["used", "unused", "unused"]);
+    assert_eq!(verdicts(3), ["used", "used", "unknown"]);
+}
+
+#[test]
+fn a_role_becomes_what_was_used_after_enough_tasks_without_a_gap() {
+    let mut machine = machine();
+    let usual = || whole(&["s.*", "t.a"], &[("s.orders", 1)]);
+    for measured in [usual(), usual(), unmeasured(), usual(), usual()] {
+        run(&mut machine, measured);
+        assert_eq!(suggest(&machine, THREE).unwrap_err().code, Code::NoSuggestion);
+    }
+    assert!(suggest(&machine, THREE).unwrap_err().message.contains("since the last gap (no answer)"));
+    run(&mut machine, usual());
+    assert!(suggest(&machine, Threshold { age: Span::days(1), ..THREE }).is_err());
+    let found = suggest(&machine, THREE).unwrap();
+    assert_eq!(found.template.may, Some(may(&["s.orders"])));
+    assert_eq!(found.dropped, [read("s.*"), read("t.a")].into());
+    machine.ok(found.template);
+}
+
+#[test]
+fn a_suggestion_keeps_young_rights_limits_and_what_other_identities_may_need() {
+    let mut machine = machine();
+    let columns =
+        |tables: &[&str]| tables.iter().map(|it| ((*it).to_owned(), ["id".to_owned()].into())).collect();
+    let with = |tables: &[&str]| PutLeaseTemplate {
+        may: Some(Permissions { columns: columns(tables), ..may(tables) }),
+        ..template()
+    };
+    machine.ok(with(&["s.a", "s.b"]));
+    for _ in 0..3 {
+        run(&mut machine, whole(&[], &[("s.a", 1)]));
+    }
+    machine.ok(with(&["s.a", "s.b", "s.young"]));
+    run(&mut machine, whole(&[], &[("s.a", 1)]));
+    assert_eq!(suggest(&machine, THREE).unwrap().template, with(&["s.a", "s.young"]));
+    machine.ok(PutLeaseTemplate {
+        identities: [name("report"), name("orders")].into(),
+        ..with(&["s.a", "s.b"])
+    });
+    assert!(suggest(&machine, THREE).unwrap_err().message.starts_with("`orders` has 0 wholly"));
+}
+
+#[test]
+fn a_burst_is_found_where_use_is_seen_in_part_but_nothing_is_called_new() {
+    let mut machine = machine();
+    for used in [("s.a", 3); 5].into_iter().chain([("s.b", 30)]) {
+        let mut measured = whole(&[], &[used]);
+        measured.usage.note_gap("not by table");
+        run(&mut machine, measured);
+    }
+    assert_eq!([Kind::UseBurst, Kind::UseNew].map(|kind| texts(&machine, kind).len()), [1, 0]);
+}
+
+#[test]
+fn unused_rights_are_found_after_ten_tasks_and_thirty_days() {
+    let mut machine = machine();
+    for _ in 0..10 {
+        run(&mut machine, whole(&["s.a", "s.b"], &[("s.a", 1)]));
+    }
+    assert_eq!(texts(&machine, Kind::RightsUnused), [""; 0]);
+    machine.wait(Span::days(30));
+    assert_eq!(
+        texts(&machine, Kind::RightsUnused),
+        ["`report` has rights by template `read-db` that it does not use, by 10 measured tasks: read s.b"]
+    );
+    run(&mut machine, whole(&["s.a"], &[("s.a", 1)]));
+    assert_eq!(texts(&machine, Kind::RightsUnused), [""; 0]);
+}
+
+#[test]
+fn a_new_object_a_burst_and_refusals_are_found_with_the_baseline() {
+    let mut machine = machine();
+    for count in [1, 4, 2, 3, 2] {
+        run(&mut machine, whole(&["s.a", "s.b"], &[("s.a", count)]));
+    }
+    assert!(machine.state.findings().is_empty());
+    let mut odd = whole(&["s.a", "s.b"], &[("s.a", 39), ("s.b", 1)]);
+    odd.usage.refused.push((read("hr.pay"), 2));
+    run(&mut machine, odd);
+    let by = |what: &str| [format!("`report` by template `read-db` {what}")];
+    assert_eq!(
+        texts(&machine, Kind::UseNew),
+        by("did something new: read s.b; baseline of 5 tasks: read s.a")
+    );
+    assert_eq!(
+        texts(&machine, Kind::UseBurst),
+        by("had 40 uses in one task; baseline of 5 tasks: at most 4")
+    );
+    assert_eq!(texts(&machine, Kind::UseRefused), by("was refused by `db`: read hr.pay (2×)"));
+    assert_eq!(machine.audited("identity.usage"), 3);
+}
+
+#[test]
+fn of_a_standing_login_only_what_has_grown_counts_and_a_reset_is_a_gap() {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    let mut look = |count| {
+        machine.now = machine.now.plus(Span::days(1));
+        machine
+            .ok(RecordUsage { credential: name("orders-db"), measured: whole(&["s.a"], &[("s.a", count)]) });
+        let sum = machine.state.usage_sum(&name("orders"), &Access::Credential(name("orders-db"))).unwrap();
+        let right = &sum.rights[&read("s.a")];
+        (right.used, right.last_used == Some(machine.now), sum.streak.map(|(runs, _)| runs))
+    };
+    assert_eq!(look(5), (5, true, Some(1)));
+    assert_eq!(look(5), (5, false, Some(2)));
+    assert_eq!(look(7), (7, true, Some(3)));
+    assert_eq!(look(1), (7, false, None));
+    assert_eq!(look(2), (8, true, Some(1)));
+}
+
+#[test]
+fn what_is_cut_off_is_never_called_unused() {
+    let tables: Vec<String> = (0..2_000).map(|number| format!("s.t{number:04}")).collect();
+    let granted: Vec<&str> = tables.iter().map(String::as_str).collect();
+    let wide = whole(&granted, &[("s.t1999", 1)]).bounded();
+    assert!(wide.granted.contains(&read("s.t1999")));
+    assert_eq!((wide.granted.len(), wide.unlisted), (256, 1_744));
+    assert_eq!(wide.usage.coverage, Coverage::Whole);
+    assert_eq!(wide.clone().bounded(), wide);
+
+    let used: Vec<(&str, u64)> = granted.iter().map(|it| (*it, 1)).collect();
+    assert_eq!(whole(&[], &used).bounded().usage.coverage, Coverage::Partial);
+    let mut machine = machine();
+    for part in used.chunks(200).take(3) {
+        run(&mut machine, whole(&[], part));
+    }
+    assert_eq!((sum(&machine).rights.len(), sum(&machine).streak), (caps::RIGHTS_SUMMED, None));
+}
+
+#[test]
+fn rows_keep_their_numbers_and_fields() {
+    assert_eq!([LoginUsage::TAG, UsageSum::TAG, UsageCounters::TAG], [135, 136, 137]);
+    let Measurement { granted, unlisted, usage } = golden();
+    let login = LoginUsage { granted, usage, at: Time(9), unlisted };
+    assert_eq!(
+        postcard::to_stdvec(&login).unwrap(),
+        b"\x01\0\x01a\x01\x01s\x01g\x01\x01\x01b\x03\x01\x02\x01c\x04\x09\x02"
+    );
+    let counters = UsageCounters { used: [(read("a"), 1)].into(), refused: [].into() };
+    assert_eq!(postcard::to_stdvec(&counters).unwrap(), b"\x01\0\x01a\x01\0");
+    let right = crate::usage::RightUsage {
+        granted: Some(Time(1)),
+        used: 2,
+        last_used: Some(Time(3)),
+        refused: 4,
+        last_refused: Some(Time(5)),
+        idle_runs: 6,
+    };
+    let sum = UsageSum {
+        target: name("t"),
+        role: "r".into(),
+        since: Time(1),
+        at: Time(2),
+        runs: 3,
+        whole_runs: 4,
+        streak: Some((5, Time(6))),
+        source: "s".into(),
+        gap: Some(("g".into(), Time(7))),
+        peak: (8, Time(9)),
+        unlisted: 10,
+        rights: [(read("a"), right)].into(),
+    };
+    let bytes = b"\x01t\x01r\x01\x02\x03\x04\x01\x05\x06\x01s\x01\x01g\x07\x08\x09\x0a\x01\0\x01a\x01\x01\x02\x01\x03\x04\x01\x05\x06";
+    assert_eq!(postcard::to_stdvec(&sum).unwrap(), bytes);
+    let keys = [Access::Template(name("t")), Access::Credential(name("c"))];
+    assert_eq!(postcard::to_stdvec(&keys).unwrap(), b"\0\x01t\x01\x01c");
+}
+
+pub(super) fn golden() -> Measurement {
+    let (used, refused) =
+        (vec![(Right::new(Action::Write, "b"), 3)], vec![(Right::new(Action::Other, "c"), 4)]);
+    let usage = Usage { coverage: Coverage::Partial, source: "s".into(), gap: "g".into(), used, refused };
+    Measurement { granted: [read("a")].into(), unlisted: 2, usage }
+}
+
+/// For the generator of the property tests.
+pub(super) fn arbitrary(choice: u8, count: u8) -> Measurement {
+    match choice % 4 {
+        0 => unmeasured(),
+        1 => golden(),
+        _ => whole(&["s.*", "t.a"], &[(["s.a", "t.a"][usize::from(count % 2)], count.into())]),
+    }
+}
+
+fn read(object: &str) -> Right {
+    Right::new(Action::Read, object)
+}
+
+fn may(tables: &[&str]) -> Permissions {
+    Permissions { read: tables.iter().map(ToString::to_string).collect(), ..Permissions::default() }
+}
+
+fn whole(granted: &[&str], used: &[(&str, u64)]) -> Measurement {
+    let used = used.iter().map(|(object, count)| (read(object), *count)).collect();
+    let usage = Usage { coverage: Coverage::Whole, source: "counters".into(), used, ..Usage::default() };
+    Measurement { granted: granted.iter().map(|it| read(it)).collect(), unlisted: 0, usage }
+}
+
+fn unmeasured() -> Measurement {
+    Measurement { usage: Usage::unmeasured("no answer"), ..Measurement::default() }
+}
+
+/// A lease that is proven to be refused, and not yet removed.
+fn refused_lease(machine: &mut Machine) -> GrantId {
+    let id = ask(machine, issue("t"));
+    make(machine, id);
+    machine.ok(ShowLease { id });
+    machine.ok(by_task("t"));
+    for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
+        machine.attempt(Job::Grant(id), step, done());
+    }
+    id
+}
+
+fn begin_removal(machine: &mut Machine, id: GrantId, measured: Measurement) -> u64 {
+    let begun =
+        machine.ok(Begin { measured: Some(Box::new(measured)), ..begin(Job::Grant(id), Step::Remove) });
+    let CommandEffect::Begun { fence } = begun else { panic!("{begun:?}") };
+    fence
+}
+
+fn run(machine: &mut Machine, measured: Measurement) -> GrantId {
+    let id = refused_lease(machine);
+    let fence = begin_removal(machine, id, measured);
+    machine.finish(Job::Grant(id), fence, done());
+    id
+}
+
+fn sum(machine: &Machine) -> &UsageSum {
+    machine.state.usage_sum(&name("report"), &Access::Template(name("read-db"))).unwrap()
+}
+
+fn suggest(machine: &Machine, threshold: Threshold) -> Result<Suggestion, Refusal> {
+    machine.state.suggest(&name("read-db"), threshold, machine.now)
+}
+
+fn texts(machine: &Machine, kind: Kind) -> Vec<String> {
+    found(machine, kind).into_iter().map(|it| it.text).collect()
+}

@@ -1,0 +1,71 @@
+//! One answer of a target about one login, and its bounds.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Coverage, Right, Usage, counted};
+use crate::{apply::clip, caps};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Measurement {
+    pub granted: BTreeSet<Right>,
+    /// How many more rights it has than are listed.
+    pub unlisted: u64,
+    pub usage: Usage,
+}
+
+impl Measurement {
+    /// Cuts it to what is recorded. The granted rights that were used stay, and use that is cut makes the coverage partial.
+    #[must_use]
+    pub fn bounded(self) -> Self {
+        let Self { granted, unlisted, usage } = self;
+        let fits = |right: &Right| right.object.len() <= caps::PLACE_BYTES;
+        let cut = |counts: Vec<(Right, u64)>| -> Vec<_> {
+            counts.into_iter().filter(|(right, _)| fits(right)).take(caps::RIGHTS_MEASURED).collect()
+        };
+        let all_used = counted(usage.used);
+        let used_in_all = all_used.len();
+        let mut usage = Usage {
+            coverage: usage.coverage,
+            source: clip(&usage.source, caps::PLACE_BYTES).to_owned(),
+            gap: clip(&usage.gap, caps::TEXT_BYTES).to_owned(),
+            used: cut(all_used),
+            refused: cut(counted(usage.refused)),
+        };
+        if usage.used.len() < used_in_all {
+            usage.note_gap(&format!("only {} of the {used_in_all} rights used are listed", usage.used.len()));
+        }
+        let granted_in_all = granted.len();
+        let mut listed: Vec<Right> = granted.into_iter().filter(fits).collect();
+        if listed.len() > caps::RIGHTS_MEASURED {
+            listed.sort_by_cached_key(|right| !usage.used.iter().any(|(used, _)| right.covers(used)));
+            listed.truncate(caps::RIGHTS_MEASURED);
+        }
+        let unlisted = unlisted.saturating_add((granted_in_all - listed.len()) as u64);
+        Self { granted: listed.into_iter().collect(), unlisted, usage }
+    }
+
+    /// Both users of one credential together.
+    #[must_use]
+    pub fn joined(self, other: Self) -> Self {
+        let (worse, better) =
+            if self.usage.coverage <= other.usage.coverage { (self, other) } else { (other, self) };
+        let usage = Usage {
+            used: [worse.usage.used, better.usage.used].concat(),
+            refused: [worse.usage.refused, better.usage.refused].concat(),
+            ..worse.usage
+        };
+        let granted = &worse.granted | &better.granted;
+        Self { granted, unlisted: worse.unlisted.max(better.unlisted), usage }.bounded()
+    }
+}
+
+impl Usage {
+    /// More may have happened than is listed. A gap that is known already stays the one that is named.
+    pub fn note_gap(&mut self, gap: &str) {
+        if self.coverage == Coverage::Whole {
+            (self.coverage, self.gap) = (Coverage::Partial, gap.to_owned());
+        }
+    }
+}

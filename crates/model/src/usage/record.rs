@@ -1,0 +1,254 @@
+//! Records what leases and standing logins did, and notices what is out of the ordinary.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Access, Coverage, Measurement, Right, Usage, UsageSum};
+use crate::{
+    State,
+    apply::{Apply, clip, refuse},
+    caps,
+    finding::Kind,
+    level::Level,
+    name::{CredentialName, GrantId, IdentityName, TargetName},
+    outcome::{CommandEffect, Outcome},
+    process::{
+        Job,
+        grant::{Grant, GrantStage},
+    },
+    refusal::Code,
+    table::Row,
+    time::Time,
+};
+
+/// What the login of one lease did. It is kept as long as its grant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoginUsage {
+    pub granted: BTreeSet<Right>,
+    pub usage: Usage,
+    pub at: Time,
+    /// How many more rights it had than are listed.
+    pub unlisted: u64,
+}
+
+impl Row for LoginUsage {
+    type Key = GrantId;
+    const TAG: u8 = 135;
+}
+
+/// The target's counters for a standing login at the last look.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageCounters {
+    pub used: BTreeMap<Right, u64>,
+    pub refused: BTreeMap<Right, u64>,
+}
+
+impl Row for UsageCounters {
+    type Key = CredentialName;
+    const TAG: u8 = 137;
+}
+
+/// A look at the users of a credential.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordUsage {
+    pub credential: CredentialName,
+    pub measured: Measurement,
+}
+
+impl Apply for RecordUsage {
+    const SINCE: Level = Level::THIRD;
+
+    fn object(&self) -> String {
+        format!("credential/{}", self.credential)
+    }
+
+    /// What is found is audited.
+    fn is_audited(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        let name = &self.credential;
+        let Some(row) = state.credentials.get(name) else {
+            return refuse(Code::UnknownCredential, format!("there is no credential `{name}`"));
+        };
+        let (identity, target) = (row.identity.clone(), row.target.clone());
+        let access = Access::Credential(name.clone());
+        let mut run = self.measured.clone().bounded();
+        if run.usage.coverage != Coverage::Unmeasured {
+            let is_known = state.usage_sum(&identity, &access).is_some();
+            let before = state.usage_counters.get(name).filter(|_| is_known).cloned().unwrap_or_default();
+            state.usage_counters.put(name.clone(), before.subtract_from(&mut run.usage));
+        }
+        state.add_run(&identity, access, (target, String::new()), &run);
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl UsageCounters {
+    /// Leaves in `usage` what has happened since these counters, and returns the new ones.
+    fn subtract_from(&self, usage: &mut Usage) -> Self {
+        let new = Self { used: usage.used.drain(..).collect(), refused: usage.refused.drain(..).collect() };
+        let grown = |now: &BTreeMap<Right, u64>, before: &BTreeMap<Right, u64>| -> Vec<(Right, u64)> {
+            let more = |(right, count): (&Right, &u64)| {
+                (right.clone(), count.saturating_sub(before.get(right).copied().unwrap_or_default()))
+            };
+            now.iter().map(more).filter(|(_, count)| *count > 0).collect()
+        };
+        usage.refused = grown(&new.refused, &self.refused);
+        usage.used = grown(&new.used, &self.used);
+        if self.used.iter().any(|(right, count)| new.used.get(right) < Some(count)) {
+            usage.note_gap("the target has reset its counters");
+        }
+        new
+    }
+}
+
+impl State {
+    #[must_use]
+    pub fn usage_of(&self, id: GrantId) -> Option<&LoginUsage> {
+        self.login_usages.get(&id)
+    }
+
+    /// The lease of `job`, if its login is about to be removed and its use is not recorded yet.
+    #[must_use]
+    pub fn lease_to_measure(&self, job: Job) -> Option<&Grant> {
+        let Job::Grant(id) = job else { return None };
+        let grant = self.grants.get(&id).filter(|it| it.stage == GrantStage::Remove)?;
+        let has_login = grant.lease.is_some() && grant.principal.is_some();
+        (has_login && self.level() >= Level::THIRD && !self.login_usages.contains(&id)).then_some(grant)
+    }
+
+    /// The templates and credentials of an identity, with their targets.
+    #[must_use]
+    pub fn accesses_of(&self, identity: &IdentityName) -> Vec<(Access, &TargetName)> {
+        let leased = self.templates.values().filter(|row| row.identities.contains(identity));
+        let standing = self.credentials.values().filter(|row| row.identity == *identity);
+        let leased = leased.map(|row| (Access::Template(row.name.clone()), &row.target));
+        leased.chain(standing.map(|row| (Access::Credential(row.name.clone()), &row.target))).collect()
+    }
+
+    /// None if nothing was measured by the template or credential as it is now.
+    #[must_use]
+    pub fn usage_sum(&self, identity: &IdentityName, access: &Access) -> Option<&UsageSum> {
+        let (target, role) = self.basis(identity, access)?;
+        let sum = self.usage_sums.get(&(identity.clone(), Some(access.clone())))?;
+        (sum.target == *target && sum.role == role).then_some(sum)
+    }
+
+    pub(crate) fn record_lease_usage(&mut self, id: GrantId, measured: &Measurement) {
+        let Some(grant) = self.grants.get(&id).cloned() else { return };
+        let mut run = measured.clone();
+        if let Some(may) = grant.may.as_ref().filter(|_| run.granted.is_empty()) {
+            run.granted = may.rights();
+        }
+        let run = run.bounded();
+        // A login that nobody was shown says nothing about what its task needs.
+        if let Some(lease) = grant.lease.filter(|_| grant.revealed.is_some()) {
+            self.add_run(&lease.identity, Access::Template(lease.template), (grant.target, grant.role), &run);
+        }
+        let Measurement { granted, unlisted, usage } = run;
+        self.login_usages.put(id, LoginUsage { granted, usage, at: self.now(), unlisted });
+    }
+
+    /// Forgets the sums of templates and credentials that the identity no longer has.
+    pub(crate) fn forget_usage(&mut self, identity: &IdentityName) {
+        let own = self.usage_sums.range((identity.clone(), None)..).take_while(|((of, _), _)| of == identity);
+        let accesses = own.filter_map(|((_, access), _)| access.clone());
+        let gone: Vec<Access> = accesses.filter(|access| self.basis(identity, access).is_none()).collect();
+        for access in gone {
+            if let Access::Credential(name) = &access
+                && !self.credentials.contains(name)
+            {
+                self.usage_counters.remove(name);
+            }
+            self.usage_sums.remove(&(identity.clone(), Some(access)));
+        }
+    }
+
+    /// The target and role that the identity has by `access` now.
+    fn basis(&self, identity: &IdentityName, access: &Access) -> Option<(&TargetName, &str)> {
+        match access {
+            Access::Template(name) => {
+                let row = self.templates.get(name).filter(|row| row.identities.contains(identity))?;
+                Some((&row.target, row.role.as_str()))
+            }
+            Access::Credential(name) => self
+                .credentials
+                .get(name)
+                .filter(|row| row.identity == *identity)
+                .map(|row| (&row.target, "")),
+        }
+    }
+
+    fn add_run(
+        &mut self,
+        identity: &IdentityName,
+        access: Access,
+        (target, role): (TargetName, String),
+        run: &Measurement,
+    ) {
+        let now = self.now();
+        let is_current = self.basis(identity, &access) == Some((&target, role.as_str()));
+        let known = self.usage_sum(identity, &access).filter(|_| is_current).cloned();
+        let mut sum = known.unwrap_or_else(|| UsageSum::new(target.clone(), role, now));
+        let volume = sum.volume(&access, &run.usage, now);
+        let (noun, name) = access.parts();
+        for (kind, what) in sum.judge(&access, &run.usage, volume) {
+            let (before, object) = (self.content_digest(), format!("identity/{identity}/{noun}/{name}"));
+            let text = format!("`{identity}` by {noun} `{name}` {what}");
+            let text = clip(&text, caps::TEXT_BYTES).to_owned();
+            self.note_finding_at(&target, Some(identity), kind, &object, text.clone());
+            self.record_effect(before, "identity.usage", object, text);
+        }
+        if is_current {
+            sum.add(run, volume, now);
+            self.usage_sums.put((identity.clone(), Some(access)), sum);
+            self.forget_usage(identity);
+        }
+    }
+}
+
+impl UsageSum {
+    /// What is out of the ordinary in a run that is not added yet.
+    fn judge(&self, access: &Access, usage: &Usage, volume: u64) -> Vec<(Kind, String)> {
+        let mut found = Vec::new();
+        if !usage.refused.is_empty() {
+            let refused = usage.refused.iter().map(|(right, count)| format!("{right} ({count}×)"));
+            found.push((Kind::UseRefused, format!("was refused by `{}`: {}", self.target, listed(refused))));
+        }
+        let is_well_known = self.whole_runs >= caps::BASELINE_RUNS;
+        let (runs, unit) = match access {
+            Access::Template(_) => (format!("{} tasks", self.runs), "in one task"),
+            Access::Credential(_) => (format!("{} looks", self.runs), "an hour"),
+        };
+        let is_known = |right: &&Right| self.rights.get(*right).is_some_and(|it| it.last_used.is_some());
+        let new: Vec<&Right> = usage.used.iter().map(|(right, _)| right).filter(|it| !is_known(it)).collect();
+        if is_well_known && !new.is_empty() {
+            let (new, usual) = (listed(new), listed(self.rights.keys().filter(is_known)));
+            found.push((Kind::UseNew, format!("did something new: {new}; baseline of {runs}: {usual}")));
+        }
+        let usual = self.peak.0;
+        let has_baseline = is_well_known || self.runs >= caps::BASELINE_RUNS && usual > 0;
+        if has_baseline
+            && volume >= usual.saturating_mul(caps::UNUSUAL_FACTOR.into()).max(caps::UNUSUAL_FROM.into())
+        {
+            let text = format!("had {volume} uses {unit}; baseline of {runs}: at most {usual}");
+            found.push((Kind::UseBurst, text));
+        }
+        found
+    }
+}
+
+/// The first few, for a line of text.
+pub(crate) fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
+    const NAMED: usize = 3;
+    let mut items = items.into_iter();
+    let first: Vec<String> = items.by_ref().take(NAMED).map(|it| it.to_string()).collect();
+    match items.count() {
+        _ if first.is_empty() => "nothing".to_owned(),
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}

@@ -1,0 +1,29 @@
+//! Asks a target what a user may do and has done.
+
+use std::{sync::Arc, time::Duration};
+
+use model::usage::Measurement;
+
+use super::Tools;
+use crate::{deadline::timeout, fault::Fault, task::Check, thread_pool};
+
+/// Changes nothing at the target, and ends after `within`.
+pub async fn measure(
+    check: Check,
+    user: String,
+    tools: Arc<dyn Tools>,
+    within: Duration,
+) -> Result<Measurement, Fault> {
+    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let secrets = check.secrets();
+    let ask = async move {
+        let provider = tools.provider(&check.target, check.access.as_ref())?;
+        let mut measured = Measurement { usage: provider.used(&user).await?, ..Measurement::default() };
+        match provider.granted(&user).await {
+            Ok(granted) => measured.granted = granted,
+            Err(fault) => measured.usage.note_gap(&format!("its rights were not listed: {}", fault.message)),
+        }
+        Ok(measured.bounded())
+    };
+    thread_pool::run(secrets, async move { timeout(within, ask).await.map_err(silent)? }).await?
+}
