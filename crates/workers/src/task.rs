@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use model::{
     name::{CredentialName, GrantId},
     process::attempt::{AtPlace, PlaceStatus, Step},
-    resource::{credential::Strategy, store::Store, target::Target},
+    resource::{credential::Strategy, permissions::Permissions, store::Store, target::Target},
     sealed::Ciphertext,
     time::{Span, Time},
 };
@@ -177,8 +177,12 @@ impl Publication {
 #[derive(Clone, Debug)]
 pub struct Grant {
     pub id: GrantId,
-    /// The role the temporary user becomes a member of.
+    /// The role the temporary user becomes a member of, unless it has `may`.
     pub role: String,
+    /// Exactly what it may do, in place of a role.
+    pub may: Option<Permissions>,
+    /// Its role must not reach all data: it is for an autonomous identity, without an exception.
+    pub is_confined: bool,
     /// The temporary user and its password, once prepared; every step but `Prepare` needs it.
     pub login: Option<Login>,
     /// The hard expiry, which the target receives too.
@@ -206,6 +210,16 @@ pub struct Check {
     pub is_own_login: bool,
     /// How long each of its values has to work.
     pub lifetime: Option<Span>,
+    /// If there is one, the target is asked about this alone.
+    pub template: Option<TemplateAccess>,
+}
+
+/// What the leases of a template get; the fields are those of [`Grant`].
+#[derive(Clone, Debug)]
+pub struct TemplateAccess {
+    pub role: String,
+    pub may: Option<Permissions>,
+    pub is_confined: bool,
 }
 
 impl Check {

@@ -1,11 +1,15 @@
 //! The `LeaseTemplate` resource.
 
+use std::collections::BTreeMap;
+
 use model::{
     State,
     command::{Command, PutLeaseTemplate, RemoveLeaseTemplate},
     name::TemplateName,
     refusal::Code,
-    resource::{credential::Exception, identity::Autonomy, template::LeaseTemplate},
+    resource::{
+        credential::Exception, identity::Autonomy, permissions::Permissions, template::LeaseTemplate,
+    },
     table::Table,
     time::{Span, Time},
     timing::{self, Timing},
@@ -16,9 +20,9 @@ use serde::{
 };
 
 use super::{
-    Summary,
+    ReadSecret, Summary,
     credential::SharedExceptionSpec,
-    field::document,
+    field::{FromWire, IntoWire, document},
     identity::{AUTONOMY, autonomy},
     scalar, schedule,
 };
@@ -31,13 +35,17 @@ use crate::{
 };
 
 document! {
-    /// What may be leased: one role at one target
+    /// What may be leased: one role, or some data, at one target
     struct LeaseTemplateSpec declares v1::LeaseTemplate {
         /// Where the login is: one target
         #[serde(deserialize_with = "one_target")]
         target: String,
-        /// The role at the target whose privileges the lease gets
-        role: String,
+        /// The role at the target whose privileges the lease gets. With `may`, only the name by which leases are asked for: the template's by default
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        role: Option<String>,
+        /// Exactly what the lease may do, in place of a role
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        may: Option<PermissionsSpec>,
         /// Longest time until a lease ends or is renewed, at most `12h`
         max_ttl: scalar::Span = max_ttl_ms,
         /// The identities that may request a lease
@@ -55,10 +63,51 @@ document! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         #[schemars(extend("enum" = words(&AUTONOMY)))]
         autonomy: Option<String>,
-        /// Allows a longer `maxTtl` than that autonomy level permits
+        /// Allows a longer `maxTtl` than that autonomy level permits, and more than one action on one data set
         #[serde(default, skip_serializing_if = "Option::is_none")]
         exception: Option<SharedExceptionSpec>,
     }
+}
+
+document! {
+    /// Tables as `schema.table` or `database.table`; at Redis, key patterns
+    struct PermissionsSpec declares v1::Permissions {
+        /// What may be read
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        read: Vec<String>,
+        /// What may be inserted, updated and deleted; reading is not included
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        write: Vec<String>,
+        /// By table: only these columns
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        columns: BTreeMap<String, Vec<String>>,
+        /// By table: only the rows in which each of these columns has its value
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        #[schemars(with = "BTreeMap<String, BTreeMap<String, scalar::Text>>")]
+        rows: BTreeMap<String, BTreeMap<String, String>>,
+    }
+}
+
+/// A map of protobuf holds neither lists nor maps, so each value is a message with one field.
+macro_rules! by_table {
+    ($($type:ty: $wire:ident.$field:ident;)*) => {$(
+        impl FromWire<BTreeMap<String, v1::$wire>> for BTreeMap<String, $type> {
+            fn from_wire(wire: &BTreeMap<String, v1::$wire>) -> Self {
+                wire.iter().map(|(table, it)| (table.clone(), it.$field.clone())).collect()
+            }
+        }
+
+        impl IntoWire<BTreeMap<String, v1::$wire>> for BTreeMap<String, $type> {
+            fn into_wire<E>(self, _secrets: ReadSecret<'_, E>) -> Result<BTreeMap<String, v1::$wire>, E> {
+                Ok(self.into_iter().map(|(table, $field)| (table, v1::$wire { $field })).collect())
+            }
+        }
+    )*};
+}
+
+by_table! {
+    Vec<String>: ColumnList.names;
+    BTreeMap<String, String>: RowFilter.equals;
 }
 
 document! {
@@ -111,10 +160,18 @@ impl TryFrom<v1::LeaseTemplate> for PutLeaseTemplate {
     type Error = FieldError;
 
     fn try_from(wire: v1::LeaseTemplate) -> Result<Self, FieldError> {
+        let role = match (wire.role.is_empty(), &wire.may) {
+            (false, _) => wire.role,
+            (true, Some(_)) => wire.name.clone(),
+            (true, None) => {
+                let problem = "is missing: name a role at the target, or the data in `may`";
+                return Err(FieldError::new("role", problem).with_code(Code::TextRequired));
+            }
+        };
         Ok(Self {
             name: parse("name", &wire.name)?,
             target: parse("target", &wire.target)?,
-            role: wire.role,
+            role,
             max_ttl: Span(wire.max_ttl_ms),
             identities: parse_all("identities", &wire.identities)?,
             at_once: wire.at_once,
@@ -122,7 +179,38 @@ impl TryFrom<v1::LeaseTemplate> for PutLeaseTemplate {
             window: wire.window.as_ref().map(|it| window("window", it)).transpose()?,
             autonomy: autonomy(&wire.autonomy, Autonomy::Autonomous)?,
             exception: wire.exception.map(Exception::from),
+            may: wire.may.map(Permissions::from),
         })
+    }
+}
+
+impl From<v1::Permissions> for Permissions {
+    fn from(wire: v1::Permissions) -> Self {
+        Self {
+            read: wire.read.into_iter().collect(),
+            write: wire.write.into_iter().collect(),
+            columns: wire
+                .columns
+                .into_iter()
+                .map(|(table, it)| (table, it.names.into_iter().collect()))
+                .collect(),
+            rows: wire.rows.into_iter().map(|(table, it)| (table, it.equals)).collect(),
+        }
+    }
+}
+
+impl From<&Permissions> for v1::Permissions {
+    fn from(may: &Permissions) -> Self {
+        let Permissions { read, write, columns, rows } = may.clone();
+        let columns = columns
+            .into_iter()
+            .map(|(table, it)| (table, v1::ColumnList { names: it.into_iter().collect() }));
+        Self {
+            read: read.into_iter().collect(),
+            write: write.into_iter().collect(),
+            columns: columns.collect(),
+            rows: rows.into_iter().map(|(table, equals)| (table, v1::RowFilter { equals })).collect(),
+        }
     }
 }
 
@@ -142,6 +230,7 @@ impl From<&LeaseTemplate> for v1::LeaseTemplate {
                 it @ (Autonomy::Scripted | Autonomy::SemiAutonomous) => it.as_str().to_owned(),
             },
             exception: row.exception.as_ref().map(v1::SharedException::from),
+            may: row.may.as_ref().map(v1::Permissions::from),
         }
     }
 }
@@ -166,8 +255,9 @@ impl ResourceMessage for v1::LeaseTemplate {
     }
 
     fn summary(&self) -> Summary {
+        let may = self.may.clone().map(|may| format!(" ({})", Permissions::from(may))).unwrap_or_default();
         Summary {
-            about: format!("{} at {} for {}", self.role, self.target, self.identities.join(", ")),
+            about: format!("{}{may} at {} for {}", self.role, self.target, self.identities.join(", ")),
             state: format!("at most {}", Span(self.max_ttl_ms)),
             target: Some(self.target.clone()),
             ..Summary::default()

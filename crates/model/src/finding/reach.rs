@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Kind, derive::Search, quoted};
+use super::{Finding, Kind, derive::Search, quoted, quoted_up_to};
 use crate::{
     caps,
     name::{ConsumerName, CredentialName, IdentityName, TargetName, TemplateName},
@@ -32,7 +32,10 @@ impl<'a> Search<'a> {
                 }
             };
             let times = if row.count > 1 { format!(" ({} times)", row.count) } else { String::new() };
-            let text = format!("{}{times}", quoted(&row.text));
+            // What has grown is told with its before and after.
+            let is_long = kind == Kind::PrivilegeGrown;
+            let text = if is_long { quoted_up_to(&row.text, caps::TEXT_BYTES) } else { quoted(&row.text) };
+            let text = format!("{text}{times}");
             let next = format!("revolve finding close {} --reason REASON", row.id);
             let found = Finding::new(kind, row.object.clone(), row.since, text, next);
             is_selected.then(|| found.of(row.owners.iter().cloned()))
@@ -130,15 +133,12 @@ impl<'a> Search<'a> {
     /// Consumers that have read logins of several environments, so that a breach of one reaches the others.
     pub(super) fn environments_mixed(self) -> impl Iterator<Item = Finding> + 'a {
         let mut read: BTreeMap<&ConsumerName, BTreeMap<String, (&CredentialName, Time)>> = BTreeMap::new();
-        for row in self.state.standings.values() {
-            for (name, consumer) in &row.readers {
-                let identity =
-                    self.state.credentials.get(name).and_then(|it| self.state.identities.get(&it.identity));
-                if let Some(identity) = identity {
-                    read.entry(consumer)
-                        .or_default()
-                        .insert(identity.environment.to_lowercase(), (name, row.since));
-                }
+        for row in self.state.read_credentials() {
+            let Some(identity) = self.state.identities.get(&row.identity) else { continue };
+            let since = self.state.standings.get(&row.identity).map(|it| it.since).unwrap_or_default();
+            for consumer in self.state.readers_of(row) {
+                let environment = identity.environment.to_lowercase();
+                read.entry(consumer).or_default().insert(environment, (&row.name, since));
             }
         }
         read.into_iter().filter(|(_, environments)| environments.len() > 1).filter_map(

@@ -1,13 +1,16 @@
 //! Cedar policies, checked on each request in addition to the role. The model stores their text; the nodes evaluate
 //! it.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
     access::scope::Scope,
-    apply::{Apply, check, put, refuse},
+    apply::{Apply, check, clip, put, refuse},
     caps,
+    finding::Kind,
     level::Level,
     name::PolicyName,
     outcome::{CommandEffect, Outcome},
@@ -50,13 +53,17 @@ impl Apply for PutPolicy {
         vec![Scope::Shared("a policy")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         if self.text.trim().is_empty() {
             return refuse(Code::TextRequired, "`policy` is empty");
         }
         check::at_most("policy", &self.text, caps::POLICY_BYTES)?;
         if !state.policies.contains(&self.name) {
             check::count("policies", state.policies.len() + 1, caps::POLICIES)?;
+        }
+        if self.may_widen(state) {
+            let before = state.policies.get(&self.name).map(|old| old.text.clone()).unwrap_or_default();
+            state.note_policy_change(&self.name, actor, &before, &self.text);
         }
         Ok(put(&mut state.policies, self.name.clone(), self.clone()))
     }
@@ -74,10 +81,41 @@ impl Apply for RemovePolicy {
         vec![Scope::Shared("a policy")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        match state.policies.remove(&self.name) {
-            Some(_) => Ok(CommandEffect::Changed),
-            None => refuse(Code::UnknownPolicy, format!("there is no policy `{}`", self.name)),
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        let Some(before) = state.policies.get(&self.name).map(|old| old.text.clone()) else {
+            return refuse(Code::UnknownPolicy, format!("there is no policy `{}`", self.name));
+        };
+        state.policies.remove(&self.name);
+        state.note_policy_change(&self.name, actor, &before, "");
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl Policy {
+    /// The model does not read Cedar. Only these surely allow no more: an added `forbid`, and the first `permit` of all.
+    fn may_widen(&self, state: &State) -> bool {
+        let permits = |text: &str| text.contains("permit");
+        let before = state.policies.get(&self.name).map_or("", |old| old.text.trim());
+        let added = self.text.trim().strip_prefix(before);
+        added.is_none_or(|added| permits(added) && state.policies.values().any(|row| permits(&row.text)))
+    }
+}
+
+impl State {
+    fn note_policy_change(&mut self, name: &PolicyName, actor: &str, before: &str, after: &str) {
+        if self.level() < Level::THIRD {
+            return;
         }
+        let lacked_by = |text: &str, other: &str| {
+            let others: BTreeSet<&str> = other.lines().map(str::trim).collect();
+            let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !others.contains(line));
+            format!("`{}`", clip(&lines.collect::<Vec<_>>().join(" "), caps::TEXT_BYTES / 3))
+        };
+        let text = format!(
+            "{actor} changes policy `{name}`, which may allow more (lines before: {}; after: {})",
+            lacked_by(before, after),
+            lacked_by(after, before)
+        );
+        self.note_finding(Kind::PrivilegeGrown, format!("policy/{name}"), text, Vec::new());
     }
 }

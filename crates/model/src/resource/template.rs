@@ -1,4 +1,6 @@
-//! Lease templates. Each lets named identities lease one role at one target for a limited time.
+//! Lease templates. Each lets named identities lease one role, or some data, at one target for a limited time.
+
+mod breadth;
 
 use std::collections::BTreeSet;
 
@@ -7,16 +9,19 @@ use serde::{Deserialize, Serialize};
 use crate::{
     State,
     access::scope::Scope,
-    apply::{Apply, check, put, refuse},
+    apply::{Apply, check, clip, put, refuse},
     caps,
     finding::Kind,
+    growth::AddedFields,
     level::Level,
-    name::{IdentityName, TargetName, TemplateName},
+    name::{GrantId, IdentityName, TargetName, TemplateName},
     outcome::{CommandEffect, Outcome},
+    process::{grant::GrantEnd, lease::Lease},
     refusal::{Code, Refusal},
     resource::{
         credential::Exception,
         identity::{Autonomy, Identity},
+        permissions::{Naming, Permissions},
     },
     table::Row,
     time::{Span, Time},
@@ -27,7 +32,7 @@ use crate::{
 pub struct LeaseTemplate {
     pub name: TemplateName,
     pub target: TargetName,
-    /// The role at the target whose rights a lease has.
+    /// The role at the target whose rights a lease has. With `may`, only the name by which leases are asked for.
     pub role: String,
     /// Longest time until a lease ends or is renewed.
     pub max_ttl: Span,
@@ -41,14 +46,20 @@ pub struct LeaseTemplate {
     pub window: Option<Timing>,
     /// The most autonomous identities that it is for.
     pub autonomy: Autonomy,
-    /// Allows longer leases than the identity's autonomy permits.
+    /// Allows longer leases than the identity's autonomy permits, and wider ones than one action on one data set.
     pub exception: Option<Exception>,
+    /// Exactly what a lease may do, in place of a role.
+    pub may: Option<Permissions>,
 }
 
 impl Row for LeaseTemplate {
     type Key = TemplateName;
     const TAG: u8 = 71;
     const IN_LEDGER: bool = true;
+
+    fn added_fields(&self) -> AddedFields {
+        self.later()
+    }
 }
 
 pub type PutLeaseTemplate = LeaseTemplate;
@@ -62,8 +73,7 @@ impl LeaseTemplate {
     /// The longest lease that `identity` may have by it at `now`.
     #[must_use]
     pub fn longest_for(&self, identity: &Identity, now: Time) -> Span {
-        let is_excused = self.exception.as_ref().is_some_and(|it| it.ends > now);
-        if is_excused { self.max_ttl } else { self.max_ttl.min(identity.autonomy.longest_lease()) }
+        if self.is_excused(now) { self.max_ttl } else { self.max_ttl.min(identity.autonomy.longest_lease()) }
     }
 
     /// Whether leases are issued at `now`.
@@ -71,13 +81,66 @@ impl LeaseTemplate {
         self.window.as_ref().is_none_or(|window| window.has_minute(clock, now))
     }
 
-    fn check_identity(&self, state: &State, name: &IdentityName) -> Result<(), Refusal> {
-        let identity = state.known_identity(name)?;
-        let kind = identity.autonomy;
+    fn is_excused(&self, now: Time) -> bool {
+        self.exception.as_ref().is_some_and(|it| it.ends > now)
+    }
+
+    fn later(&self) -> AddedFields {
+        AddedFields::default().with(3, &self.may)
+    }
+
+    /// What a lease gets, in words.
+    fn access(&self) -> String {
+        self.may.as_ref().map_or_else(|| format!("role `{}`", self.role), ToString::to_string)
+    }
+
+    fn check_autonomy(&self, identity: &Identity) -> Result<(), Refusal> {
+        let (name, kind) = (&identity.name, identity.autonomy);
         if kind > self.autonomy {
             let message = format!("identity `{name}` is {}, and the template is not for such", kind.as_str());
             return refuse(Code::NotLeased, message);
         }
+        Ok(())
+    }
+
+    /// Tasks and policies know a login by target and role, so these must mean the same for every identity.
+    fn check_unambiguous(&self, state: &State) -> Result<(), Refusal> {
+        let is_rival = |row: &&Self| {
+            (&row.target, &row.role) == (&self.target, &self.role)
+                && row.name != self.name
+                && (row.may.is_some() || self.may.is_some())
+        };
+        state.templates.values().find(is_rival).map_or(Ok(()), |row| {
+            let message = format!(
+                "template `{}` is leased as `{}/{}` already: with `may`, each template needs a `role` name of its own",
+                row.name, row.target, row.role
+            );
+            refuse(Code::TakenByAnother, message)
+        })
+    }
+
+    /// Ends the open leases by its name that have more than it allows now.
+    fn end_wider_leases(&self, state: &mut State, actor: &str) {
+        let has_more = |may: Option<&Permissions>| match (may, &self.may) {
+            (Some(had), Some(allowed)) => !had.beyond(allowed).is_empty(),
+            (had, allowed) => had.is_some() != allowed.is_some(),
+        };
+        let was_excused = state.level() >= Level::THIRD
+            && state.templates.get(&self.name).is_some_and(|old| old.is_excused(state.now()));
+        let is_wider = |(id, lease): &(GrantId, &Lease)| {
+            let row = state.grants.get(id).filter(|row| row.target == self.target && row.role == self.role);
+            let loses_exception =
+                was_excused && lease.template == self.name && state.is_confined(self, &lease.identity);
+            row.is_some_and(|row| loses_exception || has_more(row.may.as_deref()))
+        };
+        let wider = state.open_leases().filter(is_wider).map(|(id, _)| id).collect();
+        state.end_leases(wider, &GrantEnd::Ended { by: actor.to_owned() });
+    }
+
+    fn check_identity(&self, state: &State, name: &IdentityName) -> Result<(), Refusal> {
+        let identity = state.known_identity(name)?;
+        let kind = identity.autonomy;
+        self.check_autonomy(identity)?;
         if self.longest_for(identity, state.now()) < self.max_ttl {
             let message = format!(
                 "identity `{name}` is {}, and has leases of {} at most; a longer `maxTtl` needs an `exception` with owner, reason and end",
@@ -97,7 +160,7 @@ impl LeaseTemplate {
         };
         let names: Vec<_> = self.identities.iter().filter(is_set_up).map(IdentityName::as_str).collect();
         (state.level() >= Level::THIRD && !names.is_empty())
-            .then(|| format!("role `{}` for {}", self.role, names.join(", ")))
+            .then(|| format!("{} for {}", self.access(), names.join(", ")))
     }
 
     /// How it widens access compared with `old`.
@@ -109,6 +172,7 @@ impl LeaseTemplate {
                 self.role, self.target, old.role, old.target
             ));
         }
+        more.extend(self.may_grows_from(old));
         if self.max_ttl > old.max_ttl {
             more.push(format!("{} instead of {}", self.max_ttl, old.max_ttl));
         }
@@ -129,17 +193,34 @@ impl LeaseTemplate {
         more.extend(lifted.map(|(_, what)| what.to_owned()));
         (!more.is_empty()).then(|| more.join("; "))
     }
+
+    /// What a role allows is not known here, so a change between a role and `may` counts in either direction.
+    fn may_grows_from(&self, old: &Self) -> Option<String> {
+        let gained = match (&old.may, &self.may) {
+            (None, None) => return None,
+            (Some(before), Some(after)) => after.beyond(before).join(", "),
+            (None, Some(_)) | (Some(_), None) => "other rights".to_owned(),
+        };
+        let [gained, before, after] =
+            [gained, old.access(), self.access()].map(|it| clip(&it, caps::TEXT_BYTES / 4).to_owned());
+        (!gained.is_empty()).then(|| format!("{gained} (before: {before}; after: {after})"))
+    }
 }
 
 impl Apply for PutLeaseTemplate {
     const SINCE: Level = Level::SECOND;
+
+    fn added_fields(&self) -> AddedFields {
+        self.later()
+    }
 
     fn object(&self) -> String {
         format!("template/{}", self.name)
     }
 
     fn detail(&self) -> String {
-        format!("role {} at {} for at most {}", self.role, self.target, self.max_ttl)
+        let may = self.may.as_ref().map(|may| format!(": {may}")).unwrap_or_default();
+        format!("role {} at {} for at most {}{may}", self.role, self.target, self.max_ttl)
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
@@ -148,7 +229,8 @@ impl Apply for PutLeaseTemplate {
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let target = state.known_target(&self.target)?.name.clone();
+        let naming = Naming::at(state.known_target(&self.target)?);
+        self.may.as_ref().map_or(Ok(()), |may| may.check(naming))?;
         check::text("role", &self.role, Code::TextRequired)?;
         check::span("maxTtl", self.max_ttl, caps::GRANT_MIN, caps::LEASE_MAX)?;
         if self.identities.is_empty() {
@@ -162,15 +244,19 @@ impl Apply for PutLeaseTemplate {
         if let Some(exception) = &self.exception {
             exception.check("exception", Code::ExceptionRequired, state.now())?;
         }
+        self.check_narrow(naming)?;
+        self.check_unambiguous(state)?;
         self.identities.iter().try_for_each(|name| self.check_identity(state, name))?;
         if old.is_none() {
             check::count("templates", state.templates.len() + 1, caps::TEMPLATES)?;
         }
         let more = old.map_or_else(|| self.adds_to(state), |old| self.grows_from(old, state.level()));
         if let Some(more) = more {
-            let text = format!("{actor} lets template `{}` lease more at `{target}`: {more}", self.name);
+            let text =
+                format!("{actor} lets template `{}` lease more at `{}`: {more}", self.name, self.target);
             state.note_finding(Kind::PrivilegeGrown, self.object(), text, state.owners_of(&self.identities));
         }
+        self.end_wider_leases(state, actor);
         Ok(put(&mut state.templates, self.name.clone(), self.clone()))
     }
 }

@@ -12,6 +12,7 @@ use model::{
     resource::{
         credential::{Credential, Version, VersionState},
         target::Target,
+        template::LeaseTemplate,
     },
     sealed::{Ciphertext, associated},
     time::{Span, Time},
@@ -20,7 +21,9 @@ use secrecy::SecretString;
 use workers::{
     Login, Material, Seal, Task,
     store::{self, Claims},
-    task::{Check, Grant, OpenedVersion, Publication, Rotation, StorePlacement, Subject, Trial},
+    task::{
+        Check, Grant, OpenedVersion, Publication, Rotation, StorePlacement, Subject, TemplateAccess, Trial,
+    },
 };
 
 use super::access;
@@ -205,6 +208,7 @@ pub(crate) fn check(
             login: None,
             lifetime: None,
             is_own_login: false,
+            template: None,
         });
     };
     // The break-glass roles are checked with the target itself.
@@ -219,7 +223,13 @@ pub(crate) fn check(
         login,
         lifetime,
         is_own_login: credential.rotates_itself(),
+        template: None,
     })
+}
+
+pub(crate) fn template_access(state: &State, template: &LeaseTemplate) -> TemplateAccess {
+    let is_confined = template.identities.iter().any(|identity| state.is_confined(template, identity));
+    TemplateAccess { role: template.role.clone(), may: template.may.clone(), is_confined }
 }
 
 fn grant(state: &State, secrets: &dyn Secrets, id: GrantId) -> Result<(Subject, TargetName), TaskError> {
@@ -231,8 +241,14 @@ fn grant(state: &State, secrets: &dyn Secrets, id: GrantId) -> Result<(Subject, 
         None => Material::default(),
     };
     let login = grant.principal.as_ref().map(|principal| Login::new(principal, material));
-    let subject =
-        Grant { id, role: grant.role.clone(), login, valid_until: grant.expires.unwrap_or(Time(0)) };
+    let subject = Grant {
+        id,
+        role: grant.role.clone(),
+        may: grant.may.as_deref().cloned(),
+        is_confined: state.is_lease_confined(grant),
+        login,
+        valid_until: grant.expires.unwrap_or(Time(0)),
+    };
     Ok((Subject::Grant(subject), grant.target.clone()))
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    resource::{credential::Strategy, target::Target},
+    resource::{credential::Strategy, permissions::Permissions, target::Target},
     time::{Span, Time},
 };
 use secrecy::{ExposeSecret as _, SecretString};
@@ -34,6 +34,10 @@ pub(super) enum Operation {
     ListLogins,
     Sessions,
     Rights(BTreeSet<String>),
+    RightToAllData(String),
+    CheckPermissions(Permissions),
+    Granted(String),
+    Used(String),
     Probe(SentLogin),
     ProbeEverywhere(SentLogin),
     ClearFailures(SentLogin),
@@ -68,6 +72,7 @@ pub(super) enum Operation {
     InstallTemporary {
         login: SentLogin,
         role: String,
+        may: Option<Permissions>,
         valid_until: Time,
     },
     Remove {
@@ -158,6 +163,10 @@ impl Operation {
             | Self::ListLogins
             | Self::Sessions
             | Self::Rights(_)
+            | Self::RightToAllData(_)
+            | Self::CheckPermissions(_)
+            | Self::Granted(_)
+            | Self::Used(_)
             | Self::Probe(_)
             | Self::ProbeEverywhere(_)
             | Self::ClearFailures(_)
@@ -188,6 +197,10 @@ impl Operation {
             | Self::ListLogins
             | Self::Sessions
             | Self::Rights(_)
+            | Self::RightToAllData(_)
+            | Self::CheckPermissions(_)
+            | Self::Granted(_)
+            | Self::Used(_)
             | Self::Issue { .. }
             | Self::Issued { .. }
             | Self::Unseen
@@ -209,6 +222,10 @@ impl Operation {
             Self::ListLogins => write(&provider.list_logins().await),
             Self::Sessions => write(&provider.sessions().await),
             Self::Rights(names) => write(&provider.rights(&names).await),
+            Self::RightToAllData(role) => write(&provider.right_to_all_data(&role).await),
+            Self::CheckPermissions(may) => write(&provider.check_permissions(&may).await),
+            Self::Granted(principal) => write(&provider.granted(&principal).await),
+            Self::Used(principal) => write(&provider.used(&principal).await),
             Self::Probe(login) => success(provider.probe(&Login::from(&login)).await),
             Self::ProbeEverywhere(login) => success(provider.probe_everywhere(&Login::from(&login)).await),
             Self::ClearFailures(login) => {
@@ -237,8 +254,8 @@ impl Operation {
                 write(&provider.sever_at(&retiring(&ending.open()), &places).await)
             }
             Self::Unseen => write(&provider.unseen().await),
-            Self::InstallTemporary { login, role, valid_until } => {
-                let temporary = Temporary { login: Login::from(&login), role, valid_until };
+            Self::InstallTemporary { login, role, may, valid_until } => {
+                let temporary = Temporary { login: Login::from(&login), role, may, valid_until };
                 write(&provider.install_temporary(&temporary).await)
             }
             Self::Remove { principal, role } => write(&provider.remove(&principal, &role).await),

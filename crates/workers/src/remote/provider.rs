@@ -5,8 +5,12 @@ use std::{collections::BTreeSet, sync::Arc};
 use async_trait::async_trait;
 use model::{
     name::NetworkName,
-    resource::target::{SecretPolicy, Target},
+    resource::{
+        permissions::Permissions,
+        target::{SecretPolicy, Target},
+    },
     time::Time,
+    usage::{Right, Usage},
     watch::Session,
 };
 use serde::de::DeserializeOwned;
@@ -111,6 +115,22 @@ impl Provider for RemoteProvider {
         self.call(Operation::Rights(names.clone())).await
     }
 
+    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
+        self.call(Operation::RightToAllData(role.to_owned())).await
+    }
+
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        self.call(Operation::CheckPermissions(may.clone())).await
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        self.call(Operation::Granted(principal.to_owned())).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        self.call(Operation::Used(principal.to_owned())).await
+    }
+
     async fn probe(&self, login: &Login) -> Probe {
         self.call(Operation::Probe(login.into())).await.unwrap_or_else(Probe::Unknown)
     }
@@ -180,9 +200,9 @@ impl Provider for RemoteProvider {
     }
 
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
-        let Temporary { login, role, valid_until } = temporary;
-        let (login, role, valid_until) = (login.into(), role.clone(), *valid_until);
-        self.call(Operation::InstallTemporary { login, role, valid_until }).await
+        let Temporary { login, role, may, valid_until } = temporary;
+        let (login, role, may, valid_until) = (login.into(), role.clone(), may.clone(), *valid_until);
+        self.call(Operation::InstallTemporary { login, role, may, valid_until }).await
     }
 
     async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {

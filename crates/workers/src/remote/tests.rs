@@ -5,7 +5,11 @@ use std::sync::{Arc, Mutex};
 use futures::stream;
 use model::{
     process::attempt::FailureClass,
-    resource::target::{SecretPolicy, Target},
+    resource::{
+        permissions::Permissions,
+        target::{SecretPolicy, Target},
+    },
+    time::Time,
 };
 use secrecy::SecretString;
 use tokio::{net::TcpListener, sync::mpsc, time::Instant};
@@ -13,7 +17,7 @@ use tokio::{net::TcpListener, sync::mpsc, time::Instant};
 use super::*;
 use crate::{
     Effect, Login, RealTools, Tools, deadline, demo,
-    target::{InstallRequest, Probe, Provider, RetireRequest},
+    target::{InstallRequest, Probe, Provider, RetireRequest, Temporary},
 };
 
 struct Scene {
@@ -141,6 +145,45 @@ async fn a_call_holds_its_own_secrets_and_nothing_sealed() {
     let operation = serde_json::json!({"Probe": {"principal": "app", "material": {"password": "first"}}});
     let access = serde_json::json!({"password": "of-the-admin"});
     assert_eq!(sent, serde_json::json!({"target": null, "access": access, "operation": operation}));
+}
+
+#[tokio::test]
+async fn permissions_and_their_use_go_through_a_worker_as_they_are() {
+    struct Reader(Permissions);
+
+    #[async_trait]
+    impl Relay for Reader {
+        async fn call(&self, _: &NetworkName, call: Payload, changes: bool) -> Result<Payload, Fault> {
+            let operation = call::Call::read(&call)?.operation;
+            assert!(changes);
+            assert!(
+                matches!(operation, call::Operation::InstallTemporary { may: Some(may), .. } if may == self.0)
+            );
+            Ok(br#"{"Ok": "made"}"#.to_vec().into())
+        }
+    }
+
+    let scene = Scene::new().await;
+    scene.start_worker("dmz", "one").await;
+    let (local, remote) = (scene.provider(None), scene.provider(Some("dmz")));
+    let may = Permissions {
+        read: ["shop.orders".to_owned()].into(),
+        rows: [("shop.orders".to_owned(), [("region".to_owned(), "eu".to_owned())].into())].into(),
+        ..Permissions::default()
+    };
+    assert_eq!(remote.check_permissions(&may).await.unwrap(), local.check_permissions(&may).await.unwrap());
+    assert_eq!(remote.granted("app").await.unwrap(), local.granted("app").await.unwrap());
+    assert_eq!(remote.used("app").await.unwrap(), local.used("app").await.unwrap());
+    assert_eq!(remote.right_to_all_data("app").await, Ok(None));
+
+    let read = scene.provider_through(Arc::new(Reader(may.clone())), Some("dmz"));
+    let temporary = Temporary {
+        login: login("app", "first"),
+        role: "shop".into(),
+        may: Some(may),
+        valid_until: Time::MAX,
+    };
+    assert_eq!(read.install_temporary(&temporary).await.unwrap(), "made");
 }
 
 #[tokio::test]

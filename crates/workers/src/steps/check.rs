@@ -12,8 +12,8 @@ use super::Tools;
 use crate::{
     deadline::timeout,
     fault::Fault,
-    target::{Obstacle, Probe, Requirements, TEMPORARY_PREFIX},
-    task::{Check, Trial},
+    target::{Obstacle, Probe, Provider, Requirements, TEMPORARY_PREFIX},
+    task::{Check, TemplateAccess, Trial},
     thread_pool,
 };
 
@@ -74,6 +74,9 @@ pub async fn survey(
 
 async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<Obstacle>, Fault> {
     let provider = tools.provider(&check.target, check.access.as_ref())?;
+    if let Some(template) = &check.template {
+        return ask_about_template(&*provider, template).await;
+    }
     let wanted = Requirements {
         is_own_login: check.is_own_login,
         strategy: check.strategy.as_ref(),
@@ -98,6 +101,32 @@ async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<Obstacle>, Fault> {
         }
     }
     Ok(found)
+}
+
+async fn ask_about_template(
+    provider: &dyn Provider,
+    template: &TemplateAccess,
+) -> Result<Vec<Obstacle>, Fault> {
+    if let Some(may) = &template.may {
+        return provider.check_permissions(may).await;
+    }
+    // The role has to be there, as for break-glass.
+    let roles = std::slice::from_ref(&template.role);
+    let mut found =
+        provider.check(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;
+    if template.is_confined {
+        found.extend(too_wide(provider, &template.role).await?);
+    }
+    Ok(found)
+}
+
+/// Why an autonomous identity gets `role` only by an exception. Each lease asks again, because roles change at the target.
+pub(super) async fn too_wide(provider: &dyn Provider, role: &str) -> Result<Option<Obstacle>, Fault> {
+    Ok(provider.right_to_all_data(role).await?.map(|right| {
+        Obstacle::refused(format!(
+            "`{role}` reaches all data ({right}), and is for an autonomous identity: name the data in `may`, or declare an `exception` with owner, reason and end"
+        ))
+    }))
 }
 
 /// Tries one login, with `within` as the timeout. Returns the result and an explanation.

@@ -14,6 +14,7 @@ use crate::{
         envelope::Envelope,
         lease::Lease,
     },
+    resource::permissions::Permissions,
     sealed::Ciphertext,
     table::Row,
     time::{Span, Time},
@@ -31,7 +32,7 @@ pub struct Grant {
     /// Who asked, and the only one who is shown the secret.
     pub requester: String,
     pub target: TargetName,
-    /// The role at the target that the temporary user becomes a member of.
+    /// The role at the target that the temporary user becomes a member of, unless it has `may`.
     pub role: String,
     /// For how long, from approval.
     pub duration: Span,
@@ -64,6 +65,8 @@ pub struct Grant {
     pub lease: Option<Lease>,
     /// Who holds the login in shares, if nobody is shown it.
     pub envelope: Option<Box<Envelope>>,
+    /// What its template allowed when it was issued, in place of a role.
+    pub may: Option<Box<Permissions>>,
 }
 
 impl Row for Grant {
@@ -76,7 +79,8 @@ impl Row for Grant {
     }
 
     fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(2, &self.notes).with(2, &self.lease).with(3, &self.envelope)
+        let second = AddedFields::default().with(2, &self.notes).with(2, &self.lease);
+        second.with(3, &self.envelope).with(3, &self.may)
     }
 }
 
@@ -143,6 +147,7 @@ impl Grant {
             notes: Vec::new(),
             lease: None,
             envelope: None,
+            may: None,
         }
     }
 

@@ -3,18 +3,21 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{FieldError, resource::Kind, v1};
+use futures::{StreamExt as _, stream};
 use model::{
     State,
     command::{CheckedLogin, CheckedStores, RecordLoginChecks},
     level::Level,
-    name::CredentialName,
+    name::{CredentialName, TemplateName},
     process::attempt::Liveness,
     refusal::Code,
 };
+use tokio::time::Instant;
 use workers::{
     Fault,
     steps::{RepairMode, StoreLook},
     target::{Obstacle, Place, Weight},
+    task::Check,
 };
 
 use super::resource;
@@ -29,6 +32,8 @@ use crate::{
 
 /// Time limit for one target.
 const TIMEOUT: Duration = Duration::from_secs(9);
+/// Most templates that a target is asked about at the same time.
+const TEMPLATES_AT_ONCE: usize = 4;
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
 pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::CheckResponse, CallError> {
@@ -68,9 +73,10 @@ pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
             Ok(())
         }
     };
-    let (places, watched, checked, in_stores) = tokio::join!(
+    let (places, watched, of_templates, checked, in_stores) = tokio::join!(
         places,
         watch,
+        check_templates(call, &state, kind, &asked),
         workers::check(asked.clone(), tools(), TIMEOUT),
         look_at_stores(call, &state, kind, name)
     );
@@ -81,12 +87,42 @@ pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
             let unseen = watched
                 .err()
                 .map(|why| Obstacle::notice(format!("its sessions and rights are not watched: {why}")));
-            obstacles.iter().chain(&unseen).map(to_wire).collect()
+            let of_templates = of_templates.into_iter().filter(|(_, it)| !obstacles.contains(it));
+            let of_templates = of_templates.map(|(name, it)| v1::Obstacle {
+                what: format!("template `{name}`: {}", it.what),
+                ..to_wire(&it)
+            });
+            obstacles.iter().chain(&unseen).map(to_wire).chain(of_templates).collect()
         }
         Err(fault) => vec![unreachable(&fault)],
     };
     obstacles.extend(in_stores.wrong.iter().map(to_wire));
     Ok(v1::CheckResponse { obstacles, places: places.iter().map(place).collect() })
+}
+
+/// Finds what keeps a target from giving leases their `may`, and roles that are too wide for autonomous identities.
+async fn check_templates(
+    call: &Call,
+    state: &State,
+    kind: Kind,
+    asked: &Check,
+) -> Vec<(TemplateName, Obstacle)> {
+    let until = Instant::now() + TIMEOUT;
+    let there =
+        state.templates().values().filter(|row| kind == Kind::Target && row.target == asked.target.name);
+    let all = there.map(|row| (row.name.clone(), task::template_access(state, row)));
+    let questions = all.filter(|(_, it)| it.may.is_some() || it.is_confined).map(|(name, it)| async move {
+        let within = until.saturating_duration_since(Instant::now());
+        let check = Check { template: Some(it), ..asked.clone() };
+        let found = match within.is_zero() {
+            true => Err(Fault::unreachable("the time was over")),
+            false => workers::check(check, Arc::clone(&call.context.tools), within).await,
+        };
+        let found = found.unwrap_or_else(|it| vec![Obstacle::notice(format!("not checked: {}", it.message))]);
+        found.into_iter().map(|it| (name.clone(), it)).collect::<Vec<_>>()
+    });
+    let questions: Vec<_> = questions.collect();
+    stream::iter(questions).buffered(TEMPLATES_AT_ONCE).concat().await
 }
 
 /// Finds problems in a credential's stores.

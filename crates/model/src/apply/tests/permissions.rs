@@ -1,0 +1,205 @@
+//! Templates that name data: their form, their breadth, and what follows when they change.
+
+use super::{
+    Machine,
+    findings::found,
+    lease::{ask, issue, lease, machine, make, template},
+    machine::{identity, target},
+    name,
+};
+use crate::{
+    caps,
+    command::{
+        CloseFinding, Command, IssueLease, PutIdentity, PutLeaseTemplate, PutPolicy, PutTarget, RemovePolicy,
+    },
+    finding::Kind,
+    level::Level,
+    name::{FindingId, GrantId},
+    process::grant::Grant,
+    refusal::Code,
+    resource::{credential::Exception, identity::Autonomy, permissions::Permissions},
+    time::Span,
+};
+
+#[test]
+fn what_would_not_limit_as_it_says_is_refused() {
+    let mut machine = machine();
+    machine.ok(PutTarget { provider: "redis".into(), ..target("cache") });
+    let many: Vec<String> = (0..=caps::MAY_OBJECTS).map(|n| format!("shop.t{n}")).collect();
+    let long = (0..20).map(|n| format!("shop.{n}{}", "x".repeat(240))).collect();
+    for (at, may, says) in [
+        ("db", Permissions::default(), "names nothing"),
+        ("db", reads(&["orders"]), "`orders` is not of the form"),
+        ("db", reads(&["shop."]), "is not of the form"),
+        ("db", reads(&["shop.a\nb"]), "line break"),
+        ("db", Permissions { read: many.into_iter().collect(), ..reads(&[]) }, "65 entries"),
+        ("db", Permissions { read: long, ..reads(&[]) }, "more than 4096"),
+        ("db", columns(reads(&["shop.items"]), &["id"]), "neither in `read` nor in `write`"),
+        ("db", columns(reads(&["shop.orders"]), &[]), "names no column"),
+        ("db", rows(reads(&["shop.orders", "shop.*"]), "eu"), "beside `shop.*`"),
+        ("cache", reads(&["a:* +@all"]), "has a blank"),
+        ("cache", rows(reads(&["shop.orders"]), "eu"), "is for tables"),
+    ] {
+        let refusal = machine.send("ann", PutLeaseTemplate { target: name(at), ..with(may) }).unwrap_err();
+        assert!(refusal.message.contains(says), "{says}: {refusal}");
+    }
+    let twin = PutLeaseTemplate { name: name("twin"), ..with(reads(&["shop.orders"])) };
+    machine.refused(Code::TakenByAnother, twin);
+}
+
+#[test]
+fn may_waits_until_every_node_knows_it() {
+    assert_eq!(Command::from(template()).level(), Level::SECOND);
+    assert_eq!(Command::from(with(reads(&["shop.orders"]))).level(), Level::THIRD);
+}
+
+#[test]
+fn more_than_one_action_on_one_data_set_needs_an_exception_and_ends_with_it() {
+    let both = Permissions { write: ["shop.items".to_owned()].into(), ..reads(&["shop.orders"]) };
+    for (at, may, is_wide) in [
+        ("db", reads(&["shop.orders", "shop.items"]), false),
+        ("db", reads(&["shop.orders", "hr.people"]), true),
+        ("db", reads(&["shop.*"]), true),
+        ("db", both, true),
+        ("cache", reads(&["cart:*", "cart:eu:?"]), false),
+        ("cache", reads(&["cart:*", "session:*"]), true),
+        ("cache", reads(&["cart*"]), true),
+        ("cache", reads(&["[a-z]:1"]), true),
+    ] {
+        let mut machine = machine();
+        machine.ok(PutTarget { provider: "redis".into(), ..target("cache") });
+        let put = PutLeaseTemplate { target: name(at), ..with(may.clone()) };
+        let wanted = IssueLease { target: name(at), ..issue("t") };
+        let refusal = machine.send("ann", put.clone()).err().map(|it| it.code);
+        assert_eq!(refusal, is_wide.then_some(Code::ExceptionRequired), "{may}");
+        let ends = machine.now.plus(Span::minutes(5));
+        machine.ok(PutLeaseTemplate { exception: Some(exception(&machine)), ..put });
+        let id = ask(&mut machine, wanted.clone());
+        assert_eq!(lease(&machine, id).may.as_deref(), Some(&may));
+        assert_eq!(lease(&machine, id).expires == Some(ends), is_wide, "{may}");
+        machine.wait_until(ends);
+        let refusal = machine.send("report", wanted).err().map(|it| it.code);
+        assert_eq!(refusal, is_wide.then_some(Code::NotLeased), "{may}");
+    }
+}
+
+#[test]
+fn a_wider_template_is_found_and_a_narrower_one_ends_the_leases_that_have_more() {
+    let orders = || reads(&["shop.orders"]);
+    for (narrow, wide, gained) in [
+        (orders(), reads(&["shop.orders", "shop.items"]), "read shop.items"),
+        (orders(), reads(&["shop.*"]), "read shop.*"),
+        (columns(orders(), &["id"]), columns(orders(), &["id", "card"]), "more columns of shop.orders"),
+        (columns(orders(), &["id"]), orders(), "more columns of shop.orders"),
+        (rows(orders(), "eu"), orders(), "other rows of shop.orders"),
+    ] {
+        let mut machine = machine();
+        let exception = Some(exception(&machine));
+        let put = |may: &Permissions| PutLeaseTemplate { exception: exception.clone(), ..with(may.clone()) };
+        let by_role = ask(&mut machine, issue("t"));
+        machine.ok(put(&narrow));
+        assert!(lease(&machine, by_role).ended.is_some());
+        machine.ok(CloseFinding { id: FindingId(1), reason: "seen".into() });
+        let less = ask(&mut machine, issue("t"));
+        machine.ok(put(&wide));
+        let text = format!(
+            "alice lets template `read-db` lease more at `db`: {gained} (before: {narrow}; after: {wide})"
+        );
+        assert_eq!(grown(&machine), [text]);
+        machine.ok(CloseFinding { id: FindingId(2), reason: "seen".into() });
+        let more = ask(&mut machine, issue("t"));
+        machine.ok(put(&narrow));
+        assert!(grown(&machine).is_empty());
+        assert_eq!([less, more].map(|id| lease(&machine, id).ended.is_some()), [false, true], "{wide}");
+    }
+}
+
+#[test]
+fn the_login_of_a_lease_is_watched_in_place_of_a_role() {
+    let mut machine = machine();
+    machine.ok(PutTarget { break_glass_roles: Vec::new(), ..target("db") });
+    machine.ok(with(reads(&["shop.orders"])));
+    assert!(machine.state.watched_at(&name("db")).is_empty());
+    let id = ask(&mut machine, issue("t"));
+    make(&mut machine, id);
+    assert_eq!(machine.state.watched_at(&name("db")), ["revolve_bg_1_x".to_owned()].into());
+}
+
+#[test]
+fn an_identity_that_becomes_autonomous_loses_what_is_not_for_such() {
+    let mut machine = machine();
+    let before = ask(&mut machine, issue("t"));
+    assert!(!machine.state.is_lease_confined(&lease(&machine, before)));
+    machine.ok(PutIdentity { autonomy: Autonomy::Autonomous, ..identity("report") });
+    assert!(machine.state.is_lease_confined(&lease(&machine, before)));
+
+    machine.ok(PutLeaseTemplate { exception: Some(exception(&machine)), ..template() });
+    let excused = ask(&mut machine, issue("t"));
+    assert!(!machine.state.is_lease_confined(&lease(&machine, excused)));
+    assert_eq!(lease(&machine, excused).expires, Some(exception(&machine).ends));
+    machine.ok(PutLeaseTemplate { max_ttl: Span::minutes(15), ..template() });
+    assert!(lease(&machine, excused).ended.is_some(), "the exception was withdrawn");
+
+    machine.ok(identity("report"));
+    assert!(grown(&machine).iter().any(|it| it.ends_with("(before: autonomous; after: scripted)")));
+    machine.ok(PutLeaseTemplate { autonomy: Autonomy::Scripted, ..template() });
+    machine.ok(PutIdentity { autonomy: Autonomy::SemiAutonomous, ..identity("report") });
+    machine.refused(Code::NotLeased, issue("t"));
+}
+
+#[test]
+fn a_policy_that_may_allow_more_is_found() {
+    const FORBID: &str = "forbid (principal, action, resource) when { context.hour < 6 };";
+    const PERMIT: &str = "permit (principal, action, resource);";
+    let policy = |called: &str, text: &str| PutPolicy { name: name(called), text: text.into() };
+    let mut machine = machine();
+    machine.ok(policy("night", PERMIT));
+    machine.ok(policy("night", &format!("{PERMIT}\n{FORBID}")));
+    machine.ok(policy("other", FORBID));
+    assert!(grown(&machine).is_empty());
+    let laxer = FORBID.replace('6', "4");
+    machine.ok(policy("night", &format!("{PERMIT}\n{laxer}")));
+    machine.ok(policy("everybody", PERMIT));
+    machine.ok(RemovePolicy { name: name("other") });
+    let texts = grown(&machine);
+    assert_eq!(texts.len(), 3, "{texts:?}");
+    assert!(
+        texts.iter().any(|it| it.ends_with(&format!("before: `{FORBID}`; after: `{laxer}`)"))),
+        "{texts:?}"
+    );
+}
+
+/// A template and a grant with every field of `may`.
+pub(super) fn write_golden_rows(machine: &mut Machine) {
+    let read = rows(columns(reads(&["shop.orders"]), &["id"]), "eu");
+    let may = Permissions { write: ["shop.items".to_owned()].into(), ..read };
+    let grant = Grant { id: GrantId(9), may: Some(Box::new(may.clone())), ..lease(machine, GrantId(1)) };
+    machine.state.grants.put(grant.id, grant);
+    machine.state.templates.put(name("shop"), PutLeaseTemplate { name: name("shop"), ..with(may) });
+}
+
+fn reads(objects: &[&str]) -> Permissions {
+    Permissions { read: objects.iter().map(|it| (*it).to_owned()).collect(), ..Permissions::default() }
+}
+
+fn columns(may: Permissions, names: &[&str]) -> Permissions {
+    let names = names.iter().map(|it| (*it).to_owned()).collect();
+    Permissions { columns: [("shop.orders".to_owned(), names)].into(), ..may }
+}
+
+fn rows(may: Permissions, region: &str) -> Permissions {
+    let values = [("region".to_owned(), region.to_owned())].into();
+    Permissions { rows: [("shop.orders".to_owned(), values)].into(), ..may }
+}
+
+fn with(may: Permissions) -> PutLeaseTemplate {
+    PutLeaseTemplate { may: Some(may), ..template() }
+}
+
+fn exception(machine: &Machine) -> Exception {
+    Exception { owner: "ann".into(), reason: "moves data".into(), ends: machine.now.plus(Span::minutes(5)) }
+}
+
+fn grown(machine: &Machine) -> Vec<String> {
+    found(machine, Kind::PrivilegeGrown).into_iter().map(|it| it.text).collect()
+}

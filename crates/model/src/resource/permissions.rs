@@ -1,0 +1,202 @@
+//! What the login of a lease may do, when its template names data instead of a role.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    apply::{check, refuse},
+    caps,
+    refusal::{Code, Refusal},
+    resource::target::Target,
+    usage::{Action, Right},
+};
+
+/// What makes a pattern of a name.
+const WILDCARDS: [char; 4] = ['*', '?', '[', '\\'];
+
+/// Objects are `schema.table` at PostgreSQL, `database.table` at MySQL and MariaDB, and key patterns at Redis.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permissions {
+    pub read: BTreeSet<String>,
+    /// Insert, update and delete. It does not include reading.
+    pub write: BTreeSet<String>,
+    /// The only columns of these tables that the login has.
+    pub columns: BTreeMap<String, BTreeSet<String>>,
+    /// The only rows of these tables that the login has: those in which each named column has its value.
+    pub rows: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+/// How a target names its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Naming {
+    /// The data set is the schema or database.
+    Tables,
+    /// The data set is the prefix before the first `:`.
+    KeyPatterns,
+}
+
+impl Naming {
+    #[must_use]
+    pub fn at(target: &Target) -> Self {
+        if target.provider == "redis" { Self::KeyPatterns } else { Self::Tables }
+    }
+
+    fn data_set(self, object: &str) -> &str {
+        let separator = if self == Self::Tables { '.' } else { ':' };
+        object.split_once(separator).map_or(object, |(set, _)| set)
+    }
+}
+
+impl Permissions {
+    #[must_use]
+    pub fn rights(&self) -> BTreeSet<Right> {
+        let read = self.read.iter().map(|object| Right::new(Action::Read, object));
+        read.chain(self.write.iter().map(|object| Right::new(Action::Write, object))).collect()
+    }
+
+    /// Why it is more than one action on one data set, if it is.
+    #[must_use]
+    pub fn why_wide(&self, naming: Naming) -> Option<String> {
+        if !self.read.is_empty() && !self.write.is_empty() {
+            return Some("both reads and writes".to_owned());
+        }
+        let is_open = |object: &&String| match naming {
+            Naming::Tables => object.contains(WILDCARDS),
+            Naming::KeyPatterns => naming.data_set(object).contains(WILDCARDS),
+        };
+        if let Some(object) = self.objects().find(is_open) {
+            let place = if naming == Naming::Tables { "" } else { " before its first `:`" };
+            return Some(format!("has a wildcard in `{object}`{place}"));
+        }
+        let mut sets = self.objects().map(|object| naming.data_set(object));
+        let first = sets.next()?;
+        sets.find(|set| *set != first).map(|other| format!("spans the data sets `{first}` and `{other}`"))
+    }
+
+    /// What it allows and `other` may not, in words. A pattern is within another only if that is the same, or its prefix and `*`.
+    #[must_use]
+    pub fn beyond(&self, other: &Self) -> Vec<String> {
+        let mut more = Vec::new();
+        for (action, own, others) in [("read", &self.read, &other.read), ("write", &self.write, &other.write)]
+        {
+            let new = own.iter().filter(|object| !others.iter().any(|pattern| covers(pattern, object)));
+            more.extend(new.map(|object| format!("{action} {object}")));
+        }
+        let has = |table: &str| self.objects().any(|object| object == table);
+        for (table, allowed) in other.columns.iter().filter(|(table, _)| has(table)) {
+            if !self.columns.get(table).is_some_and(|own| own.is_subset(allowed)) {
+                more.push(format!("more columns of {table}"));
+            }
+        }
+        for (table, needed) in other.rows.iter().filter(|(table, _)| has(table)) {
+            let own = self.rows.get(table);
+            if !needed.iter().all(|(column, value)| own.and_then(|own| own.get(column)) == Some(value)) {
+                more.push(format!("other rows of {table}"));
+            }
+        }
+        more
+    }
+
+    /// Checks its form. Whether the objects exist, and may be handed out, only the target can tell.
+    pub(crate) fn check(&self, naming: Naming) -> Result<(), Refusal> {
+        if self.objects().next().is_none() {
+            return refuse(Code::TextRequired, "`may` names nothing to `read` or `write`");
+        }
+        for (field, objects) in [("may.read", &self.read), ("may.write", &self.write)] {
+            check::count(field, objects.len(), caps::MAY_OBJECTS)?;
+            objects.iter().try_for_each(|object| check_object(field, object, naming))?;
+        }
+        for (table, columns) in &self.columns {
+            self.check_limit("may.columns", table, columns.iter(), naming)?;
+        }
+        for (table, values) in &self.rows {
+            self.check_limit("may.rows", table, values.keys(), naming)?;
+            values.values().try_for_each(|value| check::at_most("may.rows", value, caps::MAY_NAME_BYTES))?;
+        }
+        check::at_most("may", &self.to_string(), caps::MAY_BYTES)
+    }
+
+    /// Checks that `columns` or `rows` really limit `table`.
+    fn check_limit<'a>(
+        &self,
+        field: &str,
+        table: &str,
+        mut columns: impl ExactSizeIterator<Item = &'a String>,
+        naming: Naming,
+    ) -> Result<(), Refusal> {
+        check_name(field, table)?;
+        let wider = self.objects().find(|object| object.contains(WILDCARDS) && may_match(object, table));
+        let problem = if naming == Naming::KeyPatterns {
+            "is for tables, and the target has keys: narrow the patterns instead".to_owned()
+        } else if let Some(wider) = wider {
+            format!("cannot limit `{table}` beside `{wider}`: name each table")
+        } else if !self.objects().any(|object| object == table) {
+            format!("names `{table}`, which is neither in `read` nor in `write`")
+        } else if columns.len() == 0 {
+            format!("names no column of `{table}`")
+        } else {
+            return columns.try_for_each(|column| check_name(field, column));
+        };
+        refuse(Code::InvalidRequest, format!("`{field}` {problem}"))
+    }
+
+    fn objects(&self) -> impl Iterator<Item = &String> {
+        self.read.iter().chain(&self.write)
+    }
+}
+
+impl fmt::Display for Permissions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |names: &BTreeSet<String>| names.iter().map(String::as_str).collect::<Vec<_>>().join(" ");
+        let actions = [("read", &self.read), ("write", &self.write)].into_iter();
+        let actions = actions.filter(|(_, objects)| !objects.is_empty());
+        let mut parts: Vec<_> =
+            actions.map(|(action, objects)| format!("{action} {}", list(objects))).collect();
+        parts.extend(
+            self.columns.iter().map(|(table, columns)| format!("columns {} of {table}", list(columns))),
+        );
+        for (table, values) in &self.rows {
+            let values: Vec<_> =
+                values.iter().map(|(column, value)| format!("{column} = {value:?}")).collect();
+            parts.push(format!("rows of {table} with {}", values.join(" and ")));
+        }
+        f.write_str(&parts.join(", "))
+    }
+}
+
+fn covers(pattern: &str, object: &str) -> bool {
+    let prefix = pattern.strip_suffix('*').filter(|prefix| !prefix.contains(WILDCARDS));
+    pattern == object || prefix.is_some_and(|prefix| object.starts_with(prefix))
+}
+
+fn may_match(pattern: &str, object: &str) -> bool {
+    pattern.split(WILDCARDS).next().is_some_and(|prefix| object.starts_with(prefix))
+}
+
+fn check_object(field: &str, object: &str, naming: Naming) -> Result<(), Refusal> {
+    check_name(field, object)?;
+    let parts: Vec<&str> = object.split('.').collect();
+    let problem = match naming {
+        Naming::Tables if parts.len() != 2 || parts.contains(&"") => {
+            "is not of the form `schema.table` or `database.table`"
+        }
+        Naming::KeyPatterns if object.contains(char::is_whitespace) => {
+            "has a blank, which no key pattern can have"
+        }
+        Naming::Tables | Naming::KeyPatterns => return Ok(()),
+    };
+    refuse(Code::InvalidRequest, format!("`{field}`: `{object}` {problem}"))
+}
+
+fn check_name(field: &str, name: &str) -> Result<(), Refusal> {
+    check::at_most(field, name, caps::MAY_NAME_BYTES)?;
+    if name.trim().is_empty() || name.trim() != name || name.contains(char::is_control) {
+        let message = format!("`{field}`: {name:?} is empty, or has a line break, a tab or blanks around it");
+        return refuse(Code::InvalidRequest, message);
+    }
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! One system, one data set, one action: what is wider needs an exception, and ends with it.
+
+use super::LeaseTemplate;
+use crate::{
+    State,
+    apply::refuse,
+    level::Level,
+    name::IdentityName,
+    process::grant::Grant,
+    refusal::{Code, Refusal},
+    resource::{
+        identity::{Autonomy, Identity},
+        permissions::Naming,
+    },
+    time::Time,
+};
+
+impl LeaseTemplate {
+    pub(super) fn check_narrow(&self, naming: Naming) -> Result<(), Refusal> {
+        let why = self.may.as_ref().and_then(|may| may.why_wide(naming)).filter(|_| self.exception.is_none());
+        why.map_or(Ok(()), |why| {
+            let message = format!(
+                "`may` {why}: declare a template for each action on one data set, or an `exception` with owner, reason and end"
+            );
+            refuse(Code::ExceptionRequired, message)
+        })
+    }
+}
+
+impl State {
+    /// Whether the role of `template` must not reach all data when `identity` leases it. Only the target knows if it does.
+    #[must_use]
+    pub fn is_confined(&self, template: &LeaseTemplate, identity: &IdentityName) -> bool {
+        template.may.is_none() && !template.is_excused(self.now()) && self.is_autonomous(identity)
+    }
+
+    /// The same for a lease, by the template that it was issued by.
+    #[must_use]
+    pub fn is_lease_confined(&self, grant: &Grant) -> bool {
+        grant.lease.as_ref().is_some_and(|lease| {
+            let template = self.templates.get(&lease.template).filter(|row| row.role == grant.role);
+            let is_excused = template.is_some_and(|row| row.is_excused(self.now()));
+            grant.may.is_none() && !is_excused && self.is_autonomous(&lease.identity)
+        })
+    }
+
+    /// The latest end of a lease that `identity` gets by `template` now; otherwise why it gets none.
+    pub(crate) fn offered_until(
+        &self,
+        template: &LeaseTemplate,
+        identity: &Identity,
+    ) -> Result<Time, Refusal> {
+        if self.level() < Level::THIRD {
+            return Ok(Time::MAX);
+        }
+        // The identity may have become more autonomous since the template was declared.
+        template.check_autonomy(identity)?;
+        let naming = Naming::at(self.known_target(&template.target)?);
+        let ends = template.exception.as_ref().map(|it| it.ends).filter(|ends| *ends > self.now());
+        match (template.may.as_ref().map(|may| may.why_wide(naming)), ends) {
+            (Some(Some(why)), None) => {
+                let message = format!(
+                    "the exception of template `{}` has ended, and its `may` {why}: narrow it, or declare another `exception`",
+                    template.name
+                );
+                refuse(Code::NotLeased, message)
+            }
+            (Some(Some(_)), Some(ends)) => Ok(ends),
+            (None, Some(ends)) if identity.autonomy == Autonomy::Autonomous => Ok(ends),
+            (Some(None) | None, _) => Ok(Time::MAX),
+        }
+    }
+
+    fn is_autonomous(&self, identity: &IdentityName) -> bool {
+        self.identities.get(identity).is_some_and(|row| row.autonomy == Autonomy::Autonomous)
+    }
+}
