@@ -67,6 +67,24 @@ impl Postgres {
         postgres
     }
 
+    /// Restarts the server with `pg_stat_statements`, created in the database `postgres`. Later standbys have it too.
+    ///
+    /// # Panics
+    ///
+    /// As [`Postgres::start`].
+    pub async fn with_statistics(mut self) -> Self {
+        let admin = self.admin().await;
+        for statement in [
+            "CREATE EXTENSION pg_stat_statements",
+            "ALTER SYSTEM SET shared_preload_libraries = pg_stat_statements",
+        ] {
+            admin.batch_execute(statement).await.expect("PostgreSQL comes with the extension");
+        }
+        self.stop().await;
+        self.start_again().await;
+        self
+    }
+
     /// Starts a standby of this server, which follows as the superuser.
     ///
     /// # Panics

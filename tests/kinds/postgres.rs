@@ -1,5 +1,9 @@
 //! PostgreSQL with two users in turn.
 
+mod may;
+mod shop;
+mod used;
+
 use std::net::SocketAddr;
 
 use async_trait::async_trait;

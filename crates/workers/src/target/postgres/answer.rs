@@ -115,6 +115,27 @@ pub fn is_locked(error: &Error) -> bool {
     error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE)
 }
 
+/// Whether another transaction changed the same row of the catalogue at the same time.
+pub fn is_conflict(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|answer| {
+        *answer.code() == SqlState::T_R_DEADLOCK_DETECTED
+            || answer.routine().is_some_and(|it| it.starts_with(CONCURRENT))
+    })
+}
+
+/// Whether a value cannot be of a column's type, or the type has no `=`.
+pub fn is_unfit_value(error: &Error) -> bool {
+    error.code().is_some_and(|code| code.code().starts_with("22") || *code == SqlState::UNDEFINED_FUNCTION)
+}
+
+pub fn is_denied(error: &Error) -> bool {
+    error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE)
+}
+
+pub fn has_dependents(error: &Error) -> bool {
+    error.code() == Some(&SqlState::DEPENDENT_OBJECTS_STILL_EXIST)
+}
+
 /// Whether a server has answered, or at least shown a certificate: then its other addresses are not asked.
 pub fn is_from_server(error: &Error) -> bool {
     error.as_db_error().is_some() || is_untrusted(error)

@@ -5,15 +5,25 @@
 //! What the administrative user needs is in docs/guides/postgres.md; [`Provider::preflight`] names what is missing.
 
 mod answer;
+mod catalog;
+mod counters;
+mod grants;
+mod label;
 mod outlook;
+mod permissions;
 mod preflight;
+mod public;
 mod roles;
 mod servers;
 mod session;
 mod session_cache;
 mod settings;
+pub(crate) mod statement;
 mod survey;
+mod temporary;
+mod tokens;
 mod usage;
+mod used;
 mod verifier;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -23,9 +33,11 @@ use model::{
     process::attempt::FailureClass,
     resource::{
         credential::Strategy,
+        permissions::Permissions,
         target::{SecretPolicy, Target},
     },
     time::Time,
+    usage::{Right, Usage},
 };
 
 use tokio::sync::Mutex;
@@ -280,6 +292,29 @@ impl Provider for Server {
         survey::rights(&*self.administer().await?, names).await
     }
 
+    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
+        const QUERY: &str = "SELECT wide.rolname::text FROM pg_roles AS wide, pg_roles AS lent \
+            WHERE lent.rolname = $1 AND pg_has_role(lent.oid, wide.oid, 'MEMBER') \
+                AND (wide.rolsuper OR wide.rolname IN ('pg_read_all_data', 'pg_write_all_data')) ORDER BY 1 LIMIT 1";
+        let row = self.administer().await?.query_opt(QUERY, &[&role]).await;
+        Ok(row.map_err(|error| answer::unsent(&error))?.map(|row| row.get(0)))
+    }
+
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        let client = self.administer().await?;
+        let mut found = self.plan(&client, may).await?.obstacles;
+        found.extend(counters::Extension::find(&client).await?.advice.map(Obstacle::notice));
+        Ok(found)
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        catalog::granted(&*self.administer().await?, principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        self.find_used(principal).await
+    }
+
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         const QUERY: &str = "SELECT rolname::text FROM pg_roles \
             WHERE rolcanlogin AND rolname <> current_user AND rolname !~ '^pg_' ORDER BY 1";
@@ -392,15 +427,14 @@ impl Provider for Server {
     }
 
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
-        let client = self.administer().await?;
-        let admin = preflight::admin(&client).await?;
-        obstacle::pass(&preflight::of_lent(&client, &admin, &temporary.role).await?)?;
-        roles::install_temporary(&client, temporary, self.connector.settings().password_form).await
+        match &temporary.may {
+            Some(may) => self.install_with(temporary, may).await,
+            None => self.install_member(temporary).await,
+        }
     }
 
     async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {
-        let client = self.administer().await?;
-        roles::remove(&client, &self.connector, &self.admin, principal, role).await
+        self.remove_temporary(principal, role).await
     }
 }
 

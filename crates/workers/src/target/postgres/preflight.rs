@@ -255,21 +255,29 @@ pub async fn of_lent(client: &Client, admin: &Admin, name: &str) -> Result<Vec<O
             "`{name}` reaches every table{how}, the password hashes of all logins among them: the role of one application does not"
         ))
     }));
-    if admin.superuser {
-        return Ok(found);
+    found.extend(of_temporary(admin, "break-glass"));
+    if !admin.superuser && admin.server >= ADMIN_OPTION_SINCE && !role.administered {
+        let (own, other) = (escape_identifier(&admin.name), escape_identifier(name));
+        let what = format!("`{}` may not hand out `{name}`", admin.name);
+        found.push(Obstacle::missing(what, format!("GRANT {other} TO {own} WITH ADMIN OPTION")));
     }
-    let (own, other) = (escape_identifier(&admin.name), escape_identifier(name));
-    let mut lacks = |is_so: bool, what: &str, mend: String| {
-        if is_so {
-            found.push(Obstacle::missing(format!("`{}` may not {what}", admin.name), mend));
-        }
-    };
-    let is_foreign = admin.server >= ADMIN_OPTION_SINCE && !role.administered;
-    lacks(!admin.create_role, "make the roles of break-glass", format!("ALTER ROLE {own} CREATEROLE"));
-    lacks(is_foreign, &format!("hand out `{name}`"), format!("GRANT {other} TO {own} WITH ADMIN OPTION"));
-    lacks(!admin.signal, "end the sessions of break-glass", format!("GRANT pg_signal_backend TO {own}"));
-    lacks(!admin.stats, "see the sessions of break-glass", format!("GRANT pg_read_all_stats TO {own}"));
     Ok(found)
+}
+
+/// What keeps the administrative user from making and ending the temporary roles of `purpose`.
+pub fn of_temporary(admin: &Admin, purpose: &str) -> Vec<Obstacle> {
+    let own = escape_identifier(&admin.name);
+    let needs = [
+        (admin.create_role, "make the roles", format!("ALTER ROLE {own} CREATEROLE")),
+        (admin.signal, "end the sessions", format!("GRANT pg_signal_backend TO {own}")),
+        (admin.stats, "see the sessions", format!("GRANT pg_read_all_stats TO {own}")),
+    ];
+    let unmet = needs.into_iter().filter(|(is_met, ..)| !is_met && !admin.superuser);
+    unmet
+        .map(|(_, what, mend)| {
+            Obstacle::missing(format!("`{}` may not {what} of {purpose}", admin.name), mend)
+        })
+        .collect()
 }
 
 /// Whether a role is refused for break-glass by its name alone, and why.

@@ -10,17 +10,9 @@ use postgres_protocol::{
 use tokio_postgres::Client;
 use zeroize::Zeroizing;
 
-use super::{answer, check_role, session::Connector, settings::PasswordForm, verifier};
-use crate::{
-    fault::Fault,
-    secret::Login,
-    target::{TEMPORARY_PREFIX, Temporary},
-};
+use super::{answer, check_role, settings::PasswordForm, verifier};
+use crate::{fault::Fault, secret::Login};
 
-/// Sessions a temporary user may have at once.
-const TEMPORARY_CONNECTIONS: u8 = 8;
-/// Most leftover objects of a temporary user to list.
-const LEFT_SHOWN: usize = 20;
 /// Polling interval while sessions terminate.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// Consecutive polls that must find no session: a new one is listed slightly after it authenticates.
@@ -149,145 +141,9 @@ pub async fn sever(client: &Client, username: &str) -> Result<u64, Fault> {
     Ok(u64::try_from(seen.len()).unwrap_or(u64::MAX))
 }
 
-/// Makes a temporary role, or brings one that exists to the same state.
-pub async fn install_temporary(
-    client: &Client,
-    temporary: &Temporary,
-    form: PasswordForm,
-) -> Result<String, Fault> {
-    let username = &temporary.login.principal;
-    let user = temporary_role(username)?;
-    let role = role(&temporary.role)?;
-    let verb = if exists(client, username).await? { "ALTER" } else { "CREATE" };
-    let (password, _) = stored(client, &temporary.login, form).await?;
-    // Several statements in one query are one transaction.
-    let statement = Zeroizing::new(format!(
-        "{verb} ROLE {user} LOGIN PASSWORD {password} VALID UNTIL {until} CONNECTION LIMIT {TEMPORARY_CONNECTIONS}; \
-         GRANT {role} TO {user}",
-        password = *password,
-        until = escape_literal(&temporary.valid_until.to_string()),
-    ));
-    client.batch_execute(&statement).await.map_err(|error| {
-        if answer::is_unknown_role(&error) {
-            return Fault::rejected(format!("role `{}` does not exist", temporary.role));
-        }
-        answer::sent(&error)
-    })?;
-    Ok(format!("`{username}` is a member of `{}` until {}", temporary.role, temporary.valid_until))
-}
-
-/// Drops a temporary role and reports what it left. Its objects in every database go to `heir`, the granted role, so they
-/// keep working for that role's members and never run with admin rights.
-pub async fn remove(
-    client: &Client,
-    connector: &Connector,
-    admin: &Login,
-    username: &str,
-    heir: &str,
-) -> Result<String, Fault> {
-    let user = temporary_role(username)?;
-    if !exists(client, username).await? {
-        return Ok(format!("there is no role `{username}`"));
-    }
-    let (superuser, may_give) = standing(client, heir).await?;
-    if !superuser {
-        // Giving away what it owns takes membership; it goes with the role.
-        send(client, &format!("GRANT {user} TO CURRENT_USER")).await?;
-    }
-    let heir_name = role(heir)?;
-    // Reassigning to a role needs membership too. It lasts only for this transaction, so nobody sees it.
-    let (join, leave) = if superuser || may_give {
-        (String::new(), String::new())
-    } else {
-        (format!("GRANT {heir_name} TO CURRENT_USER; "), format!("; REVOKE {heir_name} FROM CURRENT_USER"))
-    };
-    let mut left = Vec::new();
-    for database in databases_with_traces(client, username).await? {
-        let within = |fault: Fault| fault.within(&format!("database `{database}`"));
-        let there = connector.administer(admin, Some(&database)).await?;
-        left.extend(owned(&there, username).await.map_err(within)?);
-        let close = closing_functions(&there, username).await.map_err(within)?;
-        let statement =
-            format!("{close}{join}REASSIGN OWNED BY {user} TO {heir_name}; DROP OWNED BY {user}{leave}");
-        send(&there, &statement).await.map_err(within)?;
-    }
-    send(client, &format!("DROP ROLE IF EXISTS {user}")).await?;
-    if left.is_empty() {
-        return Ok(format!("`{username}` is removed; it owned nothing"));
-    }
-    let more = left.len().saturating_sub(LEFT_SHOWN);
-    left.truncate(LEFT_SHOWN);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    Ok(format!("`{username}` is removed; `{heir}` owns what it made: {}{more}", left.join(", ")))
-}
-
-/// What a role owns in this database, in the server's words.
-async fn owned(client: &Client, username: &str) -> Result<Vec<String>, Fault> {
-    const QUERY: &str = "SELECT pg_describe_object(classid, objid, objsubid) \
-            || CASE WHEN classid = 'pg_proc'::regclass AND (SELECT prosecdef FROM pg_proc WHERE oid = objid) \
-                THEN ' (with its owner''s rights)' ELSE '' END \
-            || coalesce((SELECT ' (open to ' || string_agg(DISTINCT CASE WHEN grantee = 0 THEN 'everybody' \
-                    ELSE grantee::regrole::text END, ' and ') || ')' \
-                FROM pg_class, aclexplode(relacl) WHERE oid = objid AND classid = 'pg_class'::regclass \
-                    AND grantee <> relowner), '') \
-        FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND deptype = 'o' \
-            AND classid <> 'pg_default_acl'::regclass \
-            AND refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) \
-            AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) ORDER BY 1";
-    let rows = client.query(QUERY, &[&username]).await.map_err(|error| answer::unsent(&error))?;
-    Ok(rows.iter().filter_map(|row| row.get(0)).collect())
-}
-
-/// Statements that close functions with their owner's rights to everybody but those who have these rights themselves: PostgreSQL
-/// lets everybody call a new function, and its maker may have named others.
-async fn closing_functions(client: &Client, username: &str) -> Result<String, Fault> {
-    const QUERY: &str = "SELECT coalesce(string_agg(DISTINCT format('REVOKE ALL ON ROUTINE %s FROM %s CASCADE; ', \
-            oid::regprocedure, CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), ''), '') \
-        FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner))) \
-        WHERE prosecdef AND grantee <> proowner \
-            AND proowner = (SELECT oid FROM pg_roles WHERE rolname = $1)";
-    let row = client.query_one(QUERY, &[&username]).await.map_err(|error| answer::unsent(&error))?;
-    Ok(row.get(0))
-}
-
-async fn send(client: &Client, statement: &str) -> Result<(), Fault> {
-    client.batch_execute(statement).await.map_err(|error| answer::sent(&error))
-}
-
-async fn exists(client: &Client, username: &str) -> Result<bool, Fault> {
-    let row = client.query_opt("SELECT FROM pg_roles WHERE rolname = $1", &[&username]).await;
-    row.map(|row| row.is_some()).map_err(|error| answer::unsent(&error))
-}
-
-/// Whether the administrative user is a superuser, and whether it may give things to `heir`.
-async fn standing(client: &Client, heir: &str) -> Result<(bool, bool), Fault> {
-    const QUERY: &str = "SELECT own.rolsuper, coalesce((SELECT pg_has_role(current_user, oid, 'USAGE') \
-        FROM pg_roles WHERE rolname = $1), false) FROM pg_roles AS own WHERE own.rolname = current_user";
-    let row = client.query_one(QUERY, &[&heir]).await.map_err(|error| answer::unsent(&error))?;
-    Ok((row.get(0), row.get(1)))
-}
-
-/// The databases in which a role owns something or was granted something.
-async fn databases_with_traces(client: &Client, username: &str) -> Result<Vec<String>, Fault> {
-    const QUERY: &str = "SELECT DISTINCT coalesce(place.datname, current_database())::text FROM pg_shdepend AS trace \
-        LEFT JOIN pg_database AS place ON place.oid = trace.dbid \
-        WHERE trace.refclassid = 'pg_authid'::regclass \
-            AND trace.refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) ORDER BY 1";
-    let rows = client.query(QUERY, &[&username]).await.map_err(|error| answer::unsent(&error))?;
-    Ok(rows.iter().map(|row| row.get(0)).collect())
-}
-
-fn role(name: &str) -> Result<String, Fault> {
+pub fn role(name: &str) -> Result<String, Fault> {
     check_role(name).map_err(Fault::permanent)?;
     Ok(escape_identifier(name))
-}
-
-/// Quotes a temporary role's name. Rejects any other name.
-fn temporary_role(name: &str) -> Result<String, Fault> {
-    if !name.starts_with(TEMPORARY_PREFIX) {
-        return Err(Fault::permanent(format!("`{name}` is not a temporary user")));
-    }
-    role(name)
 }
 
 /// The password as the server is given it, as a literal, and what is to be said of that. A verifier (RFC 5803) is computed here:

@@ -170,9 +170,9 @@ impl Connector {
     /// Statements that override the user's own session settings, so those cannot affect what follows.
     pub fn setup(&self) -> String {
         let timeout = self.settings.statement_timeout.as_millis();
-        // An acknowledged change must outlive a crash of the server.
+        // An acknowledged change must outlive a crash of the server. Compiling a query of the catalogue takes longer than running it.
         format!(
-            "SET search_path = pg_catalog; SET statement_timeout = {timeout}; SET lock_timeout = {timeout}; \
+            "SET search_path = pg_catalog; SET jit = off; SET statement_timeout = {timeout}; SET lock_timeout = {timeout}; \
              SELECT set_config('synchronous_commit', 'on', false) \
              WHERE current_setting('synchronous_commit') = 'off'"
         )

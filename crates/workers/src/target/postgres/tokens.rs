@@ -1,0 +1,90 @@
+//! Splits SQL into tokens (manual, "Lexical Structure"). Comments and the contents of literals are dropped.
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Token {
+    /// A key word or a name without quotes, in lower case.
+    Word(String),
+    Quoted(String),
+    Literal,
+    Mark(char),
+}
+
+impl Token {
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Word(name) | Self::Quoted(name) => Some(name),
+            Self::Literal | Self::Mark(_) => None,
+        }
+    }
+}
+
+/// `None` if the text is cut short, has Unicode escapes, or reads differently by `standard_conforming_strings`.
+pub fn split(text: &str) -> Option<Vec<Token>> {
+    let (mut rest, mut tokens) = (text, Vec::new());
+    while let Some(first) = rest.chars().next() {
+        let after = &rest[first.len_utf8()..];
+        let (token, next) = match first {
+            ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c' => (None, after),
+            '-' if after.starts_with('-') => (None, after.trim_start_matches(|it| it != '\n' && it != '\r')),
+            '/' if after.starts_with('*') => (None, after_comment(&after[1..])?),
+            '"' => {
+                let (name, next) = quoted(after, '"', false)?;
+                (Some(Token::Quoted(name.replace("\"\"", "\""))), next)
+            }
+            '\'' => {
+                (Some(Token::Literal), quoted(after, '\'', false).filter(|(it, _)| !it.contains('\\'))?.1)
+            }
+            'e' | 'E' if after.starts_with('\'') => {
+                (Some(Token::Literal), quoted(&after[1..], '\'', true)?.1)
+            }
+            'u' | 'U' if after.starts_with("&\"") => return None,
+            '$' if !after.starts_with(|it: char| it.is_ascii_digit()) => {
+                let tag = rest.get(..after.find('$')? + 2)?;
+                (Some(Token::Literal), rest[tag.len()..].split_once(tag)?.1)
+            }
+            '$' | '0'..='9' => {
+                (Some(Token::Literal), after.trim_start_matches(|it: char| it.is_ascii_digit()))
+            }
+            _ if is_in_word(first) => {
+                let (word, next) = rest.split_at(rest.find(|it| !is_in_word(it)).unwrap_or(rest.len()));
+                (Some(Token::Word(word.to_ascii_lowercase())), next)
+            }
+            _ => (Some(Token::Mark(first)), after),
+        };
+        tokens.extend(token);
+        rest = next;
+    }
+    Some(tokens)
+}
+
+fn is_in_word(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || matches!(letter, '_' | '$') || !letter.is_ascii()
+}
+
+/// What stands before the closing quote, and what after it.
+fn quoted(text: &str, quote: char, has_escapes: bool) -> Option<(&str, &str)> {
+    let mut letters = text.char_indices().peekable();
+    while let Some((at, letter)) = letters.next() {
+        if has_escapes && letter == '\\' {
+            letters.next();
+        } else if letter == quote && letters.next_if(|(_, next)| *next == quote).is_none() {
+            return Some((&text[..at], &text[at + 1..]));
+        }
+    }
+    None
+}
+
+/// Comments nest.
+fn after_comment(mut text: &str) -> Option<&str> {
+    let mut depth = 1_usize;
+    while depth > 0 {
+        if let Some(rest) = text.strip_prefix("*/") {
+            (text, depth) = (rest, depth - 1);
+        } else if let Some(rest) = text.strip_prefix("/*") {
+            (text, depth) = (rest, depth + 1);
+        } else {
+            text = &text[text.chars().next()?.len_utf8()..];
+        }
+    }
+    Some(text)
+}

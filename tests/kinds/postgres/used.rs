@@ -1,0 +1,156 @@
+//! What a login did is found at every server, and called whole only when nothing can be missing.
+
+use std::time::Duration;
+
+use harness::{Postgres, eventually};
+use model::usage::{Coverage, Usage};
+
+use super::shop::{PASSWORD, Shop, may};
+
+const WITHIN: Duration = Duration::from_secs(30);
+
+#[tokio::test]
+async fn the_tables_of_a_login_are_counted_once_the_server_is_set_up_as_told() {
+    let shop = Shop::open(Postgres::start().await).await;
+    let usage = shop.provider().used("revolve").await.unwrap();
+    assert_eq!(usage.coverage, Coverage::Unmeasured);
+    assert!(
+        usage.gap.contains("shared_preload_libraries") && usage.gap.contains("CREATE EXTENSION"),
+        "{usage:?}"
+    );
+
+    let shop = Shop { server: shop.server.with_statistics().await, standby: None };
+    shop.run("ALTER ROLE revolve SET pg_stat_statements.track = none").await;
+    tables(&shop).await;
+    hidden_uses(&shop).await;
+    standing_users(&shop).await;
+}
+
+#[tokio::test]
+async fn standbys_are_counted_and_lost_entries_are_noticed() {
+    let server = Postgres::start().await.with_statistics().await;
+    let mut shop = Shop::open(server).await;
+    shop.run("ALTER SYSTEM SET pg_stat_statements.max = 100").await;
+    shop.server.stop().await;
+    shop.server.start_again().await;
+    let may = may(&["shop.orders", "shop.items"], &[]);
+    shop.mend(&may).await;
+    shop.run("ALTER ROLE revolve SET pg_stat_statements.track = none").await;
+    let standby = shop.server.follow().await;
+    let (name, session) = shop.lease(&may).await;
+    session.batch_execute("TABLE shop.orders").await.unwrap();
+    let there = eventually("the login at the standby", WITHIN, async || {
+        standby.client(&name, PASSWORD, "postgres").await
+    });
+    there.await.batch_execute("TABLE shop.orders; TABLE shop.items").await.unwrap();
+    eventually("the standby to be noticed", WITHIN, async || {
+        shop.provider().used(&name).await.unwrap().gap.contains("name it in `standbys`")
+    })
+    .await;
+
+    shop.standby = Some(standby);
+    let usage = shop.provider().used(&name).await.unwrap();
+    assert_eq!(
+        (usage.coverage, listed(&usage).as_str()),
+        (Coverage::Whole, "read shop.items 1, read shop.orders 2"),
+        "{usage:?}"
+    );
+    shop.standby.as_mut().unwrap().stop().await;
+    assert_partial(&shop, &name, "did not answer").await;
+    let many: String = (1..120).map(|width| format!("SELECT {}1; ", "1, ".repeat(width))).collect();
+    shop.run(&many).await;
+    assert_partial(&shop, &name, "raise `pg_stat_statements.max`").await;
+    shop.run("SELECT pg_stat_statements_reset()").await;
+    assert_partial(&shop, &name, "were reset").await;
+}
+
+pub async fn tables(shop: &Shop) {
+    let may = may(&["shop.orders", "shop.items", "reports.daily"], &["reports.daily"]);
+    shop.mend(&may).await;
+    let (name, session) = shop.lease(&may).await;
+    for statement in [
+        "SET search_path = shop; SET application_name = 'a literal'",
+        "SELECT count(*) FROM orders WHERE card = 'shop.items'",
+        "SELECT count(*) FROM orders WHERE card = 'a literal'",
+        "BEGIN; INSERT INTO reports.daily (total) SELECT sum(o.id) FROM shop.orders o; COMMIT",
+        "SELECT count(*) FROM pg_class",
+    ] {
+        session.batch_execute(statement).await.unwrap();
+    }
+    let (usage, version) = (shop.provider().used(&name).await.unwrap(), shop.version().await);
+    assert_eq!(listed(&usage), "read shop.orders 3, write reports.daily 1");
+    assert_eq!(usage.coverage, if version < 14 { Coverage::Partial } else { Coverage::Whole }, "{usage:?}");
+    assert!(!format!("{usage:?}").contains("literal"));
+
+    session.batch_execute("SELECT count(*) FROM orders t; SELECT count(*) FROM items t").await.unwrap();
+    let usage = shop.provider().used(&name).await.unwrap();
+    assert!(listed(&usage).contains("shop.items") || usage.gap.contains("one alias"), "{version}: {usage:?}");
+}
+
+async fn hidden_uses(shop: &Shop) {
+    shop.run(
+        "CREATE FUNCTION shop.total() RETURNS SETOF int LANGUAGE sql STABLE AS 'SELECT id FROM shop.items'; \
+         CREATE VIEW shop.plain AS TABLE shop.items; CREATE VIEW shop.calling AS SELECT shop.total(); \
+         CREATE VIEW shop.invoking WITH (security_invoker) AS TABLE shop.items; \
+         CREATE FUNCTION shop.look() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM FROM shop.items; RETURN NEW; END'; \
+         CREATE TRIGGER look BEFORE INSERT ON shop.staff FOR EACH ROW EXECUTE FUNCTION shop.look()",
+    )
+    .await;
+    let may =
+        may(&["shop.items", "shop.plain", "shop.calling", "shop.invoking"], &["shop.staff", "shop.items"]);
+    shop.mend(&may).await;
+    for (statement, gap) in [
+        ("SELECT * FROM shop.total()", "the function `total`"),
+        ("TABLE shop.calling", "a function behind `shop.calling`"),
+        ("TABLE shop.invoking", "the view `shop.invoking`"),
+        ("INSERT INTO shop.staff VALUES (1)", "a trigger on `shop.staff`"),
+        ("DO 'BEGIN PERFORM FROM shop.items; END'", "`DO`"),
+        ("SELECT table_to_xml('shop.items', true, true, '')", "`table_to_xml`"),
+        ("SELECT * FROM shop.items FOR UPDATE", "write `shop.items`"),
+    ] {
+        let (name, session) = shop.lease(&may).await;
+        session.batch_execute(statement).await.unwrap();
+        assert_partial(shop, &name, gap).await;
+    }
+    let (name, session) = shop.lease(&may).await;
+    session.batch_execute("TABLE shop.plain").await.unwrap();
+    let usage = shop.provider().used(&name).await.unwrap();
+    assert_eq!(
+        (usage.coverage, listed(&usage).as_str()),
+        (Coverage::Whole, "read shop.plain 1"),
+        "{usage:?}"
+    );
+}
+
+async fn standing_users(shop: &Shop) {
+    shop.run(
+        "CREATE ROLE reader; GRANT USAGE ON SCHEMA shop TO reader; GRANT SELECT ON shop.orders, shop.items TO reader; \
+         CREATE ROLE app LOGIN PASSWORD 'app' IN ROLE reader",
+    )
+    .await;
+    assert_eq!(
+        shop.provider().granted("app").await.unwrap(),
+        may(&["shop.orders", "shop.items"], &[]).rights()
+    );
+    let session = shop.server.client("app", "app", "postgres").await.unwrap();
+    session.batch_execute("TABLE shop.orders").await.unwrap();
+    let usage = shop.provider().used("app").await.unwrap();
+    assert_eq!(
+        (usage.coverage, listed(&usage).as_str()),
+        (Coverage::Whole, "read shop.orders 1"),
+        "{usage:?}"
+    );
+    session.batch_execute("SET ROLE reader; TABLE shop.items").await.unwrap();
+    assert_partial(shop, "app", "`SET ROLE`").await;
+}
+
+async fn assert_partial(shop: &Shop, login: &str, gap: &str) {
+    let usage = shop.provider().used(login).await.unwrap();
+    assert!(usage.coverage == Coverage::Partial && usage.gap.contains(gap), "{gap}: {usage:?}");
+}
+
+fn listed(usage: &Usage) -> String {
+    let used =
+        usage.used.iter().map(|(right, count)| format!("{} {} {count}", right.action.as_str(), right.object));
+    used.collect::<Vec<_>>().join(", ")
+}
