@@ -16,6 +16,7 @@ use super::{resource, text};
 use crate::{
     app::App,
     exit::{Exit, Outcome},
+    show::change::remarks,
 };
 
 /// Default lifetime of a waiver for all outstanding events.
@@ -99,7 +100,9 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
             let resource = register.over(declared(&client, &register.name).await?);
             let request = ApplyRequest { resources: vec![resource], ..Default::default() };
             let changes = client.apply_resources(request).await?.changes;
-            app.output.list(&changes.iter().map(Change::from).collect::<Vec<_>>())?;
+            let changes: Vec<Change> = changes.iter().map(Change::from).collect();
+            app.output.list(&changes)?;
+            changes.iter().flat_map(remarks).for_each(|remark| app.output.note(&remark));
         }
         Verb::Waive { name, revision, ttl, reason } => {
             let ttl = ttl.unwrap_or(if revision.is_some() { Span(0) } else { WAIVED_FOR });
