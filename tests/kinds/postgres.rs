@@ -32,7 +32,10 @@ struct Open(Client);
 impl Application for App {
     async fn open(&self, login: &Login) -> Result<Box<dyn Session>, String> {
         let client = connect(self.0, &login.principal, login.password(), "postgres").await;
-        client.map(|client| Box::new(Open(client)) as Box<dyn Session>).map_err(|error| error.to_string())
+        let client = client.map_err(|error| error.to_string())?;
+        // A pooler gives a session its server at the first query. Without one there is nothing to cut.
+        client.batch_execute("SELECT 1").await.map_err(|error| error.to_string())?;
+        Ok(Box::new(Open(client)))
     }
 }
 
