@@ -8,6 +8,7 @@ use model::{
     process::attempt::FailureClass,
     resource::{credential::Strategy, target::Target},
     time::{Span, Time},
+    usage::{Action, Coverage, Right},
 };
 use secrecy::SecretString;
 use serde_json::json;
@@ -57,6 +58,10 @@ async fn what_stands_in_the_way_is_named_with_what_mends_it() {
         "of uses that follow each other the first is told alone"
     );
     assert_eq!(usage(used.plus(Span::minutes(30))).await, Use::Unseen);
+    // moto has no report of services.
+    let last = iam.used(&first.principal).await.unwrap();
+    assert_eq!((last.coverage, last.used), (Coverage::Partial, vec![(Right::new(Action::Other, "sts"), 1)]));
+    assert!(last.gap.contains("iam:GenerateServiceLastAccessedDetails"), "{}", last.gap);
     let ending = RetireRequest { login: &first, survivor: Some(&second) };
     for _ in 0..2 {
         iam.retire(&ending).await.unwrap();

@@ -1,5 +1,7 @@
 //! MariaDB with two passwords for a user, with two users in turn, and with what may be in the way there.
 
+pub mod may;
+
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -378,7 +380,7 @@ async fn what_a_temporary_user_defined_is_listed_when_it_goes() {
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
     let lent = login("revolve_bg_1_test", "lent for a while");
-    let temporary = Temporary { login: lent.clone(), role: "orders".into(), valid_until: Time(0) };
+    let temporary = Temporary { login: lent.clone(), role: "orders".into(), may: None, valid_until: Time(0) };
     provider.install_temporary(&temporary).await.unwrap();
     let mut session = server.open(&lent.principal, lent.password()).await.unwrap();
     session.ask("CREATE VIEW shop.seen AS SELECT 1 AS one").await.unwrap();

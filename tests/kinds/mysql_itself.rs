@@ -7,7 +7,7 @@ use workers::{
     target::{InstallRequest, Obstacle, Probe, Provider, Requirements, RetireRequest, Weight},
 };
 
-use super::mysql::{App, connect, examined, in_turn, login, overlapping};
+use super::mysql::{App, connect, examined, in_turn, login, may, overlapping};
 
 /// The accounts of the examination.
 pub const SETUP: &str = "CREATE USER revolve@'%' IDENTIFIED BY 'administrator'; \
@@ -38,6 +38,8 @@ async fn mysql_is_rotated_as_people_have_it() {
     accounts_for_other_hosts_are_ended_too(&server).await;
     every_right_there_is_will_do(&server).await;
     a_limit_of_refused_logins_is_told(&server).await;
+    server.run("CREATE ROLE everybody; SET GLOBAL mandatory_roles = 'everybody'").await;
+    may::holds(&server, 1).await;
 }
 
 async fn old_passwords_end_whatever_the_history(server: &MySql) {

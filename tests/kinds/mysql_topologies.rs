@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use harness::{MySql, eventually};
 use workers::exam::Outage;
 
-use super::mysql::{App, SETUP, WITHIN, examined, overlapping};
+use super::mysql::{App, SETUP, WITHIN, connect, examined, may, overlapping};
 
 /// A server that goes away.
 struct Away<'a>(&'a MySql);
@@ -34,6 +34,7 @@ pub async fn galera() {
     let second = MySql::member(Some(&first)).await;
     let application = App(&second);
     let examined = examined(&first, overlapping(), &application);
+    may::holds_at_another(&*connect(&examined), &first, &second).await;
     super::exam::Examined { outage: Some(&Away(&second)), ..examined }.pass().await;
 }
 
@@ -84,5 +85,6 @@ async fn pass_with_a_replica(primary: &MySql, replica: &MySql, setup: &str) {
     let application = App(replica);
     let mut examined = examined(primary, overlapping(), &application);
     examined.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
+    may::holds_at_another(&*connect(&examined), primary, replica).await;
     super::exam::Examined { outage: Some(&Away(replica)), ..examined }.pass().await;
 }

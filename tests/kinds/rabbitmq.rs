@@ -1,11 +1,18 @@
 //! RabbitMQ with two users in turn.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use harness::{
     RabbitMq,
     certificates::{Client, now},
+    eventually,
 };
-use model::{resource::credential::Strategy, time::Time};
+use model::{
+    resource::credential::Strategy,
+    time::Time,
+    usage::{Action, Coverage, Right},
+};
 use secrecy::SecretString;
 use serde_json::{Value, json};
 use tokio::{
@@ -73,6 +80,30 @@ async fn rabbitmq_keeps_every_promise_of_a_target() {
     let application = App(broker.amqp(false));
     let found = examined(&broker, false, Some(&application)).pass().await;
     assert_covered("rabbitmq", "RabbitMQ 3.10", &found);
+    messages_are_counted_while_their_channel_is_open(&broker).await;
+}
+
+async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
+    let server = provider(&examined(broker, false, None));
+    let granted = [Right::new(Action::Read, ".* in /"), Right::new(Action::Write, "^shop in /")];
+    assert_eq!(server.granted("shop_b").await.unwrap(), granted.into());
+    assert_eq!(server.used("shop_a").await.unwrap().coverage, Coverage::Unmeasured);
+
+    let login = Login::new("shop_a", SecretString::from("a password of 24 letters"));
+    server.install(&InstallRequest::first(&login)).await.unwrap();
+    let stream = TcpStream::connect(("127.0.0.1", broker.amqp(false))).await.unwrap();
+    let mut stream = log_in(stream, &login).await.unwrap();
+    // On channel 1: `channel.open`, `basic.publish` to the default exchange, and the header of an empty message.
+    let header = [&[0, 60][..], &[0; 12]].concat();
+    for (kind, payload) in [(1, &[0, 20, 0, 10, 0][..]), (1, &[0, 60, 0, 40, 0, 0, 0, 0, 0]), (2, &header)] {
+        let size = u8::try_from(payload.len()).unwrap();
+        stream.write_all(&[&[kind, 0, 1, 0, 0, 0, size], payload, &[0xCE]].concat()).await.unwrap();
+    }
+    eventually("the message in the statistics", Duration::from_secs(60), async || {
+        let usage = server.used("shop_a").await.unwrap();
+        usage.coverage == Coverage::Partial && usage.used == [(Right::new(Action::Write, ".* in /"), 1)]
+    })
+    .await;
 }
 
 #[tokio::test]

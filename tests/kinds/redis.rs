@@ -1,5 +1,7 @@
 //! Redis with two passwords for a user, and what it tells of itself. `redis_servers` has several.
 
+pub mod may;
+
 use std::path::PathBuf;
 
 use async_trait::async_trait;

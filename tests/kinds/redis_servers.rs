@@ -8,7 +8,7 @@ use workers::{
     target::{InstallRequest, Probe, Requirements, RetireRequest, Weight},
 };
 
-use super::redis::{App, connect, examined, login, overlapping, prepare};
+use super::redis::{App, connect, examined, login, may, overlapping, prepare};
 
 const WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
 
@@ -69,6 +69,7 @@ async fn start() -> Redis {
 pub async fn a_replica() {
     let (primary, replica) = tokio::join!(start(), start());
     replica.follow(&primary).await;
+    may::holds_at_each(&[&primary, &replica]).await;
     let application = App(&primary);
     let away = Away { server: Mutex::new(replica), other: Some(&primary), is_replaced: false };
     let mut examined = examined(&primary, overlapping(), &application);
@@ -82,6 +83,7 @@ pub async fn a_cluster() {
     for server in [&first, &second, &third] {
         prepare(server).await;
     }
+    may::holds_at_each(&[&first, &second, &third]).await;
     let application = App(&second);
     let away = Away { server: Mutex::new(third), other: None, is_replaced: false };
     let mut examined = examined(&first, overlapping(), &application);

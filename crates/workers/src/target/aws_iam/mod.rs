@@ -2,6 +2,9 @@
 //! STS says whether a key is accepted.
 
 mod console_users;
+mod last_access;
+
+use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use aws_sdk_iam::{Client, config};
@@ -12,6 +15,7 @@ use aws_sdk_sts::{
 use model::{
     resource::{credential::Strategy, target::Target},
     time::{Span, Time},
+    usage::{Right, Usage},
 };
 use tokio::sync::OnceCell;
 
@@ -196,6 +200,14 @@ impl Provider for Users {
         obstacle::pass(&self.check(wanted).await?)
     }
 
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        self.allowed_services(principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        self.called_services(principal).await
+    }
+
     async fn probe(&self, login: &Login) -> Probe {
         if console_users::is_lent(login) {
             return self.has_password(login).await;
@@ -323,7 +335,7 @@ mod tests {
     use super::*;
     use crate::Effect;
 
-    fn target(params: &[(&str, &str)], roles: &[&str]) -> Target {
+    pub fn target(params: &[(&str, &str)], roles: &[&str]) -> Target {
         Target {
             name: "aws".parse().unwrap(),
             provider: "aws-iam".into(),

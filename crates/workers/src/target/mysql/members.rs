@@ -219,7 +219,7 @@ async fn value(session: &mut Session, query: &str) -> Result<Option<String>, Fau
 }
 
 /// What was answered; `None` if the server refuses to tell.
-fn asked<T>(answered: Result<T, Error>) -> Result<Option<T>, Fault> {
+pub fn asked<T>(answered: Result<T, Error>) -> Result<Option<T>, Fault> {
     match answered {
         Ok(rows) => Ok(Some(rows)),
         Err(error @ Error::Server(_)) if !answer::ends_session(&error) => Ok(None),

@@ -8,11 +8,14 @@ mod activity;
 mod answer;
 mod members;
 mod method;
+mod permissions;
 mod places;
 mod preflight;
+mod privileges;
 mod session;
 mod settings;
 mod sha_crypt;
+mod statistics;
 mod survey;
 mod users;
 
@@ -23,9 +26,11 @@ use model::{
     process::attempt::FailureClass,
     resource::{
         credential::Strategy,
+        permissions::Permissions,
         target::{SecretPolicy, Target},
     },
     time::Time,
+    usage::{Right, Usage},
 };
 
 use super::{
@@ -42,6 +47,7 @@ use crate::{
     secret::{Login, Material, Password},
 };
 use accounts::{Dialect, identifier};
+use permissions::TableGrant;
 use preflight::Connection;
 use session::{Connector, Session};
 use settings::{DESCRIPTION, Settings};
@@ -272,6 +278,40 @@ impl Provider for Server {
         survey::rights(&mut self.administer().await?, names).await
     }
 
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        let grants = match TableGrant::all(may) {
+            Ok(grants) => grants,
+            Err(refused) => return Ok(refused),
+        };
+        let mut session = self.administer().await?;
+        let admin = preflight::admin(&mut session).await?;
+        let mut found = admin.obstacles();
+        if admin.reads_accounts() {
+            found.extend(permissions::obstacles(&mut session, &admin, &grants).await?);
+        }
+        found.extend(permissions::of_database(self.connector.settings().database.as_deref(), &grants));
+        Ok(found)
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        let mut session = self.administer().await?;
+        let dialect = accounts::facts(&mut session).await?.dialect;
+        privileges::granted(&mut session, dialect, principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        self.statistics(principal).await
+    }
+
+    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
+        const ON_DATA: [&str; 5] = ["SELECT", "INSERT", "UPDATE", "DELETE", "ALL PRIVILEGES"];
+        let is_global = |right: &String| {
+            let (what, on) = right.split_once(" on ").unwrap_or_default();
+            ON_DATA.contains(&what) && ["*.* ", "`%`.* ", "`mysql`."].iter().any(|it| on.starts_with(it))
+        };
+        Ok(self.rights(&[role.to_owned()].into()).await?.into_values().flatten().find(is_global))
+    }
+
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         // Roles have no host; the others are the server's own.
         const QUERY: &str = "SELECT User FROM mysql.user WHERE Host = ? AND Host <> '' \
@@ -296,7 +336,7 @@ impl Provider for Server {
     }
 
     async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
-        self.used(&login.principal, since).await
+        self.clients_since(&login.principal, since).await
     }
 
     async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
@@ -328,6 +368,11 @@ impl Provider for Server {
     }
 
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+        if let Some(may) = &temporary.may {
+            obstacle::pass(&self.check_permissions(may).await?)?;
+            let grants = TableGrant::all(may).expect("what cannot be granted is an obstacle");
+            return self.users().await?.install_with_grants(temporary, &grants).await;
+        }
         let roles = std::slice::from_ref(&temporary.role);
         let (found, _) =
             self.survey(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;

@@ -228,7 +228,7 @@ impl Server {
     }
 
     /// Who has used a login since then, at any server.
-    pub(super) async fn used(&self, username: &str, since: Time) -> Result<Use, Fault> {
+    pub(super) async fn clients_since(&self, username: &str, since: Time) -> Result<Use, Fault> {
         let found = self.members().await?.found;
         let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&found).collect();
         let seen = join_all(all.iter().map(|server| self.used_at(server, username, since))).await;

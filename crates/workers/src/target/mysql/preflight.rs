@@ -7,6 +7,7 @@ use model::{resource::credential::Strategy, time::Span};
 use super::{
     accounts::{self, Account, Dialect, ServerInfo, identifier, quoted},
     answer,
+    privileges::Holder,
     session::Session,
 };
 use crate::{fault::Fault, target::Obstacle};
@@ -30,6 +31,7 @@ const POWERS_OVER_ACCOUNTS: [&str; 3] = ["ALL PRIVILEGES", "INSERT", "UPDATE"];
 /// The server, and what the administrative user may do there.
 pub struct Admin {
     pub facts: ServerInfo,
+    pub holder: Holder,
     /// Its account, quoted.
     account: String,
     grants: Grants,
@@ -53,6 +55,7 @@ pub async fn admin(session: &mut Session) -> Result<Admin, Fault> {
     let procedures: Vec<u64> = session.rows(RDS_KILL).await.map_err(|error| answer::unsent(&error))?;
     Ok(Admin {
         facts,
+        holder: (name.to_owned(), host.to_owned()),
         account: quoted(name, host),
         grants: Grants(grants),
         followers,

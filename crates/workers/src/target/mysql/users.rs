@@ -8,6 +8,8 @@ use super::{
     accounts::{self, Account, Dialect, ServerInfo, identifier, literal, quoted},
     answer,
     method::{Method, NATIVE},
+    permissions::TableGrant,
+    privileges,
     session::Session,
 };
 use crate::{
@@ -191,26 +193,63 @@ impl Users<'_> {
 
     /// Makes a temporary user, or brings one that exists to the same state. It is a member of the role and does not have it on yet.
     pub async fn install_temporary(&mut self, temporary: &Temporary) -> Result<String, Fault> {
-        let login = &temporary.login;
-        let user = self.temporary(&login.principal)?;
+        let user = self.temporary(&temporary.login.principal)?;
         let role = identifier(&temporary.role);
+        let mut grants = vec![format!("GRANT {role} TO {user}")];
+        if self.facts.dialect == Dialect::MySql {
+            grants.push(format!("ALTER USER {user} DEFAULT ROLE {role}"));
+        }
+        let days = self.create(&user, temporary, &grants).await?;
+        Ok(format!("{user} is a member of {role}; its password expires after {days} days at the latest"))
+    }
+
+    /// The same with these grants and no role.
+    pub async fn install_with_grants(
+        &mut self,
+        temporary: &Temporary,
+        grants: &[TableGrant<'_>],
+    ) -> Result<String, Fault> {
+        let user = self.temporary(&temporary.login.principal)?;
+        let holder = (temporary.login.principal.clone(), self.host.to_owned());
+        let wanted = grants.iter().flat_map(TableGrant::privileges).collect();
+        // A user that has no more than this stays, so that a repetition does not disturb its work.
+        if !privileges::own(&mut self.session, &holder).await?.is_subset(&wanted)
+            || !privileges::roles(&mut self.session, self.facts.dialect, &holder).await?.is_empty()
+        {
+            self.send(&format!("DROP USER IF EXISTS {user}")).await?;
+        }
+        let statements: Vec<String> = grants.iter().map(|grant| grant.statement(&user)).collect();
+        let days = self.create(&user, temporary, &statements).await?;
+        Ok(format!("{user} has the grants of `may`; its password expires after {days} days at the latest"))
+    }
+
+    /// Unlocks the user last, so that a replica that lets it in has its grants too. Returns the days that its password lasts.
+    async fn create(&mut self, user: &str, temporary: &Temporary, grants: &[String]) -> Result<u64, Fault> {
+        let login = &temporary.login;
         let secret = match self.facts.takes_hashes() {
             true => alternatives(&[Method::password(NATIVE, login.password())]),
             false => self.plain(login, None)?,
         };
+        if self.facts.dialect == Dialect::MariaDb {
+            // Otherwise `GRANT` would bring back a user that was removed meanwhile, without a password.
+            self.send("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'").await?;
+        }
+        // A history of passwords would refuse the same one in the last statement.
+        let history = match self.facts.dialect {
+            Dialect::MariaDb => "",
+            Dialect::MySql => " PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL 0 DAY",
+        };
+        let create = format!("CREATE USER IF NOT EXISTS {user} {} ACCOUNT LOCK{history}", *secret);
+        self.change(Zeroizing::new(create), login).await?;
+        for grant in grants {
+            self.send(grant).await?;
+        }
         let days = self.days_until(temporary.valid_until).max(1);
-        let described = Zeroizing::new(format!(
-            "{user} {} WITH MAX_USER_CONNECTIONS {TEMPORARY_CONNECTIONS} ACCOUNT UNLOCK PASSWORD EXPIRE INTERVAL {days} DAY",
+        let unlock = format!(
+            "ALTER USER {user} {} WITH MAX_USER_CONNECTIONS {TEMPORARY_CONNECTIONS} ACCOUNT UNLOCK PASSWORD EXPIRE INTERVAL {days} DAY",
             *secret
-        ));
-        for verb in ["CREATE USER IF NOT EXISTS", "ALTER USER"] {
-            self.change(Zeroizing::new(format!("{verb} {}", *described)), login).await?;
-        }
-        self.send(&format!("GRANT {role} TO {user}")).await?;
-        if self.facts.dialect == Dialect::MySql {
-            self.send(&format!("ALTER USER {user} DEFAULT ROLE {role}")).await?;
-        }
-        Ok(format!("{user} is a member of {role}; its password expires after {days} days at the latest"))
+        );
+        self.change(Zeroizing::new(unlock), login).await.map(|()| days)
     }
 
     /// Removes a temporary user, and says what still names it.
@@ -219,7 +258,12 @@ impl Users<'_> {
         if self.accounts(name).await?.0.is_none() {
             return Ok(format!("there is no user {user}"));
         }
-        let left = self.left(name, role).await;
+        let holder = (name.to_owned(), self.host.to_owned());
+        // Without a role it could define nothing.
+        let left = match privileges::roles(&mut self.session, self.facts.dialect, &holder).await {
+            Ok(roles) if roles.is_empty() => Ok(Vec::new()),
+            Ok(_) | Err(_) => self.left(name, role).await,
+        };
         self.send(&format!("DROP USER IF EXISTS {user}")).await?;
         Ok(match left {
             Err(_) => format!("{user} is removed; what it made could not be looked up"),

@@ -74,6 +74,18 @@ pub struct Connection {
     client_properties: Value,
 }
 
+/// An open channel, as statistics show it.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Channel {
+    #[serde(default)]
+    pub user: String,
+    #[serde(default)]
+    pub vhost: String,
+    /// Counts of messages, such as `publish`.
+    #[serde(default)]
+    pub message_stats: Value,
+}
+
 /// One of the brokers that share their users.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Node {
@@ -218,6 +230,12 @@ impl Api {
             }
             _ => Ok(true),
         }
+    }
+
+    pub async fn channels(&self) -> Result<Vec<Channel>, Fault> {
+        let url =
+            self.url(&["channels"]) + "?columns=user,vhost,message_stats.publish,message_stats.deliver_get";
+        self.read_at(&url).await.map(Option::unwrap_or_default)
     }
 
     pub async fn close_connection(&self, name: &str) -> Result<(), Fault> {

@@ -8,6 +8,7 @@ mod api;
 mod connections;
 mod preflight;
 mod settings;
+mod statistics;
 mod survey;
 mod wire;
 
@@ -21,6 +22,7 @@ use model::{
         target::{SecretPolicy, Target},
     },
     time::Time,
+    usage::{Right, Usage},
 };
 use rustls::ClientConfig;
 
@@ -206,6 +208,14 @@ impl Provider for Broker {
 
     async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
         survey::rights(&self.api, names).await
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        statistics::granted(&self.api, principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        statistics::used(&self.api, principal).await
     }
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {

@@ -1,6 +1,6 @@
 //! Changes ACL users at one Redis server.
 
-use super::{servers::Server, session::Session, user::hash};
+use super::{permissions, servers::Server, session::Session, user::hash};
 use crate::{
     fault::{Effect, Fault},
     target::{InstallRequest, RetireRequest, Temporary},
@@ -74,15 +74,17 @@ pub async fn cut(server: &Server, name: &str) -> Result<u64, Fault> {
     Ok(count)
 }
 
-/// Makes a temporary user with the rules of another one.
+/// Makes a temporary user with the rules for `may`, or those of another user.
 pub async fn lend(server: &Server, name: &str, temporary: &Temporary) -> Result<(), Fault> {
     let session = server.session()?;
-    let Some(lent) = session.user(&temporary.role).await? else {
-        return Err(Fault::rejected(format!("there is no user `{}` at {}", temporary.role, session.place)));
+    let missing = || Fault::rejected(format!("there is no user `{}` at {}", temporary.role, session.place));
+    let lent = match &temporary.may {
+        Some(may) => permissions::rules(may, session.about.is_clustered),
+        None => session.user(&temporary.role).await?.ok_or_else(missing)?.rules,
     };
     let secret = format!("#{}", hash(temporary.login.password()));
     let mut rules = vec!["reset".to_owned(), secret, "on".to_owned()];
-    rules.extend(lent.rules);
+    rules.extend(lent);
     session.set(name, &rules).await?;
     session.save().await
 }

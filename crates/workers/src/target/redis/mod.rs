@@ -5,10 +5,12 @@ mod answer;
 mod change;
 mod clients;
 mod neighbours;
+mod permissions;
 mod preflight;
 mod servers;
 mod session;
 mod settings;
+mod statistics;
 mod survey;
 mod user;
 
@@ -19,9 +21,11 @@ use futures::future::join_all;
 use model::{
     resource::{
         credential::Strategy,
+        permissions::Permissions,
         target::{SecretPolicy, Target},
     },
     time::Time,
+    usage::{Right, Usage},
 };
 
 use super::{
@@ -248,6 +252,35 @@ impl Provider for Redises {
         survey::rights(&self.find().await, names).await
     }
 
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        let mut found = permissions::obstacles(may);
+        if found.is_empty() {
+            let servers = self.find().await;
+            found = self.survey(&servers, &Requirements::default(), true).await?.found;
+            if obstacle::pass(&found).is_ok() {
+                found.extend(preflight::of_default_user(&servers).await?);
+            }
+        }
+        Ok(found)
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        survey::granted(&self.find().await, principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        Ok(statistics::used(&self.find().await, &self.admin.principal, principal).await)
+    }
+
+    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
+        let is_every_key = |rule: &str| {
+            let pattern = rule.trim_end_matches(')').split_once('~').map(|(_, pattern)| pattern);
+            pattern.is_some_and(|it| it.contains('*') && it.chars().all(|c| matches!(c, '*' | '?')))
+        };
+        let rights = self.rights(&[role.to_owned()].into()).await?;
+        Ok(rights.into_values().flatten().find(|right| right.split(' ').any(is_every_key)))
+    }
+
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         let servers = self.find().await;
         let answering = servers.iter().find(|server| server.session().is_ok()).unwrap_or(&servers[0]);
@@ -384,12 +417,18 @@ impl Provider for Redises {
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
         let name = temporary_user(&temporary.login.principal)?;
         let role = &temporary.role;
-        let wanted =
-            Requirements { break_glass_roles: std::slice::from_ref(role), ..Requirements::default() };
+        let (roles, source) = match &temporary.may {
+            Some(may) => {
+                obstacle::pass(&permissions::obstacles(may))?;
+                (&[][..], "may")
+            }
+            None => (std::slice::from_ref(role), role.as_str()),
+        };
+        let wanted = Requirements { break_glass_roles: roles, ..Requirements::default() };
         let servers = self.find().await;
         obstacle::pass(&self.survey(&servers, &wanted, true).await?.found)?;
         let lent = Self::at_each(&servers, |server| change::lend(server, name, temporary)).await;
-        Tally::of(lent).tell(&format!("`{name}` has the rules of `{role}` until Revolve removes it,"))
+        Tally::of(lent).tell(&format!("`{name}` has the rules of `{source}` until Revolve removes it,"))
     }
 
     async fn remove(&self, principal: &str, _role: &str) -> Result<String, Fault> {

@@ -218,6 +218,18 @@ async fn of_lent(session: &Session, name: &str) -> Result<Vec<Obstacle>, Fault> 
     Ok(Vec::new())
 }
 
+/// Where `default` takes any password, a login need not keep to its own rules.
+pub async fn of_default_user(servers: &[Server]) -> Result<Vec<Obstacle>, Fault> {
+    let mut found = Vec::new();
+    for session in servers.iter().filter_map(|server| server.session().ok()) {
+        if session.user("default").await?.is_some_and(|user| user.is_on && user.takes_any) {
+            let what = format!("everybody may work as `default` at {}, whatever `may` says", session.place);
+            found.push(Obstacle::notice(what).mended_by("ACL SETUSER default off"));
+        }
+    }
+    Ok(found)
+}
+
 /// A replica that is down is unknown to its primary: what is ended meanwhile lives on there.
 pub fn of_replicas(servers: &[Server]) -> Option<Obstacle> {
     let found: Vec<String> = servers

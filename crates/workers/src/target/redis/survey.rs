@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use model::watch::Session;
+use model::{usage::Right, watch::Session};
 
-use super::{clients, servers::Server, user::User};
+use super::{clients, permissions, servers::Server, user::User};
 use crate::{
     fault::Fault,
     target::{Rights, provider::from_all_that_answer},
@@ -19,6 +19,14 @@ pub async fn sessions(servers: &[Server]) -> Result<Vec<Session>, Fault> {
     );
     let clients = from_all_that_answer(lists.await)?.into_iter().filter(|it| it.duty().is_none());
     Ok(clients.map(|it| Session { user: it.user, client: it.host, idle: it.idle }).collect())
+}
+
+/// The keys that a user may read and write at any server.
+pub async fn granted(servers: &[Server], name: &str) -> Result<BTreeSet<Right>, Fault> {
+    let users = join_all(
+        servers.iter().map(|server| async { server.session()?.user(name).await.map(Vec::from_iter) }),
+    );
+    Ok(from_all_that_answer(users.await)?.iter().flat_map(|user| permissions::rights(&user.rules)).collect())
 }
 
 /// Each server has users of its own: a right at one of them counts.

@@ -1,0 +1,178 @@
+//! Temporary users with `may`, and what they were granted and have used.
+
+use harness::{MySql, eventually};
+use model::{
+    resource::permissions::Permissions,
+    time::Time,
+    usage::{Action, Coverage, Right},
+};
+use workers::target::{Obstacle, Provider, Temporary, Weight};
+
+use super::{App, SETUP, WITHIN, connect, examined, login, overlapping};
+
+const TABLES: &str = "CREATE TABLE shop.orders (id INT PRIMARY KEY); INSERT INTO shop.orders VALUES (1); \
+    CREATE TABLE shop.people (id INT PRIMARY KEY, card INT); CREATE TABLE shop.`da``i.ly` (id INT PRIMARY KEY); \
+    CREATE VIEW shop.hashes AS SELECT authentication_string FROM mysql.user; \
+    CREATE VIEW shop.harmless AS SELECT * FROM shop.hashes; \
+    CREATE VIEW shop.first AS SELECT id FROM shop.orders WHERE id = 1 WITH CHECK OPTION";
+const PASSWORD: &str = "lent for a while";
+
+#[tokio::test]
+async fn a_login_at_mariadb_has_what_may_names_and_no_more() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    let usage = provider(&server).used("app").await.unwrap();
+    assert!(usage.coverage == Coverage::Unmeasured && usage.gap.contains("userstat = ON"), "{usage:?}");
+    server.run("SET GLOBAL userstat = ON").await;
+    server.run("GRANT ALL ON `test\\_%`.* TO PUBLIC; CREATE ROLE everybody; GRANT everybody TO PUBLIC").await;
+    server.run("INSERT INTO mysql.db (Host, Db, User, Select_priv) VALUES ('%', 'te\\\\_st', '', 'Y')").await;
+    holds(&server, 3).await;
+
+    server.run("GRANT SELECT ON shop.orders TO PUBLIC").await;
+    let check = async |table| provider(&server).check_permissions(&reading(table)).await.unwrap();
+    assert_eq!(check("shop.orders").await, [], "the task needs it anyway");
+    assert_eq!(check("shop.people").await.len(), 1);
+}
+
+/// At a server with the accounts of the examination, which gives everybody so many things.
+pub async fn holds(server: &MySql, defaults: usize) {
+    server.run(TABLES).await;
+    what_is_in_the_way_is_mended_as_told(server, defaults).await;
+    nothing_else_is_allowed(server).await;
+    what_reaches_further_is_refused(server).await;
+    the_only_table_is_named_as_used(server).await;
+    let standing = provider(server).granted("app_a").await.unwrap();
+    assert_eq!(standing, [Action::Read, Action::Write].map(|it| Right::new(it, "shop.*")).into());
+}
+
+/// The login has its grants at a server that follows, and what it does there is counted.
+pub async fn holds_at_another(provider: &dyn Provider, primary: &MySql, other: &MySql) {
+    primary.run(TABLES).await;
+    primary.run("GRANT SELECT ON shop.orders TO revolve@'%' WITH GRANT OPTION").await;
+    if other.run("SELECT VERSION()").await.contains("MariaDB") {
+        other.run("SET GLOBAL userstat = ON").await;
+    }
+    let name = "revolve_bg_far";
+    provider.install_temporary(&temporary(name, reading("shop.orders"))).await.unwrap();
+    let mut session = eventually("the login there", WITHIN, async || other.open(name, PASSWORD).await).await;
+    assert_eq!(session.ask("SELECT id FROM shop.orders").await.unwrap(), "1");
+    assert!(session.ask("SELECT id FROM shop.people").await.unwrap_err().contains("denied"));
+    eventually("its use", WITHIN, async || {
+        let used = provider.used(name).await.unwrap().used;
+        used.iter().any(|(right, _)| *right == Right::new(Action::Read, "shop.orders"))
+    })
+    .await;
+    provider.remove(name, "nightly").await.unwrap();
+}
+
+async fn what_is_in_the_way_is_mended_as_told(server: &MySql, defaults: usize) {
+    let (provider, may) = (provider(server), nightly());
+    let fault = provider.install_temporary(&temporary("revolve_bg_early", may.clone())).await.unwrap_err();
+    assert!(fault.message.contains("every account has"), "{fault}");
+    assert_eq!(server.run("SELECT User FROM mysql.user WHERE User = 'revolve_bg_early'").await, "");
+    server.run("REVOKE orders FROM revolve@'%'").await;
+    let found = provider.check_permissions(&may).await.unwrap();
+    assert_eq!(found.len(), defaults + may.rights().len(), "{found:#?}");
+    for obstacle in found {
+        server.run(&obstacle.mend.unwrap()).await;
+    }
+    assert_eq!(provider.check_permissions(&may).await.unwrap(), []);
+    server.run("GRANT orders TO revolve@'%' WITH ADMIN OPTION").await;
+}
+
+async fn nothing_else_is_allowed(server: &MySql) {
+    let (provider, name) = (provider(server), "revolve_bg_nightly");
+    let lent = temporary(name, nightly());
+    provider.install_temporary(&lent).await.unwrap();
+    server.run(&format!("GRANT SELECT (card) ON shop.people TO {name}@'%'")).await;
+    for _ in 0..2 {
+        provider.install_temporary(&lent).await.unwrap();
+    }
+    provider.verify(&lent.login).await.unwrap();
+    assert_eq!(provider.granted(name).await.unwrap(), nightly().rights());
+    assert_eq!(provider.used(name).await.unwrap().refused, [], "Revolve's own probes are not its doing");
+    let ask = async |statement| server.open(name, PASSWORD).await.unwrap().ask(statement).await;
+    let work = "SELECT id FROM shop.people; INSERT INTO shop.`da``i.ly` SELECT id FROM shop.orders; \
+        DELETE FROM shop.`da``i.ly`";
+    ask(work).await.unwrap();
+    for statement in [
+        "SELECT card FROM shop.people",
+        "SELECT id FROM shop.`da``i.ly`",
+        "DELETE FROM shop.orders",
+        "CREATE TABLE shop.mine (id INT)",
+        "SELECT User FROM mysql.user",
+    ] {
+        assert!(ask(statement).await.unwrap_err().contains("denied"), "{statement}");
+    }
+    let usage = provider.used(name).await.unwrap();
+    let rights: Vec<Right> = usage.used.iter().map(|(right, _)| right.clone()).collect();
+    let expected =
+        [Right::new(Action::Write, "shop.da`i.ly"), Right::new(Action::Other, "reading statements")];
+    assert_eq!((usage.coverage, &rights[..]), (Coverage::Partial, &expected[..]), "{usage:?}");
+    let refusals: u64 = usage.refused.iter().map(|(_, count)| count).sum();
+    assert_eq!(refusals > 0, !server.run("SELECT VERSION()").await.contains("MariaDB"), "{usage:?}");
+    let said = provider.remove(name, "nightly").await.unwrap();
+    assert!(said.contains("nothing was found that it made"), "{said}");
+    assert!(server.open(name, PASSWORD).await.is_err());
+}
+
+async fn what_reaches_further_is_refused(server: &MySql) {
+    server
+        .run("GRANT SELECT ON `sh_p`.* TO revolve@'%' WITH GRANT OPTION; REVOKE orders FROM revolve@'%'")
+        .await;
+    let provider = provider(server);
+    let only = async |may: Permissions| {
+        let [obstacle] = <[Obstacle; 1]>::try_from(provider.check_permissions(&may).await.unwrap()).unwrap();
+        assert!(provider.install_temporary(&temporary("revolve_bg_wide", may)).await.is_err());
+        obstacle
+    };
+    for _ in ["harmless", "hashes"] {
+        server.run(&only(reading("shop.harmless")).await.mend.unwrap()).await;
+    }
+    for table in ["mysql.user", "shop.hashes", "shop.harmless", "shop.*"] {
+        assert_eq!(only(reading(table)).await.weight, Weight::Refused, "{table}");
+    }
+    assert!(only(reading("shop.typo")).await.what.contains("there is no table"));
+    let columns = [("shop.orders".to_owned(), ["typo".to_owned()].into())].into();
+    assert!(only(Permissions { columns, ..reading("shop.orders") }).await.what.contains("no column"));
+    let rows = [("shop.orders".to_owned(), [("id".to_owned(), "1".to_owned())].into())].into();
+    assert!(only(Permissions { rows, ..reading("shop.orders") }).await.what.contains("create a view"));
+    server
+        .run("GRANT SHOW VIEW ON shop.first TO revolve@'%'; GRANT orders TO revolve@'%' WITH ADMIN OPTION")
+        .await;
+}
+
+async fn the_only_table_is_named_as_used(server: &MySql) {
+    let (provider, name) = (provider(server), "revolve_bg_reader");
+    provider.install_temporary(&temporary(name, reading("shop.first"))).await.unwrap();
+    let is_read = async || {
+        let used = provider.used(name).await.unwrap().used;
+        used.iter().any(|(right, _)| *right == Right::new(Action::Read, "shop.first"))
+    };
+    let mut session = server.open(name, PASSWORD).await.unwrap();
+    assert!(!is_read().await, "a statement without a table reads none");
+    assert_eq!(session.ask("SELECT id FROM shop.first").await.unwrap(), "1");
+    assert!(is_read().await);
+    provider.remove(name, "reader").await.unwrap();
+}
+
+fn provider(server: &MySql) -> Box<dyn Provider> {
+    connect(&examined(server, overlapping(), &App(server)))
+}
+
+fn reading(table: &str) -> Permissions {
+    Permissions { read: [table.to_owned()].into(), ..Permissions::default() }
+}
+
+fn nightly() -> Permissions {
+    Permissions {
+        read: ["shop.orders".to_owned(), "shop.people".to_owned()].into(),
+        write: ["shop.da`i.ly".to_owned()].into(),
+        columns: [("shop.people".to_owned(), ["id".to_owned()].into())].into(),
+        ..Permissions::default()
+    }
+}
+
+fn temporary(name: &str, may: Permissions) -> Temporary {
+    Temporary { login: login(name, PASSWORD), role: "nightly".into(), may: Some(may), valid_until: Time(0) }
+}
