@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
 
 mod kinds {
+    mod all_data;
     mod aws_iam;
     mod demo;
     mod exam;

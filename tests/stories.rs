@@ -11,6 +11,7 @@ mod stories {
     mod crash;
     mod dashboard;
     mod daylight_saving;
+    mod declared_tasks;
     mod deploy;
     mod diagnose;
     mod disk_faults;
@@ -31,6 +32,7 @@ mod stories {
     mod lost_reply;
     mod members;
     mod mixed_versions;
+    mod nightly_job;
     mod no_leaks;
     mod notifications;
     mod on_time;
@@ -41,6 +43,7 @@ mod stories {
     mod pipelines;
     mod power_loss;
     mod provider_postgres;
+    mod reach;
     mod readme;
     mod released;
     mod remote_workers;
@@ -52,8 +55,11 @@ mod stories {
     mod shared_signals;
     mod sign_in;
     mod stage;
+    mod split;
     mod store_aws;
     mod target_down;
+    mod task_receipts;
+    mod templates;
     mod tls;
     mod volatile;
     mod webhooks;

@@ -301,7 +301,14 @@ async fn the_haste_of_a_step_does_not_pass_to_the_next() {
     let stage = Stage::new().await;
     let login = Login::new("revolve_bg_7_test", SecretString::from("of-the-temporary-user"));
     let valid_until = Time(4_000_000_000_000);
-    let grant = Grant { id: GrantId(7), role: "orders".into(), login: Some(login), valid_until };
+    let grant = Grant {
+        id: GrantId(7),
+        role: "orders".into(),
+        may: None,
+        is_confined: false,
+        login: Some(login),
+        valid_until,
+    };
     note(&stage.grant(Step::Install, &grant).await);
     // It waits half a second for a lock, and its session is used again.
     note(&stage.grant(Step::Retire, &grant).await);
@@ -356,8 +363,14 @@ async fn what_is_made_during_break_glass_goes_on_for_its_role_and_opens_nothing_
         )
         .await
         .unwrap();
-    let mut grant =
-        Grant { id: GrantId(8), role: "orders".into(), login: None, valid_until: Time(4_000_000_000_000) };
+    let mut grant = Grant {
+        id: GrantId(8),
+        role: "orders".into(),
+        may: None,
+        is_confined: false,
+        login: None,
+        valid_until: Time(4_000_000_000_000),
+    };
     let StepOutcome::Prepared { principal, sealed } = stage.grant(Step::Prepare, &grant).await else {
         panic!()
     };
@@ -401,6 +414,8 @@ async fn roles_that_give_too_much_away_are_not_lent() {
         let grant = Grant {
             id: GrantId(9),
             role: name.into(),
+            may: None,
+            is_confined: false,
             login: Some(login),
             valid_until: Time(4_000_000_000_000),
         };
@@ -438,8 +453,14 @@ async fn a_temporary_user_ends_by_the_servers_clock_and_its_things_stay() {
         let client = stage.postgres.client(user, password, database).await.unwrap();
         client.batch_execute("GRANT CREATE ON SCHEMA public TO orders").await.unwrap();
     }
-    let mut grant =
-        Grant { id: GrantId(7), role: "orders".into(), login: None, valid_until: Time(4_000_000_000_000) };
+    let mut grant = Grant {
+        id: GrantId(7),
+        role: "orders".into(),
+        may: None,
+        is_confined: false,
+        login: None,
+        valid_until: Time(4_000_000_000_000),
+    };
     let prepared = stage.grant(Step::Prepare, &grant).await;
     let StepOutcome::Prepared { principal, sealed } = prepared else { panic!("{prepared:?}") };
     let password = stage.key.open(&sealed, &associated::grant(GrantId(7))).unwrap();

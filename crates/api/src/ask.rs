@@ -13,6 +13,7 @@ pub use self::{
     envelope::{Drill, EnvelopeWanted},
     feed::{Acknowledgement, FeedPlace, Range, Stage},
     job::{JobAgain, JobEnded, JobWanted, Jobs},
+    usage::{ReachOf, SuggestionFor},
 };
 use crate::{
     FieldError,
@@ -58,6 +59,7 @@ macro_rules! asked {
 
 // Declared here because it uses the macro.
 mod job;
+mod usage;
 
 // Below the macro, which it uses.
 mod envelope;
@@ -83,7 +85,7 @@ macro_rules! plain {
     )*};
 }
 
-plain!(String bool u32 u64 Vec<String>);
+plain!(String std::collections::BTreeMap<String, String> bool u32 u64 Vec<String>);
 
 impl IntoValue<u64> for Option<Span> {
     fn into_value(self) -> u64 {
@@ -312,6 +314,20 @@ asked! {
         #[serde(rename = "ttl", alias = "lasts")]
         lasts: Option<Span> = lasts_ms,
     } for StartTaskRequest;
+    struct TaskDeclared {
+        name: String,
+        /// Who does it
+        identity: String,
+        /// In their order, each with its logins
+        steps: Vec<TaskStep>,
+        /// The person for whom it is done
+        on_behalf_of: Option<String>,
+        /// Maximum lifetime; `24h` by default
+        #[serde(default, deserialize_with = "scalar::nonzero_option")]
+        ttl: Option<Span> = ttl_ms,
+        /// What the workload's proof must say, such as `run_id` or `/kubernetes.io/pod/uid`
+        claims: Option<std::collections::BTreeMap<String, String>>,
+    } for DeclareTaskRequest;
     struct StepWanted {
         /// The task
         name: String = task,
@@ -325,6 +341,24 @@ asked! {
         /// `next` of the previous page
         after: Option<String> = page_token,
     } for ListTasksRequest;
+    struct ReceiptOfTask {
+        /// The task
+        name: String = task,
+        /// Whose task it is, if several identities use the name
+        identity: Option<String>,
+        /// When the run started; the newest by default
+        started: Option<Date> = started_ms,
+    } for GetTaskReceiptRequest;
+    struct ReceiptsOfIdentity {
+        /// The identity
+        name: String = identity,
+        /// Leaves out tasks that ended before
+        from: Option<Date> = from_ms,
+        /// Maximum number of items
+        limit: Option<u32>,
+        /// `next` of the previous page
+        after: Option<String> = page_token,
+    } for ListTaskReceiptsRequest;
     struct IdentityReviewed {
         name: String,
         /// What may it do?

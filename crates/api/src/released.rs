@@ -141,6 +141,7 @@ mod first_kinds {
 
         /// The kinds of the first release.
         #[derive(Clone, PartialEq, prost::Oneof)]
+        #[allow(clippy::large_enum_variant, reason = "programs match on the released shape")]
         pub enum Kind {
             /// A named non-human principal.
             #[prost(message, tag = "1")]

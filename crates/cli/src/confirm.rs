@@ -9,7 +9,7 @@ pub fn confirm(output: &Output, yes: bool, what: &str, name: &str) -> Result<(),
     if yes {
         return Ok(());
     }
-    if !io::stdin().is_terminal() || output.is_for_machines() {
+    if !can_ask(output) {
         let obstacle = if io::stdin().is_terminal() {
             "this output format allows no prompt"
         } else {
@@ -27,4 +27,9 @@ pub fn confirm(output: &Output, yes: bool, what: &str, name: &str) -> Result<(),
         return Ok(());
     }
     Err(CommandError::failed("nothing was done: the name does not match", ""))
+}
+
+/// Whether there is a person to ask.
+pub fn can_ask(output: &Output) -> bool {
+    io::stdin().is_terminal() && !output.is_for_machines()
 }

@@ -71,6 +71,12 @@ pub const LEASE_MAX: Span = Span::hours(12);
 /// Longest time from the issue of a lease to its end, however often it is renewed.
 pub const LEASE_IN_ALL: Span = Span::hours(24);
 pub const TEMPLATES: usize = 10_000;
+/// Most objects that a template may read, or write.
+pub const MAY_OBJECTS: usize = 64;
+/// Longest object, column or value in `may`.
+pub const MAY_NAME_BYTES: usize = 255;
+/// All of `may` in words. Each lease keeps a copy.
+pub const MAY_BYTES: usize = 4 * 1_024;
 /// Most steps of one task, and most logins of one step.
 pub const TASK_STEPS: usize = 16;
 /// Deepest chain of delegated tasks.
@@ -79,6 +85,8 @@ pub const TASK_DEPTH: usize = 4;
 pub const TASK_MAX: Span = LEASE_IN_ALL;
 /// Most tasks that are kept, those that have ended included.
 pub const TASKS: usize = 10_000;
+/// Room for the records of forgotten tasks and leases, from which receipts are made, in encoded bytes.
+pub const RECEIPT_BYTES: u64 = 16 << 20;
 /// How long a consumer job may be silent, unless it says otherwise.
 pub const JOB_TTL: Span = Span::hours(1);
 /// Longest time from the start of a consumer job to its end, however often it is renewed.
@@ -131,6 +139,10 @@ pub const EXCHANGED_TOKEN: Span = Span::minutes(10);
 pub const EXCHANGED_LOOKED_AT: usize = 1_024;
 /// Most claims that a proof must have.
 pub const CLAIMS: usize = 16;
+/// Longest name or value of a claim that a task can be bound to, in bytes.
+pub const CLAIM_BYTES: usize = 256;
+/// Most bytes of a proof's claims that are kept with its token.
+pub const KEPT_CLAIMS_BYTES: usize = 3 * 1_024;
 /// How long a request waits for an approver before it lapses.
 pub const REQUEST_LAPSES_AFTER: Span = Span::hours(1);
 /// A due instant reached later than this is a misfire.
@@ -254,6 +266,20 @@ pub const UNUSUAL_FACTOR: u32 = 10;
 pub const UNUSUAL_FROM: u32 = 20;
 /// How long the busiest minute counts.
 pub const HABIT_LASTS: Span = Span::days(35);
+/// Most granted rights, most used ones and most refused ones of one measurement.
+pub const RIGHTS_MEASURED: usize = 256;
+/// Most rights in the sum of one identity and template.
+pub const RIGHTS_SUMMED: usize = 512;
+/// Use is compared with earlier use after so many wholly measured runs.
+pub const BASELINE_RUNS: u64 = 5;
+/// A right is needless when it went unused for so long …
+pub const NEEDLESS_AFTER: Span = Span::days(30);
+/// … and in so many wholly measured runs.
+pub const NEEDLESS_AFTER_RUNS: u64 = 10;
+/// Reads of a credential within this time count as coming from machines that run side by side.
+pub const READS_SIDE_BY_SIDE: Span = Span::hours(1);
+/// Addresses that are remembered for each reader of a credential.
+pub const READER_ADDRESSES: usize = 64;
 
 /// The key that signs for partners is replaced at this age.
 pub const SIGNING_KEY_LIFETIME: Span = Span::days(90);

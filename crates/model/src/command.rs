@@ -166,6 +166,13 @@ macro_rules! commands {
                 match self { $(Self::$name(body) => of(body),)* }
             }
 
+            pub(crate) fn needs_requester(&self) -> bool {
+                fn of<C: Apply>(_: &C) -> bool {
+                    C::NEEDS_REQUESTER
+                }
+                match self { $(Self::$name(body) => of(body),)* }
+            }
+
             pub(crate) fn apply(&self, state: &mut State, actor: &str) -> Outcome {
                 match self { $(Self::$name(body) => body.apply(state, actor),)* }
             }
@@ -266,6 +273,7 @@ crate::resource::commands_with_resources! {
     185 "lease.show" ShowLease in process::lease;
     200 "task.start" StartTask in process::task;
     201 "task.step" EnterStep in process::task;
+    420 "task.declare" DeclareTask in process::task;
     210 "identity.lock" LockIdentity in feed::lock;
     211 "identity.unlock" UnlockIdentity in feed::lock;
     212 "identity.review" ReviewIdentity in resource::activity;
@@ -282,6 +290,7 @@ crate::resource::commands_with_resources! {
     232 "breakglass.print" PrintEnvelope in process::envelope;
     233 "breakglass.drill" DrillEnvelope in process::envelope;
     234 "breakglass.opened" RecordOpening in process::envelope;
+    410 "identity.usage" RecordUsage in usage;
 }
 
 pub use crate::{

@@ -28,6 +28,7 @@ pub mod sealed;
 pub mod table;
 pub mod time;
 pub mod timing;
+pub mod usage;
 pub mod watch;
 
 mod apply;

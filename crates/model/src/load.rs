@@ -72,6 +72,7 @@ mod tests {
             autonomy: Autonomy::default(),
             hours: None,
             keys_from: None,
+            declared_tasks: None,
         };
         Record {
             table: Identity::TAG,

@@ -135,7 +135,7 @@ codes! {
     UnknownTemplate = "unknown_template", "list them with `revolve template list`";
     /// No template allows such a lease.
     NotLeased = "not_leased", "see `revolve template list`; ask the target's owner to declare a template";
-    LeaseTooLong = "lease_too_long", "request a shorter `ttl`, and renew the lease as needed";
+    LeaseTooLong = "lease_too_long", "shorten `ttl`, or `maxTtl` in a template, and renew the lease as needed";
     TooManyLeases = "too_many_leases", "end those that are not needed, or wait until one ends";
     ReviewOverdue = "review_overdue", "check that the identity is still needed, and declare it with a new `reviewBy`";
     IdentityLocked = "identity_locked", "see why with `revolve revocation list`; `revolve identity unlock` lifts the lock";
@@ -163,6 +163,9 @@ codes! {
     ReviewMissing = "review_missing", "ask somebody else to run `revolve breakglass review`";
     UnknownJob = "unknown_job", "list them with `revolve job list`";
     UnknownFreeze = "unknown_freeze", "list them with `revolve freeze list`";
+    /// Nobody has declared the task for this identity, or for this run.
+    OutsideTask = "outside_task", "ask a person, or an identity in `tasksFrom`, to declare a task for this work";
+    NoSuggestion = "no_suggestion", "see what was measured with `revolve identity reach`";
 }
 
 #[cfg(test)]

@@ -188,6 +188,9 @@ crate::resource::tables_with_resources! {
     answered: IdempotencyRecord;
     labels: ResourceLabels;
     pub tasks: Task;
+    tried_places: crate::process::task_receipt::TriedPlaces;
+    kept_records: crate::process::task_receipt::KeptRecord;
+    retentions: crate::process::task_receipt::Retention;
     pub standings: IdentityActivity;
     /// By their names in lower case.
     pub departures: Departure;
@@ -201,8 +204,14 @@ crate::resource::tables_with_resources! {
     habits: LeaseRate;
     networks: crate::access::worker::Network;
     control_watches: ControlWatch;
+    readers: crate::resource::consumer::Readers;
     /// By credential and name.
     pub consumer_jobs: crate::process::consumer_job::ConsumerJob;
+    /// By lease.
+    origins: crate::access::origin::Origin;
+    login_usages: crate::usage::LoginUsage;
+    usage_sums: crate::usage::UsageSum;
+    usage_counters: crate::usage::UsageCounters;
 }
 
 impl State {

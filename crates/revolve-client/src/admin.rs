@@ -115,10 +115,16 @@ calls! {
 
     /// Starts a task with steps, or delegates part of one to another identity.
     Once start_task: StartTaskRequest -> v1::StartTaskResponse;
+    /// Starts a task for another identity, which then only enters its steps.
+    Once declare_task: DeclareTaskRequest -> v1::DeclareTaskResponse;
     /// Ends a task's current step and returns the logins of the next. A repeat issues new logins.
     Idempotent enter_step: EnterStepRequest -> v1::EnterStepResponse;
     /// Tasks with steps, by name.
     Read list_tasks: ListTasksRequest -> v1::ListTasksResponse;
+    /// The signed receipt of one run of a task.
+    Read get_task_receipt: GetTaskReceiptRequest -> v1::GetTaskReceiptResponse;
+    /// A page of the receipts of one identity, the newest first.
+    Read list_task_receipts: ListTaskReceiptsRequest -> v1::ListTaskReceiptsResponse;
 
     /// Makes rotations wait for a job of this client's consumer. A repeat renews the job.
     Idempotent start_job: StartJobRequest -> v1::StartJobResponse;
@@ -137,6 +143,10 @@ calls! {
     Idempotent review_identity: ReviewIdentityRequest -> v1::ReviewIdentityResponse;
     /// Sets an identity's risk level, for use in policies.
     Idempotent set_risk: SetRiskRequest -> v1::SetRiskResponse;
+    /// What an identity is granted, beside what it has used.
+    Read get_reach: GetReachRequest -> v1::GetReachResponse;
+    /// A template with only the rights that were used.
+    Read suggest_template: SuggestTemplateRequest -> v1::SuggestTemplateResponse;
     /// Records that an owner has left or returned.
     Idempotent record_departure: RecordDepartureRequest -> v1::RecordDepartureResponse;
     /// Lists the current problems that need a person.

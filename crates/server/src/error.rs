@@ -187,6 +187,7 @@ fn grpc_code(code: Code) -> tonic::Code {
         | Code::ReviewMissing
         | Code::DeniedByPolicy
         | Code::OutsideStep
+        | Code::OutsideTask
         | Code::BeyondParent
         | Code::JoinToken
         | Code::RootKeyDiffers => tonic::Code::PermissionDenied,

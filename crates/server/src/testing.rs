@@ -296,6 +296,7 @@ pub(crate) fn declare(cluster: &FakeCluster, keys: &Keyring, names: impl IntoIte
         autonomy: model::resource::identity::Autonomy::default(),
         hours: None,
         keys_from: None,
+        declared_tasks: None,
     }
     .into());
     put(PutTarget {

@@ -122,6 +122,7 @@ impl Client {
             autonomy: model::resource::identity::Autonomy::default(),
             hours: None,
             keys_from: None,
+            declared_tasks: None,
         }
         .into()
     }

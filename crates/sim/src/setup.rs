@@ -46,6 +46,7 @@ pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
             autonomy: model::resource::identity::Autonomy::default(),
             hours: None,
             keys_from: None,
+            declared_tasks: None,
         }
         .into(),
         target().into(),
@@ -69,6 +70,8 @@ pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
                 channel: Channel::Feed,
                 labels: Default::default(),
                 silence: Default::default(),
+                environment: String::new(),
+                listen_only: false,
             }
             .into(),
         );

@@ -53,6 +53,11 @@ pub fn envelope(text: &str) {
     }
 }
 
+/// The text of a statement, as `pg_stat_statements` shows it.
+pub fn postgres_statement(text: &str) {
+    let _ = target::postgres::statement::Statement::read(text);
+}
+
 /// Parses target and store parameters, one `name=value` per line.
 pub fn params(text: &str) {
     let pairs = text.lines().filter_map(|line| line.split_once('='));

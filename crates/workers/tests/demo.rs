@@ -135,7 +135,14 @@ async fn failures_are_classed_by_what_can_be_done_about_them() {
 #[tokio::test]
 async fn a_grant_ends_by_the_targets_own_clock_and_leaves_nothing() {
     let stage = Stage::new().await;
-    let mut grant = Grant { id: GrantId(7), role: "operators".into(), login: None, valid_until: Time::MAX };
+    let mut grant = Grant {
+        id: GrantId(7),
+        role: "operators".into(),
+        may: None,
+        is_confined: false,
+        login: None,
+        valid_until: Time::MAX,
+    };
     for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove] {
         note(&stage.grant(step, &grant).await);
     }

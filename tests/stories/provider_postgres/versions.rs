@@ -58,8 +58,14 @@ async fn grant_what_is_asked_for(stage: &Stage, outcome: &StepOutcome, version: 
 }
 
 async fn lend(stage: &Stage, version: i32) {
-    let mut grant =
-        Grant { id: GrantId(7), role: "orders".into(), login: None, valid_until: Time(4_000_000_000_000) };
+    let mut grant = Grant {
+        id: GrantId(7),
+        role: "orders".into(),
+        may: None,
+        is_confined: false,
+        login: None,
+        valid_until: Time(4_000_000_000_000),
+    };
     let StepOutcome::Prepared { principal, sealed } = stage.grant(Step::Prepare, &grant).await else {
         panic!()
     };

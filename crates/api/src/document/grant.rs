@@ -117,7 +117,8 @@ impl From<&grant::Grant> for v1::Grant {
     }
 }
 
-pub(super) fn end_reason(end: &GrantEnd) -> String {
+#[must_use]
+pub fn end_reason(end: &GrantEnd) -> String {
     match end {
         GrantEnd::Expired => "expired".to_owned(),
         GrantEnd::Ended { by } => format!("ended by {by}"),

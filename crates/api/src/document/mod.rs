@@ -37,6 +37,7 @@ pub mod target;
 pub mod task;
 pub mod template;
 pub mod token;
+pub mod usage;
 pub mod webhook;
 
 pub use audit::{AuditChain, AuditRecord};

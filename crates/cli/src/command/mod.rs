@@ -38,8 +38,11 @@ mod schedule;
 mod schema;
 mod secret;
 mod snapshot;
+mod split;
 mod status;
 mod task;
+mod task_receipt;
+mod template;
 mod token;
 pub mod ui;
 
@@ -63,7 +66,7 @@ use crate::{
 #[command(name = "revolve", version = crate::VERSION, max_term_width = 100)]
 #[command(disable_help_subcommand = true, disable_help_flag = true, disable_version_flag = true)]
 #[command(
-    after_help = "More: ui, login, job, freeze, worker, task, template, policy, finding, report, owner, sign-in,\n      health, ledger, listen, debug, completion, schema, help manual | exit-codes | environment"
+    after_help = "More: ui, login, job, freeze, worker, task, template, policy, finding, report, owner, sign-in, receipt,\n      health, ledger, listen, debug, completion, schema, help manual | exit-codes | environment"
 )]
 pub struct Cli {
     /// What every command takes.
@@ -171,6 +174,9 @@ enum Ask {
     /// Export and verify the revocation ledger
     #[command(subcommand, hide = true)]
     Ledger(ledger::Verb),
+    /// Verify the signed receipts of tasks
+    #[command(subcommand, hide = true)]
+    Receipt(task_receipt::Verb),
     /// Read a credential's current value
     #[command(subcommand)]
     Secret(secret::Verb),
@@ -286,6 +292,7 @@ async fn ask(flags: &Flags, command: Ask) -> Outcome {
         Ask::Certificate(verb) => certificate::run(&app, verb).await,
         Ask::Audit(verb) => audit::run(&app, verb).await,
         Ask::Ledger(verb) => ledger::run(&app, verb).await,
+        Ask::Receipt(verb) => task_receipt::run(&app, verb),
         Ask::Secret(verb) => secret::run(&app, verb).await,
         Ask::Cluster(verb) => cluster::run(&app, verb).await,
         Ask::Key(verb) => key::run(&app, verb).await,

@@ -3,7 +3,7 @@
 use api::resource::Kind;
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand, error::ErrorKind};
 
-use super::{check, consumer, identity, kind, policy, resource, schedule};
+use super::{check, consumer, identity, kind, policy, resource, schedule, template};
 use crate::{app::App, exit::Outcome};
 
 /// In the list of commands the next noun after the kinds is `rotation`, which belongs to schedules: consumers and notifications stand
@@ -36,6 +36,8 @@ pub enum Special {
     Notification(kind::Notification),
     #[command(subcommand)]
     Policy(policy::Verb),
+    #[command(subcommand)]
+    Template(template::Verb),
 }
 
 /// Named at the end of the help, so that it fits a screen.
@@ -95,6 +97,7 @@ pub async fn run(app: &App, noun: Noun) -> Outcome {
     match noun {
         Noun::Plain(kind, verb) => resource::run(app, kind, verb).await,
         Noun::Special(Special::Identity(verb)) => identity::run(app, verb).await,
+        Noun::Special(Special::Template(verb)) => template::run(app, verb).await,
         Noun::Special(Special::Policy(verb)) => policy::run(app, verb).await,
         Noun::Special(Special::Target(verb)) => check::target(app, verb).await,
         Noun::Special(Special::Store(verb)) => kind::store(app, verb).await,

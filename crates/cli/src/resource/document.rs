@@ -163,6 +163,20 @@ mod tests {
     }
 
     #[test]
+    fn a_template_names_data_in_place_of_a_role() {
+        let text = |may: &str| {
+            let spec = format!("{{target: pg, maxTtl: 5m, identities: [job], may: {may}}}");
+            format!("apiVersion: revolve/v1\nkind: LeaseTemplate\nmetadata: {{name: t}}\nspec: {spec}")
+        };
+        let may = "{read: [s.t], columns: {s.t: [id]}, rows: {s.t: {tenant: 007}}}";
+        let documents = parse(&text(may), "f.yaml").unwrap();
+        let Spec::LeaseTemplate(spec) = &documents[0].spec else { panic!("no template") };
+        let may = spec.may.as_ref().unwrap();
+        assert_eq!((&*may.columns["s.t"][0], &*may.rows["s.t"]["tenant"]), ("id", "007"));
+        assert!(fault(&text("{reed: [s.t]}")).contains("unknown field `reed`"));
+    }
+
+    #[test]
     fn several_documents_in_one_file_keep_their_lines() {
         let text = target("  provider: demo\n") + "---\napiVersion: revolve/v1\nkind: Taget\n";
         assert_eq!(fault(&text), "f.yaml:8:7: unknown kind `Taget` | did you mean `Target`?");

@@ -139,6 +139,7 @@ mod tests {
             autonomy: model::resource::identity::Autonomy::default(),
             hours: None,
             keys_from: None,
+            declared_tasks: None,
         };
         // As a table writes it: without the last fields while they say nothing.
         let mut value = postcard::to_stdvec(&identity).unwrap();

@@ -72,6 +72,7 @@ fn put(name: &str) -> StampedCommand {
         autonomy: model::resource::identity::Autonomy::default(),
         hours: None,
         keys_from: None,
+        declared_tasks: None,
     };
     StampedCommand { at: Time(1_000), actor: "test".into(), command: command.into() }
 }
@@ -407,6 +408,7 @@ fn a_state_and_its_index_are_read_together() {
                 autonomy: model::resource::identity::Autonomy::default(),
                 hours: None,
                 keys_from: None,
+                declared_tasks: None,
             };
             state
                 .apply(&StampedCommand { at: Time(number), actor: "test".into(), command: command.into() })

@@ -218,6 +218,7 @@ pub fn put(name: &str) -> Command {
         autonomy: model::resource::identity::Autonomy::default(),
         hours: None,
         keys_from: None,
+        declared_tasks: None,
     }
     .into()
 }

@@ -178,6 +178,7 @@ pub fn long_row(row: usize, purpose: String, workload: String, environment: Stri
         autonomy: model::resource::identity::Autonomy::default(),
         hours: None,
         keys_from: None,
+        declared_tasks: None,
     }
     .into()
 }

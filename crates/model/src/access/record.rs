@@ -17,6 +17,8 @@ pub struct RecordRead {
     pub version: u32,
     /// The consumer that read it, if it was one.
     pub reader: Option<ConsumerName>,
+    /// Where that consumer called from; empty if it is unknown.
+    pub address: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +41,7 @@ pub struct EdgeRefusal {
 
 impl Apply for RecordRead {
     fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(2, &self.reader)
+        AddedFields::default().with(2, &self.reader).with(3, &self.address)
     }
 
     fn object(&self) -> String {
@@ -59,6 +61,10 @@ impl Apply for RecordRead {
             let message =
                 format!("version {} of `{}` is {}", self.version, self.credential, version.state.as_str());
             return Err(Refusal::new(Code::NoSecret, message));
+        }
+        if let Some(reader) = &self.reader {
+            state.check_read(&self.credential, reader)?;
+            state.note_read_from(&self.credential, reader, &self.address);
         }
         if let Some(row) = state.credentials.get(&self.credential) {
             let identity = row.identity.clone();

@@ -36,6 +36,9 @@ pub(crate) trait Apply: Serialize + DeserializeOwned {
     /// Whether it ends the resource that it is about.
     const REMOVES: bool = false;
 
+    /// Whether `apply` gets the actor with its token and decision, for `Requester`, and not only the principal.
+    const NEEDS_REQUESTER: bool = false;
+
     /// The fields that it was given after its release.
     fn added_fields(&self) -> AddedFields {
         AddedFields::default()
@@ -105,7 +108,8 @@ impl State {
         }
         let before = self.content_digest();
         let judged = decision.as_ref().map_or(Ok(()), |decision| decision.check(self));
-        let outcome = judged.and_then(|()| command.apply(self, who(actor).0));
+        let by = if command.needs_requester() { stamped.actor.as_str() } else { who(actor).0 };
+        let outcome = judged.and_then(|()| command.apply(self, by));
         if command.removes() && outcome.is_ok() {
             self.forget_labels(&command.object());
         }

@@ -32,6 +32,7 @@ pub(super) struct Search<'a> {
 type Findings<'a> = Box<dyn Iterator<Item = Finding> + 'a>;
 
 impl<'a> Search<'a> {
+    #[expect(clippy::too_many_lines, reason = "it is a table")]
     pub(super) fn all(self, kind: Kind) -> Findings<'a> {
         match kind {
             Kind::GrantWaiting => Box::new(self.grants().filter_map(move |row| self.grant_waiting(row))),
@@ -56,11 +57,15 @@ impl<'a> Search<'a> {
             Kind::PrivilegeGrown
             | Kind::CredentialReused
             | Kind::LeaseOffSchedule
+            | Kind::OutsideTask
             | Kind::LeaseBurst
             | Kind::PersonLeft
             | Kind::AdminRecovered
             | Kind::UseOffHours
             | Kind::UseUnusual
+            | Kind::UseNew
+            | Kind::UseBurst
+            | Kind::UseRefused
             | Kind::LoginUnmanaged
             | Kind::JobExpired
             | Kind::JobInterrupted
@@ -72,6 +77,7 @@ impl<'a> Search<'a> {
             Kind::ControlMissing => Box::new(self.controls_missing()),
             Kind::ControlUnseen => Box::new(self.controls_unseen()),
             Kind::ControlBreached => Box::new(self.happened(kind).chain(self.privileges_exceeded())),
+            Kind::RightsUnused => Box::new(self.rights_unused()),
             Kind::IdentityUnused => Box::new(self.unused()),
             Kind::BreakglassRoutine => Box::new(self.routine()),
             Kind::RotationMissing => Box::new(self.never_rotated()),

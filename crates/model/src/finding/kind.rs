@@ -176,17 +176,28 @@ kinds! {
         "The credential will live longer than declared.";
     WorkerMissing = "worker-missing", Critical, "networks lack a worker",
         "Rotations, revocations and grants wait at the targets of the network.";
+    OutsideTask = "outside-task", Warning, "identities asked outside of their tasks",
+        "The workload tries to do more than it was given.";
+    RightsUnused = "rights-unused", Warning, "rights are not used",
+        "A thief could do more than the work needs.";
+    UseNew = "use-new", Warning, "identities did something new",
+        "Somebody else may act as this identity.";
+    UseBurst = "use-burst", Warning, "identities did far more than usual",
+        "Somebody may be copying data.";
+    UseRefused = "use-refused", Warning, "identities were refused by targets",
+        "The work is failing, or somebody tries what the login can reach.";
 }
 
 impl Kind {
     /// What is found of logins, machine identities and break-glass.
-    pub const OF_IDENTITIES: [Self; 16] = [
+    pub const OF_IDENTITIES: [Self; 17] = [
         Self::EndOutstanding,
         Self::OldLoginUsed,
         Self::PrivilegeGrown,
         Self::CredentialReused,
         Self::LeaseOffSchedule,
         Self::LeaseBurst,
+        Self::OutsideTask,
         Self::CredentialShared,
         Self::EnvironmentsMixed,
         Self::SecretExposed,

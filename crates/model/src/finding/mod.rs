@@ -23,6 +23,7 @@ mod network;
 mod operation;
 mod reach;
 mod recorded;
+mod usage;
 
 pub use kind::{Kind, Severity, UnknownKind};
 pub use recorded::{CloseFinding, RecordedFinding};
@@ -113,11 +114,15 @@ fn some(kind: Kind, mut all: impl Iterator<Item = Finding>) -> Vec<Finding> {
 
 /// Sanitises external text for one line: removes line breaks and bidirectional controls.
 fn quoted(text: &str) -> String {
+    quoted_up_to(text, QUOTED_BYTES)
+}
+
+fn quoted_up_to(text: &str, bytes: usize) -> String {
     let is_mark = |c: &char| matches!(c, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}');
     let plain: String = text.chars().filter(|c| !is_mark(c)).collect();
     let line = plain.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
     let line = line.collect::<Vec<_>>().join(" ");
-    let short = clip(&line, QUOTED_BYTES);
+    let short = clip(&line, bytes);
     if short.len() < line.len() { format!("{short}…") } else { line }
 }
 

@@ -22,6 +22,7 @@ pub mod grant;
 pub mod lease;
 pub mod rotation;
 pub mod task;
+pub mod task_receipt;
 mod work;
 
 pub use attempt::commands::{Begin, Finish};
@@ -117,7 +118,7 @@ impl State {
     fn finish_step(&mut self, job: Job, outcome: &StepOutcome) -> Outcome {
         match job {
             Job::Rotation(id) => self.finish_rotation(id, outcome),
-            Job::Grant(id) => self.finish_grant(id, outcome),
+            Job::Grant(id) => self.finish_grant_with_places(id, outcome),
         }
     }
 

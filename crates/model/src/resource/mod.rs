@@ -9,6 +9,7 @@ pub mod identity;
 pub mod labels;
 pub mod notification;
 mod own_login;
+pub mod permissions;
 pub mod policy;
 pub mod schedule;
 pub mod sign_in;

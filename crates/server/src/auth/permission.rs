@@ -44,6 +44,10 @@ actions! {
     /// A workload gets leases only for its own identity.
     Lease = "lease.issue": Admin Workload;
     EndLease = "lease.end": Admin Operator Workload;
+    /// A workload declares only for identities that name it in `tasksFrom`.
+    DeclareTask = "task.declare": Admin Operator Workload;
+    /// A workload reads only those of its own identity.
+    ReadTaskReceipt = "task.receipt": Admin Operator Approver Auditor Workload;
     RunJob = "job.start": Consumer;
     /// A consumer ends and lists only its own jobs.
     EndJob = "job.end": Admin Operator Consumer;
@@ -113,6 +117,8 @@ mod tests {
         (Action::EndGrant, "yyy....."),
         (Action::Lease, "y....y.."),
         (Action::EndLease, "yy...y.."),
+        (Action::DeclareTask, "yy...y.."),
+        (Action::ReadTaskReceipt, "yyyy.y.."),
         (Action::RunJob, "....y..."),
         (Action::EndJob, "yy..y..."),
         (Action::ListJobs, "yyyyy..."),

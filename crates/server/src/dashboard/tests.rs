@@ -89,6 +89,8 @@ async fn people_enter_with_their_token_and_programs_do_not() {
         required: false,
         labels: Default::default(),
         silence: Default::default(),
+        environment: String::new(),
+        listen_only: false,
         instances: 0,
         channel: Channel::default(),
     };

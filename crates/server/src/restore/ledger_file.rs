@@ -126,6 +126,12 @@ pub fn read_from(source: impl io::Read) -> impl Iterator<Item = io::Result<Ledge
 #[derive(Clone, Debug)]
 pub struct PublicKey([u8; 32]);
 
+impl PublicKey {
+    pub(crate) const fn as_bytes(&self) -> &[u8; 32] {
+        &self.0
+    }
+}
+
 impl std::str::FromStr for PublicKey {
     type Err = &'static str;
 

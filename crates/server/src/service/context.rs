@@ -126,6 +126,7 @@ impl ServiceContext {
             lease_reevaluation::run(self),
             self.shutdown.run_until_cancelled(self.authenticator.renew_used()),
             self.shutdown.run_until_cancelled(watch::run(self)),
+            self.shutdown.run_until_cancelled(super::standing_usage::run(self)),
             self.shutdown.run_until_cancelled(envelope_watch::run(self)),
         );
     }

@@ -12,6 +12,7 @@ pub(crate) mod limits;
 pub(crate) mod metrics;
 pub(crate) mod pace;
 pub(crate) mod policy_evaluator;
+mod standing_usage;
 pub(crate) mod stream;
 mod watch;
 pub(crate) mod worker;

@@ -281,7 +281,8 @@ impl<'a> TrialRotation<'a> {
     ) -> Result<String, String> {
         let id = GrantId(u64::from(std::process::id()));
         let valid_until = now().plus(LENT_FOR);
-        let mut grant = Grant { id, role: role.to_owned(), login: None, valid_until };
+        let mut grant =
+            Grant { id, role: role.to_owned(), may: None, is_confined: false, login: None, valid_until };
         let StepOutcome::Prepared { principal, sealed } = self.lent(Step::Prepare, &grant).await? else {
             return Err("no temporary user was prepared".into());
         };

@@ -2,11 +2,13 @@
 //! simulation runs the same code with simulated tools.
 
 mod check;
+mod ended_lease;
 mod grant;
 mod inherited;
 mod places;
 mod rotation;
 mod stores;
+mod usage;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -24,6 +26,7 @@ use rand::{
 pub use check::{check, list_logins, survey, try_login};
 pub use places::list_places;
 pub use stores::{RepairMode, StoreLook, look_at_stores};
+pub use usage::measure;
 
 use crate::{
     crash::crash_point,

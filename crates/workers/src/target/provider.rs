@@ -4,7 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
-use model::{process::attempt::Liveness, resource::target::SecretPolicy, time::Time, watch::Session};
+use model::{
+    process::attempt::Liveness,
+    resource::{permissions::Permissions, target::SecretPolicy},
+    time::Time,
+    usage::{Right, Usage},
+    watch::Session,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Obstacle, Requirements};
@@ -172,8 +178,10 @@ pub struct RetireRequest<'a> {
 pub struct Temporary {
     /// Its name begins with [`TEMPORARY_PREFIX`].
     pub login: Login,
-    /// The role it becomes a member of.
+    /// The role it becomes a member of, unless it has `may`.
     pub role: String,
+    /// Exactly what it may do, in place of a role.
+    pub may: Option<Permissions>,
     /// The target itself refuses the login from then on, as a second safeguard.
     pub valid_until: Time,
 }
@@ -208,6 +216,26 @@ pub trait Provider: Send + Sync {
     /// What these users and roles may do, as far as they exist.
     async fn rights(&self, _names: &BTreeSet<String>) -> Result<Rights, Fault> {
         Ok(Rights::new())
+    }
+
+    /// The right by which `role` reaches all data at the target, if it has one.
+    async fn right_to_all_data(&self, _role: &str) -> Result<Option<String>, Fault> {
+        Ok(None)
+    }
+
+    /// Lists why a temporary user cannot be given exactly these permissions. Changes nothing.
+    async fn check_permissions(&self, _may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        Ok(vec![Obstacle::refused("this kind of target has no `may`: name a `role`")])
+    }
+
+    /// The data that a user may read and write, by its roles and by default too. Empty if the target does not tell.
+    async fn granted(&self, _principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        Ok(BTreeSet::new())
+    }
+
+    /// What a user has done, at all places together. For a temporary user it is asked after its sessions were cut, before it is removed.
+    async fn used(&self, _principal: &str) -> Result<Usage, Fault> {
+        Ok(Usage::unmeasured("this kind of target does not tell what a login did"))
     }
 
     /// Attempts a login on a connection of its own.

@@ -25,10 +25,11 @@ fn long_record(name: &str, length: usize) -> Record {
         autonomy: model::resource::identity::Autonomy::default(),
         hours: None,
         keys_from: None,
+        declared_tasks: None,
     };
     // As a table writes it: without the last fields while they say nothing.
     let mut value = postcard::to_stdvec(&identity).unwrap();
-    assert_eq!(value.split_off(value.len() - 4), [0; 4]);
+    assert_eq!(value.split_off(value.len() - 5), [0; 5]);
     Record { table: Identity::TAG, key: postcard::to_stdvec(&identity.name).unwrap(), value: Some(value) }
 }
 

@@ -129,7 +129,8 @@ fn what_is_collected_from_a_node_is_recorded_with_its_reason() {
 #[test]
 fn a_read_is_recorded_if_there_is_something_to_read() {
     let mut machine = Machine::alternating();
-    let read = |version| RecordRead { credential: name("orders-db"), version, reader: None };
+    let read =
+        |version| RecordRead { credential: name("orders-db"), version, reader: None, address: String::new() };
     machine.ok(read(1));
     assert_eq!(machine.audited("secret.read"), 1);
     machine.refused(Code::UnknownVersion, read(2));

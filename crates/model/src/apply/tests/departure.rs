@@ -22,7 +22,10 @@ fn machine() -> Machine {
 }
 
 fn read(machine: &mut Machine, version: u32) {
-    machine.ok_by("Ada", RecordRead { credential: name("orders-db"), version, reader: None });
+    machine.ok_by(
+        "Ada",
+        RecordRead { credential: name("orders-db"), version, reader: None, address: String::new() },
+    );
 }
 
 fn leave(machine: &mut Machine, person: &str) {

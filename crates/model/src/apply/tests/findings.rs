@@ -163,7 +163,12 @@ fn a_consumer_that_reads_logins_of_two_environments_is_found() {
     machine.ok(consumer("api", false));
     for read in ["orders-db", "trial-db"] {
         assert_eq!(objects(&machine, Kind::EnvironmentsMixed), [""; 0]);
-        machine.ok(RecordRead { credential: name(read), version: 1, reader: Some(name("api")) });
+        machine.ok(RecordRead {
+            credential: name(read),
+            version: 1,
+            reader: Some(name("api")),
+            address: String::new(),
+        });
     }
     let [found] = &found(&machine, Kind::EnvironmentsMixed)[..] else { panic!("one") };
     assert_eq!(found.text, "consumer `api` reads `orders-db` of production and `trial-db` of staging");
@@ -175,7 +180,12 @@ fn a_credential_that_two_consumers_read_is_found() {
     machine.ok(RaiseLevel { to: Level::NEWEST });
     let mut read = |reader: &str| {
         machine.ok(consumer(reader, false));
-        machine.ok(RecordRead { credential: name("orders-db"), version: 1, reader: Some(name(reader)) });
+        machine.ok(RecordRead {
+            credential: name("orders-db"),
+            version: 1,
+            reader: Some(name(reader)),
+            address: String::new(),
+        });
         objects(&machine, Kind::CredentialShared)
     };
     assert_eq!(read("api"), [""; 0]);

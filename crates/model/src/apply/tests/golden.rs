@@ -115,14 +115,22 @@ fn tables_keep_their_numbers() {
         crate::process::consumer_job::ConsumerJob::TAG,
         crate::access::person::Person::TAG,
         crate::resource::freeze::Freeze::TAG,
+        crate::access::origin::Origin::TAG,
     ];
     assert_eq!(
         tags,
         [
             0, 110, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29,
-            30, 40, 33, 71, 72, 73, 74, 75, 76, 77, 78, 79, 80, 105, 90, 100
+            30, 40, 33, 71, 72, 73, 74, 75, 76, 77, 78, 79, 80, 105, 90, 100, 140
         ]
     );
+}
+
+#[test]
+fn readers_keep_their_number_and_fields() {
+    use crate::resource::consumer::Readers;
+    let row = Readers { consumers: [(name("c"), vec![("a".into(), Time(2))])].into() };
+    assert_eq!((Readers::TAG, &*hex(&postcard::to_stdvec(&row).unwrap())), (150, "01016301016102"));
 }
 
 #[test]
@@ -376,6 +384,8 @@ fn rows_keep_their_fields_and_their_order() {
     let since = machine.now;
     machine.ok(RecordNews { name: name("ops"), since, told, over: Vec::new(), failure, counted: Vec::new() });
     super::windows::write_golden_rows(&mut machine);
+    super::permissions::write_golden_rows(&mut machine);
+    super::declared_task::write_golden_rows(&mut machine);
     put_rows_directly(&mut machine);
     let mut text = String::new();
     let mut kinds = BTreeSet::new();
@@ -384,7 +394,7 @@ fn rows_keep_their_fields_and_their_order() {
         let value = record.value.as_deref().unwrap_or_default();
         writeln!(text, "{} {}\n  {}", record.table, hex(&record.key), hex(value)).unwrap();
     }
-    assert_eq!(kinds.len(), 40, "a row of each table");
+    assert_eq!(kinds.len(), 41, "a row of each table");
     writeln!(text, "digest {}", machine.state.digest()).unwrap();
     insta::assert_snapshot!("rows", text);
 }

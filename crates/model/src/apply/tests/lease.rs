@@ -37,6 +37,7 @@ pub(super) fn template() -> PutLeaseTemplate {
         window: None,
         autonomy: Autonomy::Autonomous,
         exception: None,
+        may: None,
     }
 }
 

@@ -272,7 +272,7 @@ impl Machine {
 }
 
 pub(super) fn begin(job: Job, step: Step) -> Begin {
-    Begin { job, step, node: NodeId(1) }
+    Begin { job, step, node: NodeId(1), measured: None }
 }
 
 pub(super) fn revoke(subject: Subject, code: ReasonCode) -> Revoke {
@@ -291,6 +291,7 @@ pub(super) fn identity(text: &str) -> PutIdentity {
         autonomy: Autonomy::default(),
         hours: None,
         keys_from: None,
+        declared_tasks: None,
     }
 }
 
@@ -365,6 +366,8 @@ pub(super) fn consumer(text: &str, required: bool) -> PutConsumer {
         channel: Channel::Feed,
         labels: Default::default(),
         silence: Default::default(),
+        environment: String::new(),
+        listen_only: false,
     }
 }
 

@@ -150,7 +150,12 @@ fn shared_credentials_are_refused_or_found_and_each_consumer_moves_alone_once_th
     machine.ok(RaiseLevel { to: Level::NEWEST });
     for reader in ["api", "batch"] {
         machine.ok(consumer(reader, false));
-        machine.ok(RecordRead { credential: name("orders-db"), version: 1, reader: Some(name(reader)) });
+        machine.ok(RecordRead {
+            credential: name("orders-db"),
+            version: 1,
+            reader: Some(name(reader)),
+            address: String::new(),
+        });
     }
     assert_eq!(objects(&machine, Kind::CredentialShared), ["credential/orders-db"]);
     machine.refused(Code::TakenByAnother, credential("batch-db", alternating()));

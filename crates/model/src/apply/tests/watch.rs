@@ -178,7 +178,7 @@ fn one_proof_from_two_addresses_is_found() {
     let mut machine = lease::machine();
     for (number, (proof, from)) in [(1, "a"), (1, "a"), (2, "b"), (1, "b")].into_iter().enumerate() {
         assert!(machine.state.findings().is_empty());
-        let terms = Terms::Exchanged { proof: [proof; 32], from: from.into() };
+        let terms = Terms::Exchanged { proof: [proof; 32], from: from.into(), claims: [].into() };
         machine.ok(IssueToken {
             identity: Some(name("report")),
             terms,

@@ -487,7 +487,10 @@ impl State {
         let is_over = |row: &&Grant| row.id.is_lease() == leases && row.stage.is_terminal();
         let ended: Vec<GrantId> = self.grants.values().filter(is_over).map(|row| row.id).collect();
         for oldest in ended.iter().take(ended.len().saturating_sub(caps::ENDED_GRANTS)) {
+            self.keep_login(*oldest);
             self.grants.remove(oldest);
+            self.login_usages.remove(oldest);
+            self.origins.remove(oldest);
         }
     }
 }

@@ -68,13 +68,23 @@ async fn nodes_and_programs_are_left_out_unless_asked_for() {
         required: false,
         labels: Default::default(),
         silence: Default::default(),
+        environment: String::new(),
+        listen_only: false,
         instances: 0,
         channel: Channel::default(),
     };
     site.act("admin", gate);
     site.node.issue("gate", Role::Consumer, Some("gate"), None);
     for reader in ["gate", "admin"] {
-        site.act(reader, RecordRead { credential: "orders-db".parse().unwrap(), version: 1, reader: None });
+        site.act(
+            reader,
+            RecordRead {
+                credential: "orders-db".parse().unwrap(),
+                version: 1,
+                reader: None,
+                address: String::new(),
+            },
+        );
     }
     site.refuse("node-1", "credential/noise", 150);
     assert_eq!(actions(&site, "kind=secret").await.len(), 1);

@@ -36,6 +36,7 @@ fn asked_again() -> Site {
         window: None,
         autonomy: Default::default(),
         exception: None,
+        may: None,
     };
     site.act("admin", template);
     for (person, reason) in [("olga", "curious"), ("operator", "unrelated"), ("olga", "orders are stuck")] {

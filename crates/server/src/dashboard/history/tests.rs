@@ -33,7 +33,15 @@ async fn an_operator_sees_who_changed_an_object_and_why_and_nothing_else_of_the_
     let site = Site::start();
     site.act("olga", TriggerSchedule { name: "nightly".parse().unwrap() });
     site.pause("olga", "<b>maintenance</b>");
-    site.act("admin", RecordRead { credential: "orders-db".parse().unwrap(), version: 1, reader: None });
+    site.act(
+        "admin",
+        RecordRead {
+            credential: "orders-db".parse().unwrap(),
+            version: 1,
+            reader: None,
+            address: String::new(),
+        },
+    );
     site.refuse("mallory", "credential/orders-db", 1);
     site.act("admin", LockIdentity { name: "orders".parse().unwrap(), reason: "laptop stolen".into() });
 

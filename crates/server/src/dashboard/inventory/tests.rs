@@ -208,6 +208,8 @@ async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
         required: true,
         labels: Default::default(),
         silence: Default::default(),
+        environment: String::new(),
+        listen_only: false,
         instances: 0,
         channel: Default::default(),
     });
@@ -295,6 +297,7 @@ impl Fleet {
             autonomy: Default::default(),
             hours: None,
             keys_from: None,
+            declared_tasks: None,
         });
     }
 

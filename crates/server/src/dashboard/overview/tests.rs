@@ -206,6 +206,7 @@ async fn the_first_steps_follow_the_state() {
         autonomy: Default::default(),
         hours: None,
         keys_from: None,
+        declared_tasks: None,
     });
     fleet.credential("app", "erp");
     expect("credential: 'app'").await;
@@ -308,6 +309,8 @@ impl Fleet {
             required: true,
             labels: Default::default(),
             silence: Default::default(),
+            environment: String::new(),
+            listen_only: false,
             instances: 0,
             channel: Default::default(),
         });
@@ -355,7 +358,7 @@ impl Fleet {
 
     fn finish(&self, id: RotationId, step: Step, outcome: StepOutcome) {
         let job = Job::Rotation(id);
-        let begun = self.apply(Begin { job, step, node: NodeId(1) });
+        let begun = self.apply(Begin { job, step, node: NodeId(1), measured: None });
         let CommandEffect::Begun { fence } = begun else { panic!("{begun:?}") };
         self.apply(Finish { job, fence, outcome });
     }

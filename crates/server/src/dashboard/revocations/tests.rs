@@ -73,8 +73,15 @@ async fn of_a_thousand_consumers_the_worst_are_shown_and_the_rest_is_counted() {
     assert!(list.contains("1 failed, 998 not delivered, 1 enforced") && !list.contains("reader-"), "{list}");
     site.node.cluster.advance(Span::minutes(15));
     assert!(site.read(TEXT).await.contains("- reader-001: overdue\n"));
-    site.answer("reader-001", Receipt::Enforced);
-    assert!(site.read(TEXT).await.contains("- reader-001: enforced late, after 15m"));
+}
+
+#[tokio::test]
+async fn an_answer_after_the_deadline_is_called_late() {
+    let site = Site::revoked(1, ReasonCode::KeyCompromise, "leaked");
+    site.node.cluster.advance(Span::minutes(16));
+    site.answer("reader-000", Receipt::Enforced);
+    let copied = site.read(TEXT).await;
+    assert!(copied.contains("- reader-000: enforced late, after 16m"), "{copied}");
 }
 
 #[tokio::test]
@@ -155,6 +162,8 @@ impl Site {
                 required: true,
                 labels: Default::default(),
                 silence: Default::default(),
+                environment: String::new(),
+                listen_only: false,
                 instances: 0,
                 channel: Channel::default(),
             });
@@ -181,7 +190,7 @@ impl Site {
         let done = || StepOutcome::Done { note: String::new() };
         let job = Job::Rotation(RotationId(1));
         for (step, outcome) in [(Step::Retire, done()), (Step::Sever, done()), (Step::ProveRefused, seen)] {
-            let CommandEffect::Begun { fence } = self.apply(Begin { job, step, node: NodeId(1) }) else {
+            let CommandEffect::Begun { fence } = self.apply(Begin { job, step, node: NodeId(1), measured: None }) else {
                 panic!("{step:?} did not begin");
             };
             self.apply(Finish { job, fence, outcome });

@@ -178,7 +178,7 @@ impl TaskReceipt {
             ReceiptResult::Ended if self.logins.iter().all(|it| it.username.is_none()) => {
                 "it has ended, and had no login"
             }
-            ReceiptResult::Ended => "each of its logins was refused at every known place",
+            ReceiptResult::Ended => "its logins have ended, and are refused at every known place",
         }
     }
 }

@@ -27,7 +27,9 @@ mod schedule;
 mod secret;
 pub(crate) mod status;
 mod task;
+mod task_receipt;
 mod token;
+mod usage;
 
 use std::sync::Arc;
 
@@ -128,8 +130,11 @@ service! {
         list_leases(ListLeasesRequest) -> ListLeasesResponse = Read lease::list;
 
         start_task(StartTaskRequest) -> StartTaskResponse = Lease task::start;
+        declare_task(DeclareTaskRequest) -> DeclareTaskResponse = DeclareTask task::declare;
         enter_step(EnterStepRequest) -> EnterStepResponse = Lease task::enter;
         list_tasks(ListTasksRequest) -> ListTasksResponse = Read task::list;
+        get_task_receipt(GetTaskReceiptRequest) -> GetTaskReceiptResponse = ReadTaskReceipt task_receipt::get;
+        list_task_receipts(ListTaskReceiptsRequest) -> ListTaskReceiptsResponse = ReadTaskReceipt task_receipt::list;
 
         start_job(StartJobRequest) -> StartJobResponse = RunJob job::start;
         renew_job(RenewJobRequest) -> RenewJobResponse = RunJob job::renew;
@@ -140,6 +145,8 @@ service! {
         unlock_identity(UnlockIdentityRequest) -> UnlockIdentityResponse = ManageIdentity identity::unlock;
         review_identity(ReviewIdentityRequest) -> ReviewIdentityResponse = ManageIdentity identity::review;
         set_risk(SetRiskRequest) -> SetRiskResponse = ManageIdentity identity::set_risk;
+        get_reach(GetReachRequest) -> GetReachResponse = Read usage::reach;
+        suggest_template(SuggestTemplateRequest) -> SuggestTemplateResponse = Read usage::suggest;
         record_departure(RecordDepartureRequest) -> RecordDepartureResponse = ManageIdentity identity::record_departure;
         list_findings(ListFindingsRequest) -> ListFindingsResponse = Read finding::list;
         close_finding(CloseFindingRequest) -> CloseFindingResponse = ManageIdentity finding::close;

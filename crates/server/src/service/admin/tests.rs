@@ -7,6 +7,7 @@ mod leases;
 mod lists;
 mod notifications;
 mod tokens;
+mod usage;
 
 use std::time::Duration;
 

@@ -46,6 +46,7 @@ fn node_with(limits: Limits) -> Node {
         autonomy: model::resource::identity::Autonomy::default(),
         hours: None,
         keys_from: None,
+        declared_tasks: None,
     }
     .into());
     put(PutTarget {
@@ -94,6 +95,8 @@ fn register(node: &Node, name: &str, subscription: Subscription) {
         required: true,
         labels: Default::default(),
         silence: Default::default(),
+        environment: String::new(),
+        listen_only: false,
         instances: 0,
         channel: Channel::Feed,
     };

@@ -24,7 +24,7 @@ use super::{
     feed, files,
     operation::{Answers, Operation},
 };
-use crate::service::admin;
+use crate::{evidence::task_receipt::SignedTaskReceipt, service::admin};
 
 const AUDIT_RECORDS: usize = 1_000;
 
@@ -132,10 +132,18 @@ pub(super) fn all() -> Vec<Operation> {
             Tasks, list_tasks(ListTasksResponse) -> |found| page::<Task, _>(&found.tasks, found.next_page_token);
         POST "/v1/tasks" "Start a task, or delegate part of one":
             TaskWanted, start_task(StartTaskResponse) -> done;
+        POST "/v1/tasks/declare" "Declare a task for another identity":
+            TaskDeclared, declare_task(DeclareTaskResponse) -> done;
         POST "/v1/tasks/{name}/step" "End the current step and its logins, and return the next step's logins once":
             StepWanted, enter_step(EnterStepResponse) -> |lent| {
                 Page { items: lent.logins.into_iter().map(LeaseIssued::from).collect(), next: None }
             };
+        GET "/v1/tasks/{name}/receipt" "Get the signed receipt of a task":
+            ReceiptOfTask, get_task_receipt(GetTaskReceiptResponse) ->
+            |found| SignedTaskReceipt::from(&found.receipt.unwrap_or_default());
+        GET "/v1/identities/{name}/receipts" "List the signed receipts of an identity's tasks, newest first":
+            ReceiptsOfIdentity, list_task_receipts(ListTaskReceiptsResponse) ->
+            |found| page::<SignedTaskReceipt, _>(&found.receipts, found.next_page_token);
         POST "/v1/identities/{name}/lock" "Lock an identity: end all its access and issue it nothing new":
             ByNameWithReason, lock_identity(LockIdentityResponse) ->
             |made| RevocationResult { id: made.id, revisions: made.revisions };
@@ -145,6 +153,11 @@ pub(super) fn all() -> Vec<Operation> {
             IdentityReviewed, review_identity(ReviewIdentityResponse) -> done;
         POST "/v1/identities/{name}/risk" "Set an identity's risk level":
             RiskSeen, set_risk(SetRiskResponse) -> done;
+        GET "/v1/identities/{name}/reach" "Get what an identity is granted, beside what it has used":
+            ReachOf, get_reach(GetReachResponse) -> |found| api::document::usage::Reach::from(&found);
+        GET "/v1/templates/{name}/suggestion" "Get a template with only the rights that were used":
+            SuggestionFor, suggest_template(SuggestTemplateResponse) ->
+            |found| api::document::usage::TemplateSuggestion::from(&found);
         POST "/v1/owners/leave" "Record that an owner has left or returned":
             OwnerLeft, record_departure(RecordDepartureResponse) -> done;
         GET "/v1/findings" "List open findings":

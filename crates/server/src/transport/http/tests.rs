@@ -42,6 +42,8 @@ impl Api {
             required: true,
             labels: Default::default(),
             silence: Default::default(),
+            environment: String::new(),
+            listen_only: false,
             instances: 0,
             channel: model::resource::consumer::Channel::default(),
         };

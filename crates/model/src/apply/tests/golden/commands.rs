@@ -119,7 +119,7 @@ fn deeds() -> Vec<Command> {
         AnnounceNode { id: NodeId(2), client_address: "h:1".into(), version: "0.1.0".into() }.into(),
         ReportReachable { nodes: [NodeId(1), NodeId(2)].into() }.into(),
         RecordRefusals { refusals: vec![refusal] }.into(),
-        RecordRead { credential: name("orders-db"), version: 2, reader: None }.into(),
+        RecordRead { credential: name("orders-db"), version: 2, reader: None, address: String::new() }.into(),
         ChangeCluster { node: NodeId(2), change: ClusterChange::Rejoin, reason: reason() }.into(),
         RecordRestore {
             backup_at: Time(2),
@@ -249,12 +249,14 @@ fn identities() -> Vec<Command> {
         RemoveSignIn { name: name("corp") }.into(),
         task().into(),
         EnterStep { task: name("nightly"), step: "load".into() }.into(),
+        super::super::declared_task::declare("nightly").into(),
         LockIdentity { name: identity(), reason: reason() }.into(),
         UnlockIdentity { name: identity(), reason: reason() }.into(),
         ReviewIdentity { name: identity(), answers, next: Time(START.0 + 9) }.into(),
         SetRisk { name: identity(), risk: Risk::High, reason: reason() }.into(),
         RecordDeparture { owner: "ann".into(), has_left: true, reason: reason() }.into(),
         CloseFinding { id: FindingId(3), reason: reason() }.into(),
+        crate::command::RecordUsage { credential: name("c"), measured: crate::apply::tests::usage::golden() }.into(),
         RecordAccounts {
             target: name("db"),
             reports: vec![watch::AccountReport {
@@ -289,6 +291,7 @@ pub(super) fn template() -> PutLeaseTemplate {
         window: None,
         autonomy: Autonomy::Autonomous,
         exception: None,
+        may: None,
     }
 }
 

@@ -91,6 +91,11 @@ impl Move {
             // Every value is sealed under a key there was, mostly the active one.
             3 | 7 | 11 | 19 => self.keys(state),
             23 | 27 | 31 if state.level() >= Level::THIRD => self.job(state),
+            57 if state.level() >= Level::THIRD => crate::apply::tests::declared_task::any_move(self.a),
+            35 if state.level() >= Level::THIRD => {
+                let measured = crate::apply::tests::usage::arbitrary(self.b, self.c);
+                crate::command::RecordUsage { credential: chosen(&CREDENTIALS, self.a), measured }.into()
+            }
             0..42 => self.work(state, now),
             42..50 => self.clock(state, now),
             50..58 => self.declare(state),
@@ -123,7 +128,9 @@ impl Move {
                 *now = retry.not_before;
             }
             let step = if self.b % 16 == 1 { Step::Verify } else { step };
-            return begin(job, step).into();
+            let measured = crate::apply::tests::usage::arbitrary(self.b, self.c);
+            let measured = state.lease_to_measure(job).map(|_| Box::new(measured));
+            return crate::command::Begin { measured, ..begin(job, step) }.into();
         };
         let fence = if self.b % 16 == 2 { attempt.fence - 1 } else { attempt.fence };
         if self.b % 16 == 3 {
@@ -342,7 +349,12 @@ impl Move {
                 let webhook = || Webhook { url: "https://edge".into(), sign_with };
                 let channel =
                     if self.c.is_multiple_of(3) { Channel::Feed } else { Channel::Webhook(webhook()) };
-                PutConsumer { subscription, channel, ..put }.into()
+                let is_third = state.level() >= Level::THIRD;
+                let environment =
+                    if is_third { pick(&["", "", "production", "staging"], self.b / 4) } else { "" };
+                let listen_only = is_third && self.b.is_multiple_of(7);
+                PutConsumer { subscription, channel, environment: environment.into(), listen_only, ..put }
+                    .into()
             }
             2 => RemoveConsumer { name: who() }.into(),
             3..=5 => Deliver { upto: [(who(), last + u64::from(self.c == 0))].into() }.into(),
@@ -528,7 +540,12 @@ impl Move {
             _ => RecordRead {
                 credential: chosen(&CREDENTIALS, self.b),
                 version: u32::from(self.c % 3),
-                reader: None,
+                reader: (state.level() >= Level::THIRD).then(|| chosen(&CONSUMERS, self.c / 3)),
+                address: if state.level() >= Level::THIRD {
+                    format!("10.0.0.{}", self.b % 3)
+                } else {
+                    String::new()
+                },
             }
             .into(),
         }

@@ -89,6 +89,9 @@ fn why_it_shares_secrets(before: &State, command: &Command) -> Option<String> {
         return Some(format!("sign-in `{}` gives people their roles", put.name));
     }
     if let Command::PutIdentity(put) = command {
+        if before.identities().get(&put.name).is_some_and(|old| put.has_more_task_authors_than(old)) {
+            return Some(format!("others could write the tasks of identity `{}`", put.name));
+        }
         let old = before.identities().get(&put.name).map(|row| (&row.authentication, &row.keys_from));
         let proves_more = put.authentication.is_some() && old != Some((&put.authentication, &put.keys_from));
         return proves_more.then(|| format!("other tokens would open the leases of identity `{}`", put.name));
@@ -104,15 +107,18 @@ fn why_it_shares_secrets(before: &State, command: &Command) -> Option<String> {
 
 /// The consumer would read more, and somebody holds a token for it.
 fn widens_consumer(before: &State, put: &PutConsumer) -> Option<String> {
-    let old = &before.consumers().get(&put.name)?.subscription;
-    let new = &put.subscription;
+    let row = before.consumers().get(&put.name)?;
+    let (old, new) = (&row.subscription, &put.subscription);
+    let is_freed = (row.listen_only && !put.listen_only)
+        || (!row.environment.is_empty() && row.environment != put.environment);
     let target_of = |name| before.credentials().get(name).map(|row| &row.target);
     let is_new = |name| !target_of(name).is_some_and(|target| old.covers_credential(name, target));
     let more = !old.all
         && (new.all
             || new.credentials.iter().any(is_new)
             || new.targets.iter().any(|target| !old.targets.contains(target)));
-    (more && is_in_use(before, &put.name)).then(|| format!("consumer `{}` would read more secrets", put.name))
+    ((more || is_freed) && is_in_use(before, &put.name))
+        .then(|| format!("consumer `{}` would read more secrets", put.name))
 }
 
 /// The credential would reach further consumers or stores.

@@ -179,6 +179,9 @@ pub(super) async fn ask_targets(
         if let Command::PutCredential(put) = command {
             notes.extend(after.legacy_warnings(&put.name));
         }
+        if let Command::PutConsumer(put) = command {
+            notes.extend(after.sharing_warning(put));
+        }
         if let Command::PutLeaseTemplate(put) = command {
             notes.extend(outlives_the_cluster(after, put));
         }
@@ -219,12 +222,11 @@ pub(super) fn describe(obstacle: &Obstacle) -> String {
 }
 
 fn check_for(call: &Call, before: &State, after: &State, command: &Command) -> Option<Check> {
-    let (mut roles, mut rotated) = (None, None);
+    let (mut template, mut rotated) = (None, None);
     let (name, strategy) = if let Command::PutTarget(put) = command {
         (&put.name, None)
     } else if let Command::PutLeaseTemplate(put) = command {
-        // It has to be there, as for break-glass.
-        roles = Some(vec![put.role.clone()]);
+        template = Some(task::template_access(after, put));
         (&put.target, None)
     } else if let Command::PutCredential(put) = command
         && !before.credentials().contains(&put.name)
@@ -244,11 +246,12 @@ fn check_for(call: &Call, before: &State, after: &State, command: &Command) -> O
     if strategy.is_some() {
         target.break_glass_roles.clear();
     }
-    if let Some(roles) = roles {
-        target.break_glass_roles = roles;
+    // Some kinds check their settings against the roles that they hand out.
+    if let Some(template) = template.as_ref().filter(|it| it.may.is_none()) {
+        target.break_glass_roles = vec![template.role.clone()];
     }
     let lifetime = rotated.and_then(|credential| task::lifetime(after, credential));
-    Some(Check { target, access, strategy, login: None, lifetime, is_own_login })
+    Some(Check { target, access, strategy, login: None, lifetime, is_own_login, template })
 }
 
 fn is_closed(target: &Target) -> bool {

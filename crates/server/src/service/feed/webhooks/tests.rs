@@ -220,6 +220,8 @@ fn consumer(receiver: &Receiver, subscription: Subscription) -> PutConsumer {
         required: true,
         labels: Default::default(),
         silence: Default::default(),
+        environment: String::new(),
+        listen_only: false,
         instances: 0,
         channel: Channel::Webhook(webhook),
     }

@@ -21,6 +21,7 @@ const NO_LEASE: &[Code] = &[
     OffSchedule,
     TaskOver,
     OutsideStep,
+    OutsideTask,
     TargetUnready,
     WrongStage,
 ];
@@ -104,11 +105,15 @@ pub(super) fn of_operation(name: &str) -> Option<Refusals> {
         "issue_lease" => reasoned(&[UnknownIdentity, UnknownTarget, LeaseTooLong, TooManyLeases, LeaseBurst, Conflict])
             .and(NO_LEASE).with_policies().with_keys(),
         "renew_lease" => write(&[UnknownLease, UnknownIdentity, UnknownTarget, LeaseTooLong]).and(NO_LEASE).with_policies(),
-        "end_leases" => reasoned(&[UnknownLease]),
+        "end_leases" => reasoned(&[UnknownLease, OutsideTask]),
         "start_task" => reasoned(&[UnknownIdentity, UnknownTarget, UnknownTask, OutOfRange, AlreadyExists])
-            .and(&[IdentityLocked, NotLeased, TaskOver, BeyondParent]),
+            .and(&[IdentityLocked, NotLeased, TaskOver, BeyondParent, OutsideTask]),
+        "declare_task" => reasoned(&[UnknownIdentity, UnknownTarget, OutOfRange, AlreadyExists])
+            .and(&[IdentityLocked, NotLeased, OutsideTask]),
         "enter_step" => write(&[UnknownTask, UnknownIdentity, UnknownTarget, TooManyLeases, LeaseBurst, Conflict])
             .and(NO_LEASE).with_policies().with_keys(),
+        "get_task_receipt" => read(&[UnknownTask]).with_keys(),
+        "list_task_receipts" => read(&[UnknownIdentity]).with_keys(),
 
         "start_job" => write(&[UnknownConsumer, UnknownJob, OutOfRange, AlreadyExists, NoSecret, RotationInFlight]),
         "renew_job" => write(&[UnknownConsumer, UnknownJob, NoSecret]),
@@ -119,6 +124,8 @@ pub(super) fn of_operation(name: &str) -> Option<Refusals> {
         "unlock_identity" => reasoned(&[UnknownIdentity, NotLocked]),
         "review_identity" => write(&[UnknownIdentity, ReviewIncomplete, ReviewDateRequired]),
         "set_risk" => reasoned(&[UnknownIdentity]),
+        "get_reach" => read(&[UnknownIdentity]),
+        "suggest_template" => read(&[UnknownTemplate, NoSuggestion]),
         "record_departure" => reasoned(&[OwnerRequired, LastAdmin]),
         "close_finding" => reasoned(&[UnknownFinding]),
         "simulate_policies" => read(&[UnknownPolicy]),

@@ -245,7 +245,19 @@ async fn an_answer_from_before_a_restore_or_another_subscription_counts_for_noth
         let Consumer { name, owner, required, instances, silence, .. } = receiver.row();
         let (labels, channel) = (Default::default(), Channel::Feed);
         apply(
-            PutConsumer { name, owner, subscription, required, instances, channel, labels, silence }.into(),
+            PutConsumer {
+                name,
+                owner,
+                subscription,
+                required,
+                instances,
+                channel,
+                labels,
+                silence,
+                environment: String::new(),
+                listen_only: false,
+            }
+            .into(),
         );
         let (sets, _) = receiver.poll(json!({ "ack": [ack] })).await;
         assert_eq!(ids(&sets), ["snapshot-1"]);
