@@ -54,8 +54,8 @@ mod stories {
     mod service;
     mod shared_signals;
     mod sign_in;
-    mod stage;
     mod split;
+    mod stage;
     mod store_aws;
     mod target_down;
     mod task_receipts;

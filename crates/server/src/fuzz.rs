@@ -49,7 +49,8 @@ pub fn period(text: &str) {
 /// Panics when a text passes for a receipt of a key that has signed none.
 pub fn task_receipt(text: &str) {
     let mut keys = crate::evidence::task_receipt::TrustedKeys::default();
-    let set = r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
+    let set =
+        r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
     assert_eq!(keys.add_set(set), Ok(()));
     assert!(crate::evidence::task_receipt::verify(text, &keys).is_err());
     let _ = keys.add_set(text);

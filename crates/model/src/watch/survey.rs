@@ -56,7 +56,8 @@ impl State {
         let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
         let users = credentials.flat_map(|row| row.strategy.usernames()).map(str::to_owned);
         let templates = self.templates.values().filter(|row| row.target == *target && row.may.is_none());
-        let made = self.open_grants_at(target).filter(|row| row.may.is_some() && row.stage == GrantStage::Active);
+        let made =
+            self.open_grants_at(target).filter(|row| row.may.is_some() && row.stage == GrantStage::Active);
         let leased = templates.map(|row| &row.role).chain(made.filter_map(|row| row.principal.as_ref()));
         let lent = self.targets.get(target).into_iter().flat_map(|row| &row.break_glass_roles);
         users.chain(leased.chain(lent).cloned()).collect()

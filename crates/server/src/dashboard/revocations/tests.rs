@@ -190,7 +190,9 @@ impl Site {
         let done = || StepOutcome::Done { note: String::new() };
         let job = Job::Rotation(RotationId(1));
         for (step, outcome) in [(Step::Retire, done()), (Step::Sever, done()), (Step::ProveRefused, seen)] {
-            let CommandEffect::Begun { fence } = self.apply(Begin { job, step, node: NodeId(1), measured: None }) else {
+            let CommandEffect::Begun { fence } =
+                self.apply(Begin { job, step, node: NodeId(1), measured: None })
+            else {
                 panic!("{step:?} did not begin");
             };
             self.apply(Finish { job, fence, outcome });

@@ -256,7 +256,8 @@ fn identities() -> Vec<Command> {
         SetRisk { name: identity(), risk: Risk::High, reason: reason() }.into(),
         RecordDeparture { owner: "ann".into(), has_left: true, reason: reason() }.into(),
         CloseFinding { id: FindingId(3), reason: reason() }.into(),
-        crate::command::RecordUsage { credential: name("c"), measured: crate::apply::tests::usage::golden() }.into(),
+        crate::command::RecordUsage { credential: name("c"), measured: crate::apply::tests::usage::golden() }
+            .into(),
         RecordAccounts {
             target: name("db"),
             reports: vec![watch::AccountReport {
