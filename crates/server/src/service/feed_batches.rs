@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    consensus::{Consensus, ConsensusError, shared_read::SharedRead},
+    consensus::{Consensus, ConsensusError},
     error::CallError,
 };
 
@@ -28,7 +28,6 @@ const TURNS: usize = 8;
 
 pub(crate) struct FeedBatches {
     consensus: Arc<dyn Consensus>,
-    shared_read: Arc<SharedRead>,
     linger: Duration,
     deliveries: Queue<PendingDelivery>,
     answers: Queue<PendingAnswer>,
@@ -62,11 +61,10 @@ struct PendingAnswer {
 }
 
 impl FeedBatches {
-    pub(crate) fn new(consensus: Arc<dyn Consensus>, shared_read: Arc<SharedRead>, linger: Duration) -> Self {
+    pub(crate) fn new(consensus: Arc<dyn Consensus>, linger: Duration) -> Self {
         let revisions = watch::Sender::new(consensus.local().revision());
         Self {
             consensus,
-            shared_read,
             linger,
             deliveries: Queue::new(),
             answers: Queue::new(),
@@ -188,11 +186,8 @@ impl FeedBatches {
             Ok(Err(refusal)) => return fail_all(batch, &CallError::RefusedByModel(refusal)),
             Err(error) => return fail_all(batch, &error),
         };
-        // This node may not have applied the answers yet, and would return a cursor that is too low.
-        let state = match self.shared_read.read().await {
-            Ok(complete) => complete.state,
-            Err(_) => self.consensus.local(),
-        };
+        // A proposal returns when this node has applied it, so the cursors include these answers.
+        let state = self.consensus.local();
         for (place, PendingAnswer { answer, done, .. }) in (0..).zip(batch) {
             let result = match refused.remove(&place) {
                 Some(refusal) => Err(CallError::RefusedByModel(refusal)),
