@@ -8,7 +8,7 @@ use std::{
 };
 
 use backoff::{ExponentialBackoffBuilder, backoff::Backoff as _};
-use futures::{Stream, stream};
+use futures::{FutureExt as _, Stream, stream};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::{Code, Streaming};
 
@@ -28,6 +28,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(4);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Missed heartbeats after which the connection counts as lost.
 const MISSED_HEARTBEATS: u32 = 3;
+/// Most updates of [`Subscriber::next_batch`].
+const BATCH: usize = 256;
 
 /// What to follow, and from where.
 #[derive(Debug, Clone)]
@@ -83,6 +85,8 @@ pub struct Subscriber {
     unreached_since: Instant,
     /// The event before which others were missing. If they still are after a reconnect, that is an error.
     gap_at: Option<u64>,
+    /// The error that ended the last batch, for the next call.
+    failure: Option<Error>,
 }
 
 /// The progress of a subscriber, readable while it waits. Clones share it.
@@ -166,6 +170,7 @@ impl Subscriber {
             not_before: now,
             unreached_since: now,
             gap_at: None,
+            failure: None,
         }
     }
 
@@ -181,40 +186,53 @@ impl Subscriber {
     /// Only what a retry does not solve: the token or the request is refused, no address accepts our certificate or has a valid
     /// one, the feed has a gap ([`Error::Gap`]) or too large a message, or nothing was received for longer than `patience`.
     pub async fn next(&mut self) -> Result<Update, Error> {
+        if let Some(error) = self.failure.take() {
+            return Err(error);
+        }
         loop {
-            let Some(stream) = &mut self.stream else {
+            if self.stream.is_none() {
                 self.open().await?;
-                continue;
-            };
-            let silence = self.options.heartbeat.max(Duration::from_secs(1)) * MISSED_HEARTBEATS;
-            let message = match timeout(silence, stream.message()).await {
-                Ok(Ok(Some(response))) => response.message,
-                Ok(Ok(None)) => {
-                    self.disconnect("the server ended the stream");
-                    continue;
-                }
-                Ok(Err(status)) => {
-                    self.stream = None;
-                    let error = Error::from_status("feed", &status);
-                    // The same message would be too large again.
-                    if status.code() == Code::OutOfRange {
-                        return Err(error);
-                    }
-                    self.retry_or_fail(error)?;
-                    continue;
-                }
-                Err(_) => {
-                    self.disconnect("no heartbeat");
-                    continue;
-                }
-            };
-            let Some(message) = message else { continue };
-            match self.handle(message)? {
-                Action::Return(update) => return Ok(update),
-                Action::Skip => {}
-                Action::Reconnect => self.disconnect("an event is missing"),
+            } else if let Some(update) = self.receive().await? {
+                return Ok(update);
             }
         }
+    }
+
+    /// Waits for the next update, and adds those that have arrived with it, up to 256 in all. Each acknowledgement waits for a
+    /// quorum, so one for the whole batch is much quicker than one for each event. Dropping the future loses nothing.
+    ///
+    /// ```no_run
+    /// # use revolve_client::{Error, ReceiptStage, Subscriber, Update};
+    /// # async fn follow(feed: &mut Subscriber) -> Result<(), Error> {
+    /// let mut enforced = Vec::new();
+    /// for update in feed.next_batch().await? {
+    ///     if let Update::Event(event) = update {
+    ///         // Enforce it.
+    ///         enforced.push(event.revision);
+    ///     }
+    /// }
+    /// if let (Some(first), Some(last)) = (enforced.first(), enforced.last()) {
+    ///     feed.acknowledge(ReceiptStage::Enforced, [*first..=*last]).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Subscriber::next`]. An error that follows an update is returned by the next call.
+    pub async fn next_batch(&mut self) -> Result<Vec<Update>, Error> {
+        let mut updates = vec![self.next().await?];
+        while updates.len() < BATCH {
+            match self.receive().now_or_never() {
+                Some(Ok(Some(update))) => updates.push(update),
+                Some(Ok(None)) | None => break,
+                Some(Err(error)) => {
+                    self.failure = Some(error);
+                    break;
+                }
+            }
+        }
+        Ok(updates)
     }
 
     /// The updates as a stream, which ends after the first error.
@@ -279,6 +297,32 @@ impl Subscriber {
             }
             Err(error) => self.retry_or_fail(error),
         }
+    }
+
+    /// Reads one message. Returns `None` if it brings no update, or the stream is lost.
+    async fn receive(&mut self) -> Result<Option<Update>, Error> {
+        let Some(stream) = &mut self.stream else { return Ok(None) };
+        let silence = self.options.heartbeat.max(Duration::from_secs(1)) * MISSED_HEARTBEATS;
+        match timeout(silence, stream.message()).await {
+            Ok(Ok(Some(WatchResponse { message: Some(message) }))) => match self.handle(message)? {
+                Action::Return(update) => return Ok(Some(update)),
+                Action::Skip => {}
+                Action::Reconnect => self.disconnect("an event is missing"),
+            },
+            Ok(Ok(Some(WatchResponse { message: None }))) => {}
+            Ok(Ok(None)) => self.disconnect("the server ended the stream"),
+            Ok(Err(status)) => {
+                self.stream = None;
+                let error = Error::from_status("feed", &status);
+                // The same message would be too large again.
+                if status.code() == Code::OutOfRange {
+                    return Err(error);
+                }
+                self.retry_or_fail(error)?;
+            }
+            Err(_) => self.disconnect("no heartbeat"),
+        }
+        Ok(None)
     }
 
     /// Fails with errors that a retry does not solve.
