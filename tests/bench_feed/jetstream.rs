@@ -35,7 +35,7 @@ pub struct JetStream {
 }
 
 impl JetStream {
-    pub async fn start(consumers: usize) -> Self {
+    pub async fn start(consumers: usize, together: bool) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (clients, routes) = ([(); NODES].map(|()| port::free()), [(); NODES].map(|()| port::free()));
         let known: Vec<String> = routes.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
@@ -71,11 +71,11 @@ impl JetStream {
         // Each is a group of its own among the nodes, which takes a tenth of a second to form.
         let receivers = stream::iter(0..consumers).map(async |at| {
             let subject = format!("d.{at}");
-            let receiver =
-                Connection::open(clients[at % NODES], Some((subject.clone(), sender.clone()))).await;
+            let receives = Receives { subject: subject.clone(), together, told: sender.clone() };
+            let receiver = Connection::open(clients[at % NODES], Some(receives)).await;
             let durable = format!("c{at}");
-            let config =
-                json!({ "durable_name": durable, "deliver_subject": subject, "ack_policy": "explicit" });
+            let policy = if together { "all" } else { "explicit" };
+            let config = json!({ "durable_name": durable, "deliver_subject": subject, "ack_policy": policy });
             let request = json!({ "stream_name": "R", "config": config });
             let path = format!("$JS.API.CONSUMER.DURABLE.CREATE.R.{durable}");
             let answer = receiver.ask(&path, &request).await;
@@ -102,6 +102,14 @@ impl Feed for JetStream {
 
 type Waiting = Arc<Mutex<BTreeMap<String, oneshot::Sender<Vec<u8>>>>>;
 
+/// Messages on `subject` are acknowledged; each is told of when the server has confirmed that.
+struct Receives {
+    subject: String,
+    /// Only the last of the messages that have arrived together is acknowledged, which covers the others.
+    together: bool,
+    told: UnboundedSender<()>,
+}
+
 /// One client. What is asked has an inbox of its own.
 struct Connection {
     out: UnboundedSender<Vec<u8>>,
@@ -110,8 +118,7 @@ struct Connection {
 }
 
 impl Connection {
-    /// With `receives`, messages on that subject are acknowledged; each is told of when the server has confirmed that.
-    async fn open(port: u16, receives: Option<(String, UnboundedSender<()>)>) -> Self {
+    async fn open(port: u16, receives: Option<Receives>) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         stream.set_nodelay(true).unwrap();
         let (read, mut write) = stream.into_split();
@@ -126,13 +133,12 @@ impl Connection {
         let inbox = format!("_INBOX.{:x}", rand::random::<u64>());
         let mut hello = "CONNECT {\"verbose\":false,\"pedantic\":false}\r\n".to_owned();
         hello.push_str(&format!("SUB {inbox}.* 1\r\n"));
-        if let Some((subject, _)) = &receives {
+        if let Some(Receives { subject, .. }) = &receives {
             hello.push_str(&format!("SUB {subject} 2\r\n"));
         }
         out.send(hello.into_bytes()).unwrap();
         let waiting = Waiting::default();
-        let told = receives.map(|(_, told)| told);
-        tokio::spawn(read_all(read, out.clone(), Arc::clone(&waiting), inbox.clone(), told));
+        tokio::spawn(read_all(read, out.clone(), Arc::clone(&waiting), inbox.clone(), receives));
         Self { out, waiting, inbox }
     }
 
@@ -165,10 +171,12 @@ async fn read_all(
     out: UnboundedSender<Vec<u8>>,
     waiting: Waiting,
     inbox: String,
-    told: Option<UnboundedSender<()>>,
+    receives: Option<Receives>,
 ) {
     let mut lines = BufReader::new(read);
     let mut line = String::new();
+    // Where the last message is acknowledged, and how many are not yet.
+    let (mut last, mut unacknowledged) = (String::new(), 0_usize);
     while lines.read_line(&mut line).await.unwrap_or_default() > 0 {
         let words: Vec<&str> = line.split_whitespace().collect();
         match &words[..] {
@@ -183,17 +191,27 @@ async fn read_all(
                     if let Some(sender) = waiting.lock().unwrap().remove(*subject) {
                         drop(sender.send(body));
                     }
-                } else if let (Some(reply), Some(told)) = (reply, &told) {
-                    let (confirmed, told) = (send(&out, &waiting, &inbox, reply, "+ACK"), told.clone());
-                    tokio::spawn(async move {
-                        confirmed.await.unwrap();
-                        told.send(()).unwrap();
-                    });
+                } else if let Some(reply) = reply {
+                    last = (*reply).to_owned();
+                    unacknowledged += 1;
                 }
             }
             ["-ERR", ..] => panic!("NATS refuses: {line}"),
             _ => {}
         }
         line.clear();
+        if let Some(Receives { together, told, .. }) = &receives
+            && unacknowledged > 0
+            && (!together || lines.buffer().is_empty())
+        {
+            let (confirmed, told) = (send(&out, &waiting, &inbox, &last, "+ACK"), told.clone());
+            let covered = std::mem::take(&mut unacknowledged);
+            tokio::spawn(async move {
+                confirmed.await.unwrap();
+                for _ in 0..covered {
+                    told.send(()).unwrap();
+                }
+            });
+        }
     }
 }

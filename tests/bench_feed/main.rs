@@ -8,14 +8,14 @@ mod jetstream;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use client::{Client, ReceiptStage, SubscribeOptions, Update, v1};
+use client::{Client, ReceiptStage, SubscribeOptions, Subscriber, Update, v1};
 use futures::{StreamExt as _, stream};
 use harness::{
     Cluster, granted,
     hold::{hold, lift},
 };
 use jetstream::JetStream;
-use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 const WITHIN: Duration = Duration::from_secs(120);
 const QUIET: Duration = Duration::from_secs(1);
@@ -30,6 +30,9 @@ struct Options {
     /// Revocations in a row, with the last number of consumers; 0 leaves it out
     #[arg(long, default_value_t = 50)]
     row: usize,
+    /// Consumers of both acknowledge the events that have arrived together at once, instead of each by itself
+    #[arg(long)]
+    together: bool,
     /// How often each is measured; the middle one counts
     #[arg(long, default_value_t = 9)]
     runs: usize,
@@ -46,8 +49,8 @@ async fn main() {
     println!("consumers  events  revolve ms  jetstream ms  ratio");
     for count in &options.consumers {
         let row = (options.consumers.last() == Some(count) && options.row > 0).then_some(options.row);
-        let ours = measured(&mut Revolve::start(*count).await, options.runs, row).await;
-        let theirs = measured(&mut JetStream::start(*count).await, options.runs, row).await;
+        let ours = measured(&mut Revolve::start(*count, options.together).await, options.runs, row).await;
+        let theirs = measured(&mut JetStream::start(*count, options.together).await, options.runs, row).await;
         for ((events, ours), (_, theirs)) in ours.into_iter().zip(theirs) {
             println!("{count:9}  {events:6}  {ours:10.1}  {theirs:12.1}  {:5.2}", ours / theirs);
         }
@@ -93,7 +96,7 @@ struct Revolve {
 }
 
 impl Revolve {
-    async fn start(consumers: usize) -> Self {
+    async fn start(consumers: usize, together: bool) -> Self {
         let cluster = Cluster::start().await;
         let admin = cluster.admin();
         let names: Vec<String> = (0..consumers).map(|at| format!("edge-{at}")).collect();
@@ -116,17 +119,8 @@ impl Revolve {
             .collect()
             .await;
         for token in tokens {
-            let sender = sender.clone();
-            let mut feed = cluster.client(token.into()).subscribe(SubscribeOptions::default());
-            tokio::spawn(async move {
-                while let Ok(update) = feed.next().await {
-                    if let Update::Event(event) = update {
-                        let range = [event.revision..=event.revision];
-                        feed.acknowledge(ReceiptStage::Enforced, range).await.unwrap();
-                        sender.send(()).unwrap();
-                    }
-                }
-            });
+            let feed = cluster.client(token.into()).subscribe(SubscribeOptions::default());
+            tokio::spawn(consume(feed, together, sender.clone()));
         }
         let mut this = Self { _cluster: cluster, admin, consumers, acknowledged };
         this.tell(1).await;
@@ -150,6 +144,23 @@ impl Feed for Revolve {
         }
         heard(&mut self.acknowledged, events.div_ceil(2) * 2 * self.consumers).await;
         began.elapsed()
+    }
+}
+
+async fn consume(mut feed: Subscriber, together: bool, told: UnboundedSender<()>) {
+    while let Ok(updates) = feed.next_batch().await {
+        let revision = |update: &Update| match update {
+            Update::Event(event) => Some(event.revision),
+            Update::Snapshot(_) | Update::CaughtUp { .. } => None,
+        };
+        let revisions: Vec<u64> = updates.iter().filter_map(revision).collect();
+        for covered in revisions.chunks(if together { usize::MAX } else { 1 }) {
+            let range = [covered[0]..=covered[covered.len() - 1]];
+            feed.acknowledge(ReceiptStage::Enforced, range).await.unwrap();
+            for _ in covered {
+                told.send(()).unwrap();
+            }
+        }
     }
 }
 
