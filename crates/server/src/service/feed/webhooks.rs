@@ -4,6 +4,7 @@
 mod message;
 mod retry;
 mod sender;
+mod threads;
 
 use std::{
     collections::BTreeMap,
@@ -101,7 +102,7 @@ fn keep_senders(
             received: row.received.cursor(),
             passed,
             can_sign,
-            _task: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&sender).run())),
+            _task: threads::spawn(Arc::clone(&sender).run()),
             verifying: None,
             sender,
         };
@@ -159,8 +160,7 @@ impl SenderHandle {
     fn verify(&mut self, channel: &Channel) {
         let is_asked = channel.stream().is_some_and(|stream| !stream.verifications.is_empty());
         if is_asked && self.verifying.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
-            let task = tokio::spawn(Arc::clone(&self.sender).verify());
-            self.verifying = Some(AbortOnDropHandle::new(task));
+            self.verifying = Some(threads::spawn(Arc::clone(&self.sender).verify()));
         }
     }
 }
