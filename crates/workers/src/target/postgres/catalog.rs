@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::usage::{Action, Right};
-use tokio_postgres::{Client, Row, types::ToSql};
+use tokio_postgres::{Row, types::ToSql};
 
-use super::answer;
+use super::{admin_session::AdminSession, answer};
 use crate::fault::Fault;
 
 /// Catalogues with passwords, or with data of every table.
@@ -44,12 +44,16 @@ pub const HELD: &str = "WITH own AS MATERIALIZED (SELECT role.oid FROM pg_roles 
 /// Most tables that are listed for one login.
 const MOST_GRANTED: usize = 10_000;
 
-pub async fn query(client: &Client, text: &str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Fault> {
+pub async fn query(
+    client: &AdminSession,
+    text: &str,
+    values: &[&(dyn ToSql + Sync)],
+) -> Result<Vec<Row>, Fault> {
     client.query(text, values).await.map_err(|error| answer::unsent(&error))
 }
 
 /// The tables that a login may read and write, and the catalogues of password hashes if it may.
-pub async fn granted(client: &Client, login: &str) -> Result<BTreeSet<Right>, Fault> {
+pub async fn granted(client: &AdminSession, login: &str) -> Result<BTreeSet<Right>, Fault> {
     let text = format!(
         "{HELD} SELECT nspname || '.' || held.relname, reads, writes FROM held JOIN pg_class AS class USING (oid) \
          WHERE ({IS_DATA} OR class.oid IN ('pg_authid'::regclass, 'pg_shadow'::regclass)) AND (reads OR writes) \
@@ -65,7 +69,7 @@ pub async fn granted(client: &Client, login: &str) -> Result<BTreeSet<Right>, Fa
 }
 
 /// Those of the relations that reach password hashes or files, each with what it reaches.
-pub async fn sensitive(client: &Client, relations: &[u32]) -> Result<BTreeMap<u32, String>, Fault> {
+pub async fn sensitive(client: &AdminSession, relations: &[u32]) -> Result<BTreeMap<u32, String>, Fault> {
     let text = format!(
         "{BEHIND} SELECT root, format('`%s`', relname) FROM behind JOIN pg_class ON oid = part \
             WHERE part < 16384 AND relname IN ({CLOSED_CATALOGS}, 'pg_subscription') \

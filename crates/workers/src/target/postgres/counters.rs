@@ -1,9 +1,8 @@
 //! Reads what `pg_stat_statements` has counted for a login at one server, and finds what it may have missed.
 
 use postgres_protocol::escape::escape_identifier;
-use tokio_postgres::Client;
 
-use super::{answer, catalog::query, label::Label, statement::Statement};
+use super::{admin_session::AdminSession, answer, catalog::query, label::Label, statement::Statement};
 use crate::fault::Fault;
 
 /// Most statements of one login that are read, and most characters of each.
@@ -39,7 +38,7 @@ pub struct Counters {
 }
 
 impl Extension {
-    pub async fn find(client: &Client) -> Result<Self, Fault> {
+    pub async fn find(client: &AdminSession) -> Result<Self, Fault> {
         const QUERY: &str = "SELECT nspname::text, (extract(epoch FROM clock_timestamp()) * 1000)::bigint, \
                 current_user::text, pg_has_role('pg_read_all_stats', 'USAGE'), has_schema_privilege(extnamespace, 'USAGE'), \
                 track.setting, track.source IN ('user', 'database user'), \
@@ -84,7 +83,7 @@ impl Extension {
     }
 
     /// `None` before version 1.9 of the extension, which came with PostgreSQL 14.
-    pub async fn history(&self, client: &Client) -> Result<Option<History>, Fault> {
+    pub async fn history(&self, client: &AdminSession) -> Result<Option<History>, Fault> {
         let Some(schema) = self.readable().filter(|_| self.has_history) else { return Ok(None) };
         let text = format!(
             "SELECT dealloc, (extract(epoch FROM stats_reset) * 1000)::bigint FROM {schema}.pg_stat_statements_info"
@@ -99,7 +98,7 @@ impl Extension {
 }
 
 /// The texts are taken apart here and dropped, with whatever literals they hold.
-pub async fn read(client: &Client, login: &str, label: Option<Label>) -> Result<Counters, Fault> {
+pub async fn read(client: &AdminSession, login: &str, label: Option<Label>) -> Result<Counters, Fault> {
     let extension = Extension::find(client).await?;
     let Some(schema) = extension.readable() else {
         return Ok(Counters { gaps: extension.advice.into_iter().collect(), ..Counters::default() });
@@ -129,7 +128,7 @@ pub async fn read(client: &Client, login: &str, label: Option<Label>) -> Result<
 
 /// Why entries may be gone. The label has the evictions of the primary.
 async fn lost(
-    client: &Client,
+    client: &AdminSession,
     extension: &Extension,
     label: Option<Label>,
 ) -> Result<Option<&'static str>, Fault> {
@@ -153,7 +152,7 @@ async fn lost(
 
 /// Why statements may not have been counted, or not for this login.
 async fn uncounted(
-    client: &Client,
+    client: &AdminSession,
     extension: &Extension,
     schema: &str,
     login: &str,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use tokio_postgres::{Client, Error};
+use tokio_postgres::Error;
 use zeroize::Zeroizing;
 
-use super::{answer, catalog::query};
+use super::{admin_session::AdminSession, answer, catalog::query};
 use crate::fault::Fault;
 
 /// Waits for the other sessions of Revolve. The key of the lock is `revolve` in ASCII.
@@ -17,7 +17,7 @@ const MOST_LOCK_TIMEOUTS: u32 = 3;
 const LONGEST_PAUSE_MS: u64 = 100;
 
 /// Runs the statements as one transaction, again if another one came between.
-pub async fn change(client: &Client, statements: &str) -> Result<(), Error> {
+pub async fn change(client: &AdminSession, statements: &str) -> Result<(), Error> {
     let (mut conflicts, mut timeouts) = (0, 0);
     loop {
         // Any login can hold the advisory lock, so after a timeout it goes on without.
@@ -34,7 +34,7 @@ pub async fn change(client: &Client, statements: &str) -> Result<(), Error> {
 
 /// Statements that take a login's policies and the grants that Revolve made. `DROP OWNED` alone revokes as one grantor, and
 /// each privilege may have another.
-pub async fn revocations(client: &Client, login: &str) -> Result<String, Fault> {
+pub async fn revocations(client: &AdminSession, login: &str) -> Result<String, Fault> {
     const QUERY: &str = "WITH traces AS (SELECT classid, objid, objsubid, refobjid FROM pg_shdepend \
             WHERE refclassid = 'pg_authid'::regclass AND refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) \
                 AND deptype IN ('a', 'r') AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())), \

@@ -2,9 +2,8 @@
 
 use postgres_protocol::escape::escape_literal;
 use serde::{Deserialize, Serialize};
-use tokio_postgres::Client;
 
-use super::{catalog::query, counters};
+use super::{admin_session::AdminSession, catalog::query, counters};
 use crate::fault::Fault;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -19,7 +18,7 @@ pub struct Label {
 }
 
 impl Label {
-    pub async fn new(client: &Client, has_may: bool) -> Result<Self, Fault> {
+    pub async fn new(client: &AdminSession, has_may: bool) -> Result<Self, Fault> {
         let extension = counters::Extension::find(client).await?;
         // Statistics must not keep a login from being made. Without the number its usage is partial after any eviction.
         let history = extension.history(client).await.unwrap_or_else(|fault| {
@@ -30,7 +29,7 @@ impl Label {
     }
 
     /// `None` if the role has no comment of ours.
-    pub async fn of(client: &Client, login: &str) -> Result<Option<Self>, Fault> {
+    pub async fn of(client: &AdminSession, login: &str) -> Result<Option<Self>, Fault> {
         const QUERY: &str = "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1";
         let rows = query(client, QUERY, &[&login]).await?;
         Ok(rows.first().and_then(|row| serde_json::from_str(row.get::<_, Option<&str>>(0)?).ok()))

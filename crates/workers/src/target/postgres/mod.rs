@@ -4,6 +4,7 @@
 //!
 //! What the administrative user needs is in docs/guides/postgres.md; [`Provider::preflight`] names what is missing.
 
+mod admin_session;
 mod answer;
 mod catalog;
 mod counters;
@@ -41,7 +42,6 @@ use model::{
 };
 
 use tokio::sync::Mutex;
-use tokio_postgres::Client;
 
 use super::{
     Address, Capabilities, ClosedSessions, InstallRequest, Kind, NodeSettings, Obstacle, Origin, Place,
@@ -57,6 +57,7 @@ use crate::{
     params::{Description, ParamError},
     secret::{Login, Material, Password},
 };
+use admin_session::AdminSession;
 use settings::{DESCRIPTION, Settings};
 
 use session::Connector;
@@ -154,11 +155,11 @@ struct Server {
     admin: Login,
     secrets: SecretPolicy,
     /// The session that the verbs of one step share: a login costs more than what is done with it.
-    session: Mutex<Option<Arc<Client>>>,
+    session: Mutex<Option<Arc<AdminSession>>>,
 }
 
 impl Server {
-    async fn administer(&self) -> Result<Arc<Client>, Fault> {
+    async fn administer(&self) -> Result<Arc<AdminSession>, Fault> {
         let mut session = self.session.lock().await;
         if let Some(open) = session.as_ref().filter(|open| !open.is_closed()) {
             return Ok(Arc::clone(open));
@@ -172,7 +173,7 @@ impl Server {
     }
 
     /// Opens a fresh session, which proves that the admin login works.
-    async fn administer_anew(&self) -> Result<Arc<Client>, Fault> {
+    async fn administer_anew(&self) -> Result<Arc<AdminSession>, Fault> {
         let opened = Arc::new(self.connector.administer(&self.admin, None).await?);
         Ok(Arc::clone(self.session.lock().await.insert(opened)))
     }
@@ -180,7 +181,7 @@ impl Server {
     /// Returns what blocks a strategy, and the roles that can log in now.
     async fn survey(
         &self,
-        client: &Client,
+        client: &AdminSession,
         strategy: &Strategy,
         wanted: &Requirements<'_>,
     ) -> Result<(Vec<Obstacle>, Vec<String>), Fault> {
@@ -213,7 +214,7 @@ impl Server {
     /// The same, with what could go wrong between now and the next rotations.
     async fn look_ahead(
         &self,
-        client: &Client,
+        client: &AdminSession,
         strategy: &Strategy,
         wanted: &Requirements<'_>,
     ) -> Result<Vec<Obstacle>, Fault> {

@@ -6,15 +6,14 @@ use model::{
     time::{Span, Time},
 };
 use postgres_protocol::escape::escape_identifier;
-use tokio_postgres::Client;
 use zeroize::Zeroizing;
 
-use super::{answer, roles, settings::PasswordForm};
+use super::{admin_session::AdminSession, answer, roles, settings::PasswordForm};
 use crate::{fault::Fault, secret::Login, target::Obstacle};
 
 /// Servers that follow this one, or receive tables from it, by a role of a rotation. A new password cuts them off.
 pub async fn followers_by(
-    client: &Client,
+    client: &AdminSession,
     strategy: &Strategy,
     current: Option<&str>,
 ) -> Result<Vec<Obstacle>, Fault> {
@@ -42,7 +41,7 @@ pub async fn followers_by(
 /// Tries a new password such as `login` in a transaction that is rolled back, so the server's password checks run and
 /// nothing changes.
 pub async fn refused_password(
-    client: &Client,
+    client: &AdminSession,
     login: &Login,
     form: PasswordForm,
 ) -> Result<Option<Obstacle>, Fault> {
@@ -62,7 +61,7 @@ pub async fn refused_password(
 }
 
 /// Whether the login in use ends before the next one has taken its place. A new one is made to last by each rotation.
-pub async fn early_end(client: &Client, name: &str, lifetime: Span) -> Result<Option<Obstacle>, Fault> {
+pub async fn early_end(client: &AdminSession, name: &str, lifetime: Span) -> Result<Option<Obstacle>, Fault> {
     const QUERY: &str = "SELECT (extract(epoch FROM rolvaliduntil) * 1000)::bigint FROM pg_roles \
         WHERE rolname = $1 AND isfinite(rolvaliduntil) \
             AND rolvaliduntil < clock_timestamp() + $2::bigint * interval '1 millisecond'";
@@ -78,7 +77,7 @@ pub async fn early_end(client: &Client, name: &str, lifetime: Span) -> Result<Op
 }
 
 /// Whether the server has room for consumers that open new sessions before they close those of the login in use.
-pub async fn lack_of_room(client: &Client, name: &str) -> Result<Option<Obstacle>, Fault> {
+pub async fn lack_of_room(client: &AdminSession, name: &str) -> Result<Option<Obstacle>, Fault> {
     const QUERY: &str = "SELECT current_setting('max_connections')::bigint \
             - current_setting('superuser_reserved_connections')::bigint - count(*), \
             count(*) FILTER (WHERE usename = $1) \

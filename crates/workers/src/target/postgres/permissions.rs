@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::resource::permissions::Permissions;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
-use tokio_postgres::{Client, Row};
+use tokio_postgres::Row;
 
 use super::{
+    admin_session::AdminSession,
     answer,
     catalog::{self, BEHIND, query},
     public,
@@ -43,7 +44,7 @@ pub struct Table {
 }
 
 impl Plan {
-    pub async fn new(client: &Client, settings: &Settings, may: &Permissions) -> Result<Self, Fault> {
+    pub async fn new(client: &AdminSession, settings: &Settings, may: &Permissions) -> Result<Self, Fault> {
         let mut plan = Self { obstacles: malformed(may), ..Self::default() };
         if !plan.obstacles.is_empty() {
             return Ok(plan);
@@ -78,7 +79,7 @@ impl Plan {
     /// The tables that can be granted. The others become obstacles.
     async fn find_tables(
         &mut self,
-        client: &Client,
+        client: &AdminSession,
         settings: &Settings,
         may: &Permissions,
     ) -> Result<Vec<Table>, Fault> {
@@ -153,7 +154,7 @@ impl Plan {
     /// Policies bind only where row security is on, and turning it on would hide all rows from the table's other users.
     async fn limit_rows(
         &mut self,
-        client: &Client,
+        client: &AdminSession,
         admin: &str,
         table: &Table,
         rows: Option<&BTreeMap<String, String>>,
@@ -207,7 +208,7 @@ impl Plan {
     /// The database, the schemas, and the sequences behind the defaults of written tables, unless everybody has them.
     async fn grant_surroundings(
         &mut self,
-        client: &Client,
+        client: &AdminSession,
         admin: &str,
         tables: &[Table],
         may: &Permissions,

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
-use tokio_postgres::Client;
 
-use super::answer;
+use super::{admin_session::AdminSession, answer};
 use crate::{fault::Fault, target::Obstacle};
 
 /// From this version on, changing a role takes ADMIN OPTION on it beside CREATEROLE.
@@ -49,7 +48,7 @@ pub struct Role {
     memberships: BTreeSet<String>,
 }
 
-pub async fn admin(client: &Client) -> Result<Admin, Fault> {
+pub async fn admin(client: &AdminSession) -> Result<Admin, Fault> {
     const QUERY: &str = "SELECT rolname::text, current_database()::text, rolsuper, rolcreaterole, \
         pg_has_role(current_user, 'pg_signal_backend', 'USAGE'), \
         pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'), \
@@ -70,7 +69,7 @@ pub async fn admin(client: &Client) -> Result<Admin, Fault> {
     })
 }
 
-pub async fn role(client: &Client, name: &str) -> Result<Option<Role>, Fault> {
+pub async fn role(client: &AdminSession, name: &str) -> Result<Option<Role>, Fault> {
     const QUERY: &str = "SELECT rolname::text, rolcanlogin, rolsuper, rolreplication, rolcreaterole, \
         concat_ws(' ', CASE WHEN rolsuper THEN 'SUPERUSER' END, CASE WHEN rolinherit THEN 'INHERIT' END, \
             CASE WHEN rolcreaterole THEN 'CREATEROLE' END, CASE WHEN rolcreatedb THEN 'CREATEDB' END, \
@@ -226,7 +225,7 @@ fn set(role: &str, database: &str, setting: &str) -> String {
 }
 
 /// Checks that a break-glass role exists, can be granted and is not too privileged.
-pub async fn of_lent(client: &Client, admin: &Admin, name: &str) -> Result<Vec<Obstacle>, Fault> {
+pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result<Vec<Obstacle>, Fault> {
     const POWERS: &str = "SELECT powerful.rolname::text FROM pg_roles AS powerful, pg_roles AS lent \
         WHERE lent.rolname = $1 AND pg_has_role(lent.oid, powerful.oid, 'MEMBER') \
             AND (powerful.rolname = current_user OR powerful.rolname = ANY($2) \

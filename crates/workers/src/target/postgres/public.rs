@@ -1,9 +1,9 @@
 //! Finds what `PUBLIC` gives a login beyond its permissions. It cannot be taken from one role, and Revolve changes nobody else's rights.
 
 use model::resource::permissions::Permissions;
-use tokio_postgres::Client;
 
 use super::{
+    admin_session::AdminSession,
     catalog::{self, CLOSED_CATALOGS, IS_DATA, IS_SENSITIVE_ROUTINE, query},
     permissions::{Table, privileges},
 };
@@ -25,7 +25,7 @@ pub struct Beyond {
 /// A right of everybody, and why no login is made while it stands, if so.
 type Open = (String, Option<String>);
 
-pub async fn beyond(client: &Client, tables: &[Table], may: &Permissions) -> Result<Beyond, Fault> {
+pub async fn beyond(client: &AdminSession, tables: &[Table], may: &Permissions) -> Result<Beyond, Fault> {
     let schemas: Vec<u32> = tables.iter().map(|table| table.schema).collect();
     let mut open = on_relations(client, tables, &schemas, may).await?;
     open.extend(on_the_rest(client, &schemas).await?);
@@ -45,7 +45,7 @@ pub async fn beyond(client: &Client, tables: &[Table], may: &Permissions) -> Res
 }
 
 async fn on_relations(
-    client: &Client,
+    client: &AdminSession,
     tables: &[Table],
     schemas: &[u32],
     may: &Permissions,
@@ -90,7 +90,7 @@ async fn on_relations(
 }
 
 /// Functions with their owner's rights, schemas, databases and foreign servers.
-async fn on_the_rest(client: &Client, schemas: &[u32]) -> Result<Vec<Open>, Fault> {
+async fn on_the_rest(client: &AdminSession, schemas: &[u32]) -> Result<Vec<Open>, Fault> {
     let text = format!(
         "SELECT format('EXECUTE ON ROUTINE %s', oid::regprocedure), {IS_SENSITIVE_ROUTINE} FROM pg_proc AS routine \
             WHERE CASE WHEN oid < 16384 THEN proacl IS NOT NULL AND {IS_SENSITIVE_ROUTINE} ELSE prosecdef END \

@@ -7,10 +7,9 @@ use postgres_protocol::{
     escape::{escape_identifier, escape_literal},
     password::md5,
 };
-use tokio_postgres::Client;
 use zeroize::Zeroizing;
 
-use super::{answer, check_role, settings::PasswordForm, verifier};
+use super::{admin_session::AdminSession, answer, check_role, settings::PasswordForm, verifier};
 use crate::{fault::Fault, secret::Login};
 
 /// Polling interval while sessions terminate.
@@ -25,7 +24,7 @@ const LOCK_TRIES: u32 = 10;
 
 /// Gives a role its password, and lets it log in. Where its password ends before `needed_until`, it ends then.
 pub async fn install(
-    client: &Client,
+    client: &AdminSession,
     login: &Login,
     form: PasswordForm,
     needed_until: Time,
@@ -68,7 +67,7 @@ pub fn refused(error: &tokio_postgres::Error, login: &Login, form: PasswordForm)
 
 /// Removes a role's password and its right to log in. Terminates any session whose open transaction blocks that, so nobody
 /// can delay it.
-pub async fn retire(client: &Client, username: &str) -> Result<String, Fault> {
+pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fault> {
     let statement = format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role(username)?);
     let patience = format!("SET lock_timeout = {}", LOCK_PATIENCE.as_millis());
     client.batch_execute(&patience).await.map_err(|error| answer::unsent(&error))?;
@@ -92,7 +91,7 @@ pub async fn retire(client: &Client, username: &str) -> Result<String, Fault> {
 }
 
 /// Closes the sessions that hold a change of roles open for longer than a moment, or belong to the role.
-async fn cut_lockers(client: &Client, username: &str) -> Result<u64, Fault> {
+async fn cut_lockers(client: &AdminSession, username: &str) -> Result<u64, Fault> {
     const LOCKERS: &str = "SELECT DISTINCT session.pid, session.usename::text FROM pg_locks AS held \
         JOIN pg_stat_activity AS session USING (pid) \
         WHERE held.locktype = 'relation' AND held.relation = 'pg_authid'::regclass AND held.granted \
@@ -118,7 +117,7 @@ async fn cut_lockers(client: &Client, username: &str) -> Result<u64, Fault> {
 ///
 /// A session opened with an old password began before the password changed, so before this call: none is missed. The moment
 /// also keeps sessions that come back with a new password from being cut again and again.
-pub async fn sever(client: &Client, username: &str) -> Result<u64, Fault> {
+pub async fn sever(client: &AdminSession, username: &str) -> Result<u64, Fault> {
     const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
     // Where a session's start is hidden from us it may be an old one.
     const CUT: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
@@ -127,11 +126,10 @@ pub async fn sever(client: &Client, username: &str) -> Result<u64, Fault> {
 
     let now = client.query_one(NOW, &[]).await.map_err(|error| answer::unsent(&error))?;
     let before: i64 = now.get(0);
-    let cut = client.prepare(CUT).await.map_err(|error| answer::unsent(&error))?;
     let mut seen = BTreeSet::<i32>::new();
     let mut empty_looks = 0;
     while empty_looks < EMPTY_LOOKS {
-        let rows = client.query(&cut, &[&username, &before]).await.map_err(|error| answer::sent(&error))?;
+        let rows = client.query(CUT, &[&username, &before]).await.map_err(|error| answer::sent(&error))?;
         empty_looks = if rows.is_empty() { empty_looks + 1 } else { 0 };
         seen.extend(rows.iter().map(|row| row.get::<_, i32>(0)));
         if empty_looks < EMPTY_LOOKS {
@@ -149,7 +147,7 @@ pub fn role(name: &str) -> Result<String, Fault> {
 /// The password as the server is given it, as a literal, and what is to be said of that. A verifier (RFC 5803) is computed here:
 /// from it one cannot log in.
 pub async fn stored(
-    client: &Client,
+    client: &AdminSession,
     login: &Login,
     form: PasswordForm,
 ) -> Result<(Zeroizing<String>, &'static str), Fault> {

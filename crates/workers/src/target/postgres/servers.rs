@@ -10,10 +10,11 @@ use tokio::{
     net::lookup_host,
     time::{Instant, sleep, timeout},
 };
-use tokio_postgres::Client;
 
 use super::{
-    Server, answer,
+    Server,
+    admin_session::AdminSession,
+    answer,
     session::Connector,
     settings::{Settings, Tls},
 };
@@ -74,7 +75,7 @@ impl Server {
     /// holds up no other. The first is the one that takes changes.
     pub async fn everywhere<T, F>(
         &self,
-        act: impl Fn(Arc<Client>) -> F + Sync,
+        act: impl Fn(Arc<AdminSession>) -> F + Sync,
     ) -> Result<Vec<(String, Result<T, Fault>)>, Fault>
     where
         T: Send,
@@ -87,7 +88,7 @@ impl Server {
     pub async fn at_those<T, F>(
         &self,
         meant: impl Fn(&str) -> bool + Sync,
-        act: impl Fn(Arc<Client>) -> F + Sync,
+        act: impl Fn(Arc<AdminSession>) -> F + Sync,
     ) -> Result<Vec<(String, Result<T, Fault>)>, Fault>
     where
         T: Send,
@@ -227,7 +228,7 @@ impl Server {
     }
 }
 
-async fn followers(client: &Client) -> Result<Followers, Fault> {
+async fn followers(client: &AdminSession) -> Result<Followers, Fault> {
     // What receives a backup, the log alone or single tables is no server where these roles log in.
     const QUERY: &str = "SELECT ARRAY(SELECT host(client_addr) FROM pg_stat_replication AS follower \
             WHERE (state IS NULL OR (state <> 'backup' AND replay_lsn IS NOT NULL)) AND NOT EXISTS \

@@ -17,6 +17,7 @@ use tokio_postgres::{
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
+    admin_session::AdminSession,
     answer,
     settings::{Settings, Tls},
 };
@@ -80,7 +81,7 @@ impl Connector {
     }
 
     /// A session of the administrative user, in the target's database or another.
-    pub async fn administer(&self, admin: &Login, database: Option<&str>) -> Result<Client, Fault> {
+    pub async fn administer(&self, admin: &Login, database: Option<&str>) -> Result<AdminSession, Fault> {
         let client = self.open(admin, database).await.map_err(|none| {
             match none {
                 NoSession::Error(error) => answer::admin_refused(&error, &admin.principal),
@@ -90,7 +91,7 @@ impl Connector {
         })?;
         let setup = client.batch_execute(&self.setup()).await;
         setup.map_err(|error| answer::unsent(&error).within(&self.place()))?;
-        Ok(client)
+        Ok(AdminSession::new(client))
     }
 
     pub async fn probe(&self, login: &Login) -> Probe {

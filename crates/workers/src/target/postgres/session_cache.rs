@@ -10,9 +10,8 @@ use tokio::{
     runtime::Handle,
     time::{Instant, sleep, timeout},
 };
-use tokio_postgres::Client;
 
-use super::settings::Settings;
+use super::{admin_session::AdminSession, settings::Settings};
 use crate::secret::Login;
 
 /// How long a session waits for the next step.
@@ -27,7 +26,7 @@ struct CachedSession {
     user: String,
     password: SecretString,
     until: Instant,
-    client: Client,
+    client: AdminSession,
 }
 
 fn kept() -> MutexGuard<'static, Vec<CachedSession>> {
@@ -36,7 +35,7 @@ fn kept() -> MutexGuard<'static, Vec<CachedSession>> {
 
 /// A session that was opened with the same settings by the same login, and still answers. What the step before has set for itself is
 /// set back by `setup`.
-pub(super) async fn take(settings: &Settings, admin: &Login, setup: &str) -> Option<Client> {
+pub(super) async fn take(settings: &Settings, admin: &Login, setup: &str) -> Option<AdminSession> {
     loop {
         let found = {
             let mut kept = kept();
@@ -46,7 +45,9 @@ pub(super) async fn take(settings: &Settings, admin: &Login, setup: &str) -> Opt
                     && it.user == admin.principal
                     && it.password.expose_secret() == admin.password()
             };
-            let at = kept.iter().position(is_same)?;
+            let fitting = kept.iter().enumerate().filter(|(_, it)| is_same(it));
+            // A new process of the server has to read the catalogue first, so the session that has done most goes first.
+            let (at, _) = fitting.max_by_key(|(_, it)| it.client.prepared_count())?;
             kept.swap_remove(at).client
         };
         if matches!(timeout(ANSWERS_WITHIN, found.batch_execute(setup)).await, Ok(Ok(()))) {
@@ -55,7 +56,7 @@ pub(super) async fn take(settings: &Settings, admin: &Login, setup: &str) -> Opt
     }
 }
 
-pub(super) fn keep(settings: &Settings, admin: &Login, client: Client) {
+pub(super) fn keep(settings: &Settings, admin: &Login, client: AdminSession) {
     let Ok(runtime) = Handle::try_current() else { return };
     if client.is_closed() {
         return;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use model::{time::Span, watch::Session};
-use tokio_postgres::{Client, Row};
+use tokio_postgres::Row;
 
-use super::{answer, session::APPLICATION};
+use super::{admin_session::AdminSession, answer, session::APPLICATION};
 use crate::{fault::Fault, target::Rights};
 
 /// Revolve's own logins last a moment. Anybody can take their name, so older sessions count in spite of it.
@@ -43,7 +43,7 @@ const RIGHTS: &str = "WITH RECURSIVE reach(name, role) AS ( \
     SELECT name, array_agg(DISTINCT what) \
     FROM (TABLE reach UNION SELECT name, 0::oid FROM reach) AS roles JOIN held USING (role) GROUP BY name";
 
-pub async fn sessions(client: &Client) -> Result<Vec<Session>, Fault> {
+pub async fn sessions(client: &AdminSession) -> Result<Vec<Session>, Fault> {
     let rows = client.query(SESSIONS, &[&APPLICATION]).await.map_err(|error| answer::unsent(&error))?;
     let session = |row: &Row| {
         let idle = row.get::<_, Option<i64>>(2).and_then(|ms| u64::try_from(ms).ok());
@@ -52,7 +52,7 @@ pub async fn sessions(client: &Client) -> Result<Vec<Session>, Fault> {
     Ok(rows.iter().map(session).collect())
 }
 
-pub async fn rights(client: &Client, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+pub async fn rights(client: &AdminSession, names: &BTreeSet<String>) -> Result<Rights, Fault> {
     let rows =
         client.query(RIGHTS, &[&Vec::from_iter(names)]).await.map_err(|error| answer::unsent(&error))?;
     Ok(rows.iter().map(|row| (row.get(0), row.get::<_, Vec<String>>(1).into_iter().collect())).collect())

@@ -2,11 +2,12 @@
 
 use model::resource::permissions::Permissions;
 use postgres_protocol::escape::escape_literal;
-use tokio_postgres::Client;
 use zeroize::Zeroizing;
 
 use super::{
-    Server, answer, grants,
+    Server,
+    admin_session::AdminSession,
+    answer, grants,
     label::Label,
     permissions::Plan,
     preflight,
@@ -59,7 +60,7 @@ impl Server {
         Ok(format!("{note}; like everybody it also has {}", listed(plan.beyond)))
     }
 
-    pub async fn plan(&self, client: &Client, may: &Permissions) -> Result<Plan, Fault> {
+    pub async fn plan(&self, client: &AdminSession, may: &Permissions) -> Result<Plan, Fault> {
         let admin = preflight::admin(client).await?;
         let mut plan = Plan::new(client, self.connector.settings(), may).await?;
         plan.obstacles.extend(preflight::of_temporary(&admin, "leases"));
@@ -67,7 +68,11 @@ impl Server {
     }
 
     /// The statements that make the role itself.
-    async fn creation(&self, client: &Client, temporary: &Temporary) -> Result<Zeroizing<String>, Fault> {
+    async fn creation(
+        &self,
+        client: &AdminSession,
+        temporary: &Temporary,
+    ) -> Result<Zeroizing<String>, Fault> {
         let name = &temporary.login.principal;
         let user = temporary_role(name)?;
         let (verb, comment) = if exists(client, name).await? {
@@ -162,7 +167,7 @@ fn listed(mut items: Vec<String>) -> String {
 }
 
 /// What a role owns in this database, in the server's words.
-async fn owned(client: &Client, username: &str) -> Result<Vec<String>, Fault> {
+async fn owned(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
     const QUERY: &str = "SELECT pg_describe_object(classid, objid, objsubid) \
             || CASE WHEN classid = 'pg_proc'::regclass AND (SELECT prosecdef FROM pg_proc WHERE oid = objid) \
                 THEN ' (with its owner''s rights)' ELSE '' END \
@@ -180,7 +185,7 @@ async fn owned(client: &Client, username: &str) -> Result<Vec<String>, Fault> {
 
 /// Statements that close functions with their owner's rights to everybody but those who have these rights themselves: PostgreSQL
 /// lets everybody call a new function, and its maker may have named others.
-async fn closing_functions(client: &Client, username: &str) -> Result<String, Fault> {
+async fn closing_functions(client: &AdminSession, username: &str) -> Result<String, Fault> {
     const QUERY: &str = "SELECT coalesce(string_agg(DISTINCT format('REVOKE ALL ON ROUTINE %s FROM %s CASCADE; ', \
             oid::regprocedure, CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), ''), '') \
         FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner))) \
@@ -190,17 +195,17 @@ async fn closing_functions(client: &Client, username: &str) -> Result<String, Fa
     Ok(row.get(0))
 }
 
-async fn send(client: &Client, statement: &str) -> Result<(), Fault> {
+async fn send(client: &AdminSession, statement: &str) -> Result<(), Fault> {
     client.batch_execute(statement).await.map_err(|error| answer::sent(&error))
 }
 
-async fn exists(client: &Client, username: &str) -> Result<bool, Fault> {
+async fn exists(client: &AdminSession, username: &str) -> Result<bool, Fault> {
     let row = client.query_opt("SELECT FROM pg_roles WHERE rolname = $1", &[&username]).await;
     row.map(|row| row.is_some()).map_err(|error| answer::unsent(&error))
 }
 
 /// Whether the administrative user is a superuser, and whether it may give things to `heir`.
-async fn standing(client: &Client, heir: &str) -> Result<(bool, bool), Fault> {
+async fn standing(client: &AdminSession, heir: &str) -> Result<(bool, bool), Fault> {
     const QUERY: &str = "SELECT own.rolsuper, coalesce((SELECT pg_has_role(current_user, oid, 'USAGE') \
         FROM pg_roles WHERE rolname = $1), false) FROM pg_roles AS own WHERE own.rolname = current_user";
     let row = client.query_one(QUERY, &[&heir]).await.map_err(|error| answer::unsent(&error))?;
@@ -208,7 +213,7 @@ async fn standing(client: &Client, heir: &str) -> Result<(bool, bool), Fault> {
 }
 
 /// The databases in which a role owns something or was granted something.
-async fn databases_with_traces(client: &Client, username: &str) -> Result<Vec<String>, Fault> {
+async fn databases_with_traces(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
     const QUERY: &str = "SELECT DISTINCT coalesce(place.datname, current_database())::text FROM pg_shdepend AS trace \
         LEFT JOIN pg_database AS place ON place.oid = trace.dbid \
         WHERE trace.refclassid = 'pg_authid'::regclass \

@@ -7,9 +7,8 @@ use std::{
 
 use model::time::Time;
 use tokio::time::{Instant, sleep};
-use tokio_postgres::Client;
 
-use super::{answer, session::APPLICATION};
+use super::{admin_session::AdminSession, answer, session::APPLICATION};
 use crate::{fault::Fault, target::users::Users};
 
 /// How long to sample sessions, to catch short ones.
@@ -18,19 +17,18 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Who has opened sessions as a role since `since`, or uses an older one now, as poolers do. By how long ago that is: the clock of the
 /// server may be another one.
-pub async fn watch(client: &Client, username: &str, since: Time) -> Result<Users, Fault> {
+pub async fn watch(client: &AdminSession, username: &str, since: Time) -> Result<Users, Fault> {
     const QUERY: &str = "SELECT pid, extract(epoch FROM backend_start)::text, \
             coalesce(nullif(application_name, ''), backend_type), coalesce(host(client_addr), 'its own machine') \
         FROM pg_stat_activity WHERE usename = $1 AND application_name <> $2 \
             AND backend_type IN ('client backend', 'walsender') \
             AND (backend_start > clock_timestamp() - $3::bigint * interval '1 millisecond' \
                 OR query_start > clock_timestamp() - $4::bigint * interval '1 millisecond')";
-    let query = client.prepare(QUERY).await.map_err(|error| answer::unsent(&error))?;
     let (begun, mut seen, mut users) = (Instant::now(), BTreeSet::<(i32, String)>::new(), Users::default());
     loop {
         let [since, begun_at] =
             [age(since), begun.elapsed()].map(|ago| i64::try_from(ago.as_millis()).unwrap_or(i64::MAX));
-        let sessions = client.query(&query, &[&username, &APPLICATION, &since, &begun_at]).await;
+        let sessions = client.query(QUERY, &[&username, &APPLICATION, &since, &begun_at]).await;
         for session in sessions.map_err(|error| answer::unsent(&error))? {
             if seen.insert((session.get(0), session.get(1))) {
                 users.add(session.get(2), session.get(3));

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::usage::{Action, Coverage, Right, Usage, counted};
-use tokio_postgres::Client;
 
 use super::{
     Server,
+    admin_session::AdminSession,
     catalog::{BEHIND, HELD, IS_DATA, query},
     counters,
     label::Label,
@@ -94,7 +94,7 @@ impl Relation {
 }
 
 impl Tally {
-    async fn new(client: &Client, login: &str, statements: &[(Statement, u64)]) -> Result<Self, Fault> {
+    async fn new(client: &AdminSession, login: &str, statements: &[(Statement, u64)]) -> Result<Self, Fault> {
         let text = format!(
             "{HELD} SELECT held.relname, class.oid, nspname, \
                 {IS_DATA} OR class.oid IN ('pg_authid'::regclass, 'pg_shadow'::regclass), reads, writes, \
@@ -157,7 +157,11 @@ impl Tally {
     }
 
     /// Finds code that runs with the login's rights, and whose tables no statement names.
-    async fn look_behind(&mut self, client: &Client, statements: &[(Statement, u64)]) -> Result<(), Fault> {
+    async fn look_behind(
+        &mut self,
+        client: &AdminSession,
+        statements: &[(Statement, u64)],
+    ) -> Result<(), Fault> {
         let text = format!(
             "{BEHIND}, code AS NOT MATERIALIZED (SELECT oid, proname FROM pg_proc WHERE CASE \
                     WHEN oid < 16384 THEN proname ~ '^((query|table|schema|database|cursor)_to_xml|ts_stat$|ts_rewrite$)' \

@@ -1,0 +1,81 @@
+//! A session of the administrative user. It keeps its queries prepared, because planning a query of the catalogue takes up to ten
+//! times as long as running it.
+
+use std::{
+    collections::BTreeMap,
+    ops::Deref,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use tokio_postgres::{Client, Error, Row, Statement, error::SqlState, types::ToSql};
+
+/// Most queries that one session keeps.
+const MOST_PREPARED: usize = 64;
+
+#[derive(Debug)]
+pub struct AdminSession {
+    /// By their texts.
+    prepared: Mutex<BTreeMap<String, Statement>>,
+    client: Client,
+}
+
+impl AdminSession {
+    pub fn new(client: Client) -> Self {
+        Self { prepared: Mutex::default(), client }
+    }
+
+    pub async fn query(&self, text: &str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
+        match self.client.query(&self.statement(text).await?, values).await {
+            Err(error) if is_unprepared(&error) => self.client.query(text, values).await,
+            outcome => outcome,
+        }
+    }
+
+    pub async fn query_one(&self, text: &str, values: &[&(dyn ToSql + Sync)]) -> Result<Row, Error> {
+        match self.client.query_one(&self.statement(text).await?, values).await {
+            Err(error) if is_unprepared(&error) => self.client.query_one(text, values).await,
+            outcome => outcome,
+        }
+    }
+
+    pub async fn query_opt(&self, text: &str, values: &[&(dyn ToSql + Sync)]) -> Result<Option<Row>, Error> {
+        match self.client.query_opt(&self.statement(text).await?, values).await {
+            Err(error) if is_unprepared(&error) => self.client.query_opt(text, values).await,
+            outcome => outcome,
+        }
+    }
+
+    pub fn prepared_count(&self) -> usize {
+        self.prepared().len()
+    }
+
+    async fn statement(&self, text: &str) -> Result<Statement, Error> {
+        let kept = self.prepared().get(text).cloned();
+        if let Some(statement) = kept {
+            return Ok(statement);
+        }
+        let statement = self.client.prepare(text).await?;
+        let mut prepared = self.prepared();
+        if prepared.len() < MOST_PREPARED {
+            prepared.insert(text.to_owned(), statement.clone());
+        }
+        Ok(statement)
+    }
+
+    fn prepared(&self) -> MutexGuard<'_, BTreeMap<String, Statement>> {
+        self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Deref for AdminSession {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+/// A pooler in between has changed to a connection that does not know the query.
+fn is_unprepared(error: &Error) -> bool {
+    error.code() == Some(&SqlState::INVALID_SQL_STATEMENT_NAME)
+}
