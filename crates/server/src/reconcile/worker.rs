@@ -81,7 +81,7 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
 impl Worker {
     /// Begins owed work, and returns how long it may be until there is more.
     async fn run_once(self: &Arc<Self>, steps: &TaskTracker) -> Duration {
-        let Context { node, consensus, runtime, .. } = &self.context;
+        let Context { node, consensus, executor, runtime, .. } = &self.context;
         let (state, now) = (consensus.local(), runtime.now());
         if !self.orphans(&state).is_empty() {
             self.give_up_orphans().await;
@@ -90,14 +90,17 @@ impl Worker {
         for target in self.busy().values().flatten() {
             *at_target.entry(target.clone()).or_default() += 1;
         }
+        // Finding a limit parses the target's parameters, and hundreds of steps may wait for one target.
+        let mut limits = BTreeMap::new();
         for work in state.owed(*node, now) {
             if self.busy().contains_key(&work.job) {
                 continue;
             }
             let target = state.target_of_job(work.job).filter(|_| work.step != Step::Prepare);
             if let Some(target) = target {
+                let limit = *limits.entry(&target.name).or_insert_with(|| executor.steps_at_once(target));
                 let steps = at_target.entry(target.name.clone()).or_default();
-                if *steps >= self.context.executor.steps_at_once(target) {
+                if *steps >= limit {
                     continue;
                 }
                 *steps += 1;
