@@ -97,6 +97,11 @@ impl Server {
         if !exists(&client, name).await? {
             return Ok(format!("there is no role `{name}`"));
         }
+        let databases = databases_with_traces(&client, name).await?;
+        if databases.is_empty() {
+            drop_role(&client, name).await?;
+            return Ok(format!("`{name}` is removed; it owned nothing"));
+        }
         let has_may = Label::of(&client, name).await?.is_some_and(|label| label.has_may);
         let (superuser, may_give) = standing(&client, heir).await?;
         if !superuser {
@@ -107,7 +112,7 @@ impl Server {
         let reassign =
             if has_heir { reassignment(&user, &role(heir)?, superuser || may_give) } else { String::new() };
         let mut left = Vec::new();
-        for database in databases_with_traces(&client, name).await? {
+        for database in databases {
             let within = |fault: Fault| fault.within(&format!("database `{database}`"));
             let there = self.connector.administer(&self.admin, Some(&database)).await?;
             let made = owned(&there, name).await.map_err(within)?;
@@ -127,14 +132,18 @@ impl Server {
             let statement = format!("{close}{revoke}{reassign}DROP OWNED BY {user}");
             grants::change(&there, &statement).await.map_err(|error| within(not_changed(&error, name)))?;
         }
-        let dropped = client.batch_execute(&format!("DROP ROLE IF EXISTS {user}")).await;
-        dropped.map_err(|error| not_changed(&error, name))?;
+        drop_role(&client, name).await?;
         Ok(match (left.is_empty(), has_heir) {
             (true, _) => format!("`{name}` is removed; it owned nothing"),
             (false, true) => format!("`{name}` is removed; `{heir}` owns what it made: {}", listed(left)),
             (false, false) => format!("`{name}` is removed with what it made: {}", listed(left)),
         })
     }
+}
+
+async fn drop_role(client: &AdminSession, name: &str) -> Result<(), Fault> {
+    let dropped = client.batch_execute(&format!("DROP ROLE IF EXISTS {}", temporary_role(name)?)).await;
+    dropped.map_err(|error| not_changed(&error, name))
 }
 
 /// Reassigning to a role needs membership. It lasts only for this transaction, so nobody sees it.
