@@ -61,7 +61,7 @@ async fn leases(options: &Options) {
     );
     println!("Revolve, three nodes: {ours:.1} a second");
     println!("the same statements and logins in a bare loop: {bare:.1} a second");
-    println!("ratio {:.2} (wanted: 0.6)", ours / bare);
+    println!("ratio {:.2} (wanted: 0.8)", ours / bare);
     if std::env::var_os("REVOLVE_TEST_OPENBAO").is_some() {
         let theirs = dynamic(&postgres, options).await;
         println!("OpenBao, one server in memory, which proves no refusal: {theirs:.1} a second");
