@@ -8,7 +8,7 @@ use model::{
         consumer::{Channel, Consumer},
         credential::{Version, VersionState},
     },
-    sealed::associated,
+    sealed::{Ciphertext, associated},
 };
 use workers::{
     Material,
@@ -52,7 +52,40 @@ pub(super) fn can_sign(state: &State, channel: &Channel) -> bool {
     }
 }
 
-pub(super) fn signing_keys(state: &State, keys: &Keyring, row: &Consumer) -> Result<Vec<SigningKey>, String> {
+/// One consumer's keys, opened once for a series of messages.
+#[derive(Default)]
+pub(super) struct OpenedKeys {
+    sealed: Vec<Ciphertext>,
+    keys: Vec<SigningKey>,
+}
+
+impl OpenedKeys {
+    /// The keys that sign in `state`. They are opened again when other values sign, or when one of them did not open.
+    pub(super) fn current(
+        &mut self,
+        state: &State,
+        keyring: &Keyring,
+        row: &Consumer,
+    ) -> Result<&[SigningKey], String> {
+        let sealed = sealed_keys(state, &row.channel);
+        let is_whole = !sealed.is_empty() && self.keys.len() == sealed.len();
+        if !is_whole || !self.sealed.iter().eq(sealed.iter().copied()) {
+            self.keys = signing_keys(state, keyring, row)?;
+            self.sealed = sealed.into_iter().cloned().collect();
+        }
+        Ok(&self.keys)
+    }
+}
+
+fn sealed_keys<'a>(state: &'a State, channel: &'a Channel) -> Vec<&'a Ciphertext> {
+    if let Some(credential) = channel.signing_credential() {
+        return signing_versions(state, credential).filter_map(|version| version.sealed.as_ref()).collect();
+    }
+    let published = state.published_signing_keys().filter_map(|number| state.signing_keys().get(&number));
+    published.map(|key| &key.sealed).collect()
+}
+
+fn signing_keys(state: &State, keys: &Keyring, row: &Consumer) -> Result<Vec<SigningKey>, String> {
     if let Some(credential) = row.channel.signing_credential() {
         return secrets(state, keys, credential);
     }

@@ -27,7 +27,7 @@ use super::{
         checkpoint::checkpoint,
         signals::{self, SignalContent},
     },
-    message,
+    message::{self, OpenedKeys},
     sender::Sender,
 };
 use crate::error::CallError;
@@ -42,13 +42,18 @@ const GONE: &str = "the receiver has answered that it is gone (HTTP 410)";
 
 impl Sender {
     /// Returns when the message is answered.
-    pub(super) async fn post(&self, news: SignalContent<'_>, revision: u64) -> Result<Receipt, CallError> {
+    pub(super) async fn post(
+        &self,
+        news: SignalContent<'_>,
+        revision: u64,
+        keys: &mut OpenedKeys,
+    ) -> Result<Receipt, CallError> {
         let (consensus, mut failures) = (&self.context.consensus, 0);
         let (began, mut answers) = (consensus.now(), BTreeMap::new());
         loop {
             let (state, now) = (consensus.local(), consensus.now());
             let (checkpoint, seen) = (checkpoint(&self.context, revision, now)?, state.revision());
-            let error = match self.try_post(&state, &news, checkpoint, failures, &mut answers).await {
+            let error = match self.try_post(&state, &news, checkpoint, failures, keys, &mut answers).await {
                 Ok(receipt) => {
                     if failures >= REPORT_AFTER {
                         tracing::info!(consumer = %self.consumer, message = news.id(), "the webhook takes messages again");
@@ -58,6 +63,8 @@ impl Sender {
                 Err(error) => error,
             };
             drop(state);
+            // The wait may outlast the keys.
+            *keys = OpenedKeys::default();
             let chance = rand::random();
             let wait = webhook::delay(failures, error.retry_after, chance);
             let least = if error.retry_after.is_some() { wait } else { wait.min(URGENT_PAUSE) };
@@ -79,18 +86,18 @@ impl Sender {
         news: &SignalContent<'_>,
         checkpoint: String,
         failures: usize,
+        keys: &mut OpenedKeys,
         answers: &mut BTreeMap<String, set::Answer>,
     ) -> Result<Receipt, DeliveryError> {
         let http = self.client.http.as_ref().map_err(|fault| DeliveryError::new(fault.message.clone()))?;
         let slots = if failures == 0 { &self.client.sent } else { &self.client.repeated };
         match state.consumers().get(&self.consumer).map(|row| (row, &row.channel)) {
             Some((row, Channel::Webhook(webhook))) => {
-                let keys =
-                    message::signing_keys(state, &self.context.keys, row).map_err(DeliveryError::new)?;
+                let keys = keys.current(state, &self.context.keys, row).map_err(DeliveryError::new)?;
                 let message = message::message(news, &self.origin, checkpoint);
                 let message = message.map_err(|error| DeliveryError::new(error.to_string()))?;
                 let _slot = slots.acquire().await;
-                webhook::post(http, &webhook.url, &message, &keys, self.context.consensus.now()).await
+                webhook::post(http, &webhook.url, &message, keys, self.context.consensus.now()).await
             }
             Some((row, Channel::Signals(stream))) => {
                 let _slot = slots.acquire().await;

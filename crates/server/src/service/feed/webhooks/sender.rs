@@ -26,6 +26,7 @@ use super::{
         view::View,
     },
     Client,
+    message::OpenedKeys,
 };
 use crate::{error::CallError, service::context::ServiceContext};
 
@@ -84,7 +85,8 @@ impl Sender {
             let consensus = &self.context.consensus;
             let told =
                 consensus.local().consumers().get(&self.consumer).map_or(0, |row| row.received.cursor());
-            self.post(SignalContent::Verification(*number, verification), told).await?;
+            self.post(SignalContent::Verification(*number, verification), told, &mut OpenedKeys::default())
+                .await?;
             let change = StreamChange::Verified { numbers: vec![*number] };
             let command = ChangeStream { consumer: self.consumer.clone(), stream: stream.id.clone(), change };
             let outcome = consensus.propose(consensus.view().node.to_string(), command.into()).await?;
@@ -106,8 +108,9 @@ impl Sender {
                 Next::Events(events) => {
                     let last = events.last().map_or(0, |event| event.revision);
                     cursor.deliver(batches, last).await?;
+                    let mut keys = OpenedKeys::default();
                     for event in &events {
-                        let receipt = self.post_and_save(event, &mut answered).await?;
+                        let receipt = self.post_and_save(event, &mut keys, &mut answered).await?;
                         self.gather(&mut answered, receipt, event.revision).await?;
                     }
                     cursor.pass(last);
@@ -116,7 +119,7 @@ impl Sender {
                     self.save(answered.take()).await?;
                     cursor.deliver(batches, snapshot.revision).await?;
                     let news = SignalContent::Snapshot(&snapshot, consensus.now());
-                    let receipt = self.post(news, snapshot.revision).await?;
+                    let receipt = self.post(news, snapshot.revision, &mut OpenedKeys::default()).await?;
                     self.save(Some(PendingReceipts::new(receipt, 0, snapshot.revision))).await?;
                     cursor.pass_snapshot(snapshot.revision);
                 }
@@ -130,9 +133,10 @@ impl Sender {
     async fn post_and_save(
         &self,
         event: &v1::Event,
+        keys: &mut OpenedKeys,
         answered: &mut Option<PendingReceipts>,
     ) -> Result<Receipt, CallError> {
-        let mut posting = pin!(self.post(SignalContent::Event(event), event.revision));
+        let mut posting = pin!(self.post(SignalContent::Event(event), event.revision, keys));
         if let Some(before) = answered {
             tokio::select! {
                 receipt = &mut posting => return receipt,

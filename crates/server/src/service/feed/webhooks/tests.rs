@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use aws_lc_rs::signature::{ED25519, KeyPair as _, UnparsedPublicKey};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use model::{
     caps,
@@ -180,6 +180,38 @@ async fn each_published_ed25519_key_signs_while_keys_are_replaced_on_schedule_on
     restore(&node);
     let [fourth] = signers(4).await.try_into().unwrap();
     assert!(!both.contains(&third) && third != fourth);
+}
+
+#[tokio::test]
+async fn opened_keys_are_kept_only_while_they_sign() {
+    let (node, receiver) = (node(), Receiver::start(204, "").await);
+    let mut opened = message::OpenedKeys::default();
+    let mut current = || {
+        let state = node.context.consensus.local();
+        let row = state.consumers().get(&partner()).unwrap();
+        let public = |key: &webhook::SigningKey| match key {
+            webhook::SigningKey::Hmac(_) => Vec::new(),
+            webhook::SigningKey::Ed25519(key) => key.public_key().as_ref().to_vec(),
+        };
+        let keys = opened.current(&state, &node.context.keys, row)?;
+        Ok::<_, String>(keys.iter().map(public).collect::<Vec<_>>())
+    };
+    put(&node, &receiver, everything());
+    assert_eq!(current().unwrap().len(), 1);
+    let subject = Subject::Credential("secret".parse().unwrap());
+    let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
+    apply(&node, Revoke { subject, code, reason, ack_within: Span::minutes(1) });
+    assert!(current().unwrap_err().contains("has no value now"));
+
+    let webhook = Webhook { url: receiver.url.clone(), sign_with: None };
+    apply(&node, PutConsumer { channel: Channel::Webhook(webhook), ..consumer(&receiver, everything()) });
+    state(&node, |state| state.next_signing_key() > 1).await;
+    let first = current().unwrap();
+    assert_eq!(first, public_keys(&node, "partner"));
+    let (id, sealed) = node.context.keys.new_signing_key(&node.context.consensus.local()).await.unwrap();
+    apply(&node, RotateSigningKey { id, sealed, immediately: true, reason: "leak".into() });
+    assert_eq!(current().unwrap(), public_keys(&node, "partner"));
+    assert_ne!(current().unwrap(), first);
 }
 
 /// A node with the credentials `secret`, which signs, and `other`.
