@@ -44,6 +44,8 @@ pub(crate) struct Index {
     /// The credential that fills a place in a store.
     places: OrdMap<(StoreName, Arc<str>), CredentialName>,
     own_logins: OrdMap<System, CredentialName>,
+    /// The credentials of an identity.
+    credentials: OrdSet<(IdentityName, CredentialName)>,
     /// The schedule that rotates a credential.
     schedules: OrdMap<CredentialName, ScheduleName>,
     /// The rotations of a credential that have ended, oldest first.
@@ -95,6 +97,7 @@ impl Index {
     }
 
     pub(crate) fn add_credential(&mut self, row: &Credential) {
+        self.credentials.insert((row.identity.clone(), row.name.clone()));
         self.own_logins.extend(row.access_for.as_ref().map(|it| (it.system.clone(), row.name.clone())));
         for user in row.strategy.usernames() {
             self.users.insert((row.target.clone(), user.into()), row.name.clone());
@@ -108,6 +111,7 @@ impl Index {
     }
 
     pub(crate) fn remove_credential(&mut self, row: &Credential) {
+        self.credentials.remove(&(row.identity.clone(), row.name.clone()));
         if let Some(access) = &row.access_for {
             self.own_logins.remove(&access.system);
         }
@@ -162,6 +166,12 @@ impl Index {
     pub(crate) fn credentials_at(&self, target: &TargetName) -> impl Iterator<Item = &CredentialName> {
         let first = (target.clone(), Arc::from(""));
         self.users.range(first..).take_while(move |((at, _), _)| at == target).map(|(_, name)| name)
+    }
+
+    /// The credentials of `identity`, by name.
+    pub(crate) fn credentials_of(&self, identity: &IdentityName) -> impl Iterator<Item = &CredentialName> {
+        let first = (identity.clone(), first_name());
+        self.credentials.range(first..).take_while(move |(of, _)| of == identity).map(|(_, name)| name)
     }
 
     pub(crate) fn zones(&self) -> impl Iterator<Item = &str> {

@@ -273,11 +273,8 @@ impl Apply for RemoveIdentity {
 
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         state.known_identity(&self.name)?;
-        if let Some(user) = state.credentials.values().find(|row| row.identity == self.name) {
-            return refuse(
-                Code::InUse,
-                format!("identity `{}` has the credential `{}`", self.name, user.name),
-            );
+        if let Some(user) = state.index.credentials_of(&self.name).next() {
+            return refuse(Code::InUse, format!("identity `{}` has the credential `{user}`", self.name));
         }
         state.check_unleased(|row| row.identities.contains(&self.name))?;
         if let Some(lease) = state.leases_of(&self.name).first() {

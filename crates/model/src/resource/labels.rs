@@ -121,8 +121,7 @@ impl State {
     }
 
     fn select_all_of(&mut self, identity: &IdentityName) {
-        let theirs = self.credentials.values().filter(|row| row.identity == *identity);
-        let theirs: Vec<CredentialName> = theirs.map(|row| row.name.clone()).collect();
+        let theirs: Vec<CredentialName> = self.index.credentials_of(identity).cloned().collect();
         theirs.iter().for_each(|name| self.select_again(name));
     }
 
