@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 use model::State;
 
 use super::key_reader::{KeyReader, Source};
-use crate::service::context::ServiceContext;
+use crate::service::{context::ServiceContext, pace::aside};
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -17,7 +17,7 @@ pub(crate) async fn run(context: Arc<ServiceContext>) {
         let state = context.consensus.local();
         let current = Some((state.identities().digest(), state.sign_ins().digest()));
         if version != current {
-            (version, declared) = (current, Declared::of(&state));
+            (version, declared) = (current, aside(|| Declared::of(&state)));
         }
         drop(state);
         // A handshake cannot wait for a bundle. The keys of tokens are first read when a token needs them.

@@ -21,6 +21,7 @@ use crate::{
         admin::{finding, status},
         call::Call,
         limits::Load,
+        pace::aside,
     },
 };
 
@@ -30,15 +31,8 @@ pub(crate) fn of_node(call: &Call, status: &Status) -> String {
     let context = &call.context;
     let (state, now, load) = (call.local_state(), call.now(), context.load());
     let tls = (context.tls.expires(), context.tls.lifetime());
-    render(
-        status,
-        context.shutdown.is_cancelled(),
-        &state,
-        now,
-        &load,
-        &finding::current(call, &state, Kind::ALL),
-        tls,
-    )
+    let found = finding::current(call, &state, Kind::ALL);
+    aside(|| render(status, context.shutdown.is_cancelled(), &state, now, &load, &found, tls))
 }
 
 fn render(

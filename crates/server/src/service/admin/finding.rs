@@ -12,7 +12,11 @@ use model::{
     time::{Span, Time},
 };
 
-use crate::{consensus::ClusterView, error::CallError, service::call::Call};
+use crate::{
+    consensus::ClusterView,
+    error::CallError,
+    service::{call::Call, pace::aside},
+};
 
 pub(super) async fn list(
     call: &Call,
@@ -38,8 +42,8 @@ pub(super) async fn close(
 /// The list that every view shows: the worst first, then by cause.
 pub(crate) fn current(call: &Call, state: &State, kinds: impl IntoIterator<Item = Kind>) -> Vec<v1::Finding> {
     let silent = silent(&call.context.consensus.view(), call.now());
-    let found = state.found(kinds, &Selector::default(), call.now(), &silent);
-
+    // Several kinds read every credential, which in a large cluster takes longer than followers wait for a heartbeat.
+    let found = aside(|| state.found(kinds, &Selector::default(), call.now(), &silent));
     found.into_iter().map(Into::into).collect()
 }
 

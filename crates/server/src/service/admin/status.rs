@@ -16,7 +16,10 @@ use model::{
 };
 
 use super::finding;
-use crate::{error::CallError, service::call::Call};
+use crate::{
+    error::CallError,
+    service::{call::Call, pace::aside},
+};
 
 /// Most entries of each list.
 const ROWS: usize = 100;
@@ -42,7 +45,7 @@ pub(super) async fn get(call: &Call, _: v1::GetStatusRequest) -> Result<v1::GetS
         reachable,
         findings: finding::current(call, &state, Kind::ALL),
         has_all_findings: true,
-        ..summary(&state, now)
+        ..aside(|| summary(&state, now))
     })
 }
 
