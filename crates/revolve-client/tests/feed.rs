@@ -162,6 +162,37 @@ async fn after_a_lost_connection_it_goes_on_where_it_was() {
 }
 
 #[tokio::test]
+async fn what_has_arrived_together_comes_in_bounded_batches_and_before_an_error() {
+    let events = (1..=600).map(|revision| event(revision, revision - 1));
+    let feed = Feed::playing([play(events, End::Break(Status::permission_denied("not yours")))]);
+    let mut updates = client([feed.listen().await]).subscribe(SubscribeOptions::default());
+    let mut batches = Vec::new();
+    let error = loop {
+        match tokio::time::timeout(PATIENCE, updates.next_batch()).await.unwrap() {
+            Ok(batch) => batches.push(batch),
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(error, Error::PermissionDenied(_)), "{error}");
+    let longest = batches.iter().map(Vec::len).max().unwrap();
+    assert!((2..=256).contains(&longest), "{longest}");
+    let all = batches.concat();
+    assert_eq!(all.len(), 600);
+    for (update, revision) in all.iter().zip(1_u64..) {
+        assert!(matches!(update, Update::Event(event) if event.revision == revision), "{update:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_waits_for_no_more_than_its_first_update() {
+    let feed = Feed::playing([play([event(1, 0)], End::Stay)]);
+    let options = SubscribeOptions { heartbeat: PATIENCE, ..SubscribeOptions::default() };
+    let mut updates = client([feed.listen().await]).subscribe(options);
+    let batch = tokio::time::timeout(PATIENCE, updates.next_batch()).await.unwrap().unwrap();
+    assert_eq!(batch.len(), 1);
+}
+
+#[tokio::test]
 async fn what_was_seen_already_is_dropped() {
     let feed = Feed::playing([
         play([event(1, 0), event(2, 1), event(1, 0), event(2, 1)], End::Close),

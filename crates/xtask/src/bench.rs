@@ -47,6 +47,13 @@ pub enum Bench {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// A cluster that grows to a million credentials: memory, disk, restart, status and pages at each size.
+    #[command(disable_help_flag = true)]
+    Size {
+        /// Handed to the benchmark, such as `--credentials 100000` or `--nodes 1`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
     /// Events for many webhooks, beside a bare loop that sends the same requests.
     #[command(disable_help_flag = true)]
     Webhooks {
@@ -64,6 +71,7 @@ pub fn run(bench: &Bench) -> ExitCode {
         Bench::Feed { args } => {
             ended(program("nats-server", &["nats-server"]).and_then(|_| with_cluster("bench-feed", args)))
         }
+        Bench::Size { args } => ended(with_cluster("bench-size", args)),
         Bench::Webhooks { args } => ended(with_cluster("bench-webhooks", args)),
         Bench::Lease { args } => ended(with_cluster("bench-lease", args)),
     }

@@ -15,6 +15,7 @@ use model::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Context, SYSTEM_ACTOR};
+use crate::service::pace::aside;
 
 /// Versions of one pass, which is one log entry.
 const BATCH: usize = 64;
@@ -64,11 +65,10 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
 
 /// Checks the next versions, and returns how long to pause.
 async fn check_next(context: &Context, state: &State, cursor: &mut Cursor) -> Duration {
-    let due: Vec<(CredentialName, u32)> = state
-        .to_look_at(cursor.as_ref(), context.runtime.now())
-        .take(BATCH)
-        .map(|version| (version.credential.clone(), version.number))
-        .collect();
+    let due: Vec<(CredentialName, u32)> = aside(|| {
+        let due = state.to_look_at(cursor.as_ref(), context.runtime.now()).take(BATCH);
+        due.map(|version| (version.credential.clone(), version.number)).collect()
+    });
     let Some(last) = due.last().cloned() else {
         // The pass is complete. The next one starts over and retries the checks that failed.
         *cursor = None;

@@ -20,7 +20,7 @@ use model::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{Context, SYSTEM_ACTOR};
-use crate::consensus::ClusterView;
+use crate::{consensus::ClusterView, service::pace::aside};
 
 /// How long changes are batched into one message.
 const GATHER: Duration = Duration::from_secs(3);
@@ -86,7 +86,7 @@ impl Teller {
                 patience = patience.min(runtime.until(failure.not_before));
                 continue;
             }
-            let news = row.news(state.conditions(row, now, silent), now);
+            let news = row.news(aside(|| state.conditions(row, now, silent)), now);
             if !news.is_empty() {
                 self.start(&state, row.clone(), news);
             }

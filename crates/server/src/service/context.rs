@@ -90,7 +90,7 @@ impl ServiceContext {
                 Arc::clone(&shared_read),
                 Arc::clone(&keys),
             ),
-            batches: FeedBatches::new(Arc::clone(&consensus), Arc::clone(&shared_read), limits.feed_linger),
+            batches: FeedBatches::new(Arc::clone(&consensus), limits.feed_linger),
             checkpoints: Checkpoints::default(),
             issuers: Issuers::default(),
             links: Links::default(),

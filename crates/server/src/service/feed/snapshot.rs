@@ -8,9 +8,13 @@ use model::{
 
 /// The covered versions that are valid, or may become so again. All others are invalid.
 pub(super) fn snapshot(state: &State, subscription: &Subscription) -> v1::Snapshot {
-    let covered =
-        state.credentials().values().filter(|row| subscription.covers_credential(&row.name, &row.target));
-    let versions = covered.flat_map(|row| state.versions_of(&row.name)).filter_map(|version| {
+    let all = state.credentials();
+    let covered: Vec<_> = if subscription.all || !subscription.targets.is_empty() {
+        all.values().filter(|row| subscription.covers_credential(&row.name, &row.target)).collect()
+    } else {
+        subscription.credentials.iter().filter_map(|name| all.get(name)).collect()
+    };
+    let versions = covered.into_iter().flat_map(|row| state.versions_of(&row.name)).filter_map(|version| {
         let standing = match version.state {
             VersionState::Prepared | VersionState::Revoked | VersionState::Destroyed => return None,
             VersionState::Active | VersionState::Tainted
