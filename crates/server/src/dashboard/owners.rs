@@ -30,7 +30,8 @@ pub(super) fn may_see(visit: &PageRequest, state: &State, owner: &str) -> bool {
     limit.is_empty() || limit.iter().any(|it| it == owner)
 }
 
-fn limit<'a>(visit: &PageRequest, state: &'a State) -> &'a [String] {
+/// The owners that the reader's token is limited to; empty for none.
+pub(super) fn limit<'a>(visit: &PageRequest, state: &'a State) -> &'a [String] {
     state.tokens().get(&visit.caller.token).map_or(&[], |token| token.owners.as_slice())
 }
 

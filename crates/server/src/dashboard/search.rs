@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use model::{State, resource::identity::Identity};
 
-use super::{layout::PageError, request::PageRequest};
+use super::{layout::PageError, owners, request::PageRequest};
 
 /// Most words of one search.
 const WORDS: usize = 12;
@@ -251,11 +251,7 @@ fn own_names<'a>(visit: &'a PageRequest, state: &'a State) -> impl Iterator<Item
 
 /// The owners that the reader's token is limited to.
 fn limit(visit: &PageRequest, state: &State) -> Option<Vec<String>> {
-    state
-        .tokens()
-        .get(&visit.caller.token)
-        .map(|token| token.owners.clone())
-        .filter(|owners| !owners.is_empty())
+    Some(owners::limit(visit, state).to_vec()).filter(|owners| !owners.is_empty())
 }
 
 fn wants_mine(visit: &PageRequest) -> bool {

@@ -150,7 +150,8 @@ impl State {
     }
 
     /// The rotation that keeps another one of `credential` from beginning.
-    pub(crate) fn rotation_in_the_way(&self, credential: &CredentialName) -> Option<RotationId> {
+    #[must_use]
+    pub fn rotation_in_the_way(&self, credential: &CredentialName) -> Option<RotationId> {
         let id = self.credentials.get(credential)?.rotation?;
         let rotation = self.rotations.get(&id)?;
         let may_follow = self.level() >= Level::SECOND

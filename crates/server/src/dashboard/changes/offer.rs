@@ -8,12 +8,11 @@ use model::{
         RetryRotation, Revoke, TriggerSchedule,
     },
     feed::event::{ReasonCode, Subject},
-    level::Level,
     process::{
         attempt::{Job, Step},
         rotation::{Event, Rotation, Stage, transition},
     },
-    resource::credential::{Credential, Strategy},
+    resource::credential::Credential,
     time::Span,
 };
 
@@ -97,18 +96,9 @@ fn step_by_hand(state: &State, id: &str) -> Option<Step> {
 }
 
 fn keeps_from_rotating(state: &State, row: &Credential) -> Option<String> {
-    // A rotation may follow one that only waits out its overlap.
-    let may_follow = |open: &Rotation| {
-        state.level() >= Level(2)
-            && open.stage == Stage::Drain
-            && open.held_until.is_none()
-            && open.job_wait_until.is_none()
-            && !matches!(row.strategy, Strategy::SingleUser { .. })
-            && state.asked_of(open).next().is_none()
-    };
-    match row.rotation.and_then(|id| state.rotations().get(&id)) {
-        Some(open) if !may_follow(open) => Some(format!("it is being rotated by {}", open.id)),
-        _ => (row.current.is_none() && state.is_locked(&row.identity))
+    match state.rotation_in_the_way(&row.name) {
+        Some(open) => Some(format!("it is being rotated by {open}")),
+        None => (row.current.is_none() && state.is_locked(&row.identity))
             .then(|| "its identity is locked".to_owned()),
     }
 }
