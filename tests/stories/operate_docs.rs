@@ -32,7 +32,7 @@ const REPEATABLE: [&str; 8] = [
 const UNANSWERED: i32 = 3;
 
 /// Pages without commands for the nodes here.
-const PROSE: &[&str] = &["alerts", "deploy", "troubleshooting"];
+const PROSE: &[&str] = &["alerts", "deploy", "sizes", "troubleshooting"];
 /// Pages that are played.
 const PLAYED: &[&str] = &[
     "certificates",
