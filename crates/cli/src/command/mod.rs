@@ -66,7 +66,7 @@ use crate::{
 #[command(name = "revolve", version = crate::VERSION, max_term_width = 100)]
 #[command(disable_help_subcommand = true, disable_help_flag = true, disable_version_flag = true)]
 #[command(
-    after_help = "More: ui, login, job, freeze, worker, task, template, policy, finding, report, owner, sign-in, receipt,\n      health, ledger, listen, debug, completion, schema, help manual | exit-codes | environment"
+    after_help = "More: ui, login, job, freeze, worker, task, template, policy, finding, report, owner, sign-in,\n      health, ledger, receipt, listen, debug, completion, schema, help manual|exit-codes|environment"
 )]
 pub struct Cli {
     /// What every command takes.
