@@ -24,6 +24,8 @@ const CREDENTIALS_TO_ONE_IDENTITY: usize = 10;
 const CREDENTIALS_TO_ONE_CONSUMER: usize = 100;
 /// Credentials of one request.
 const PART: usize = 500;
+/// A node refuses more.
+const FEEDS_AT_ONE_NODE: usize = 8_192;
 const PARTS_AT_ONCE: usize = 4;
 const TOKENS_AT_ONCE: usize = 64;
 const PAGES: [&str; 10] = [
@@ -119,10 +121,11 @@ async fn measure(cluster: &mut Cluster) {
     show_memory(cluster, id).await;
 }
 
-/// Every consumer opens its feed, and one of them is told of a revocation.
+/// Every consumer that the nodes have room for opens its feed, and one of them is told of a revocation.
 async fn follow(cluster: &Cluster, size: usize) {
     let (admin, began) = (&cluster.admin(), Instant::now());
-    let issued = stream::iter(consumers(0..size)).map(|at| async move {
+    let room = FEEDS_AT_ONE_NODE * cluster.ids().len();
+    let issued = stream::iter(consumers(0..size).take(room)).map(|at| async move {
         let request = v1::IssueTokenRequest {
             name: format!("app-{at}"),
             role: "consumer".into(),
@@ -154,7 +157,7 @@ async fn follow(cluster: &Cluster, size: usize) {
         if open >= count { Ok(()) } else { Err(open) }
     })
     .await;
-    show("every consumer opens its feed", began);
+    show(&format!("{count} consumers open their feeds"), began);
     let began = Instant::now();
     hold(admin, "app-0", 1).await.unwrap();
     tokio::time::timeout(WITHIN, told.recv()).await.unwrap().unwrap();
