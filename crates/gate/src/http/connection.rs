@@ -1,0 +1,196 @@
+//! A caller's connection: TLS, HTTP/1.1, its deadlines, and admission for each request.
+
+use std::{
+    convert::Infallible,
+    io,
+    net::IpAddr,
+    pin::{Pin, pin},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use http::{HeaderValue, Request, Response, header};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls_pki_types::CertificateDer;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::{TcpListener, TcpStream},
+    time::{Instant, Sleep, sleep, sleep_until, timeout, timeout_at},
+};
+use tokio_util::task::TaskTracker;
+
+use super::{Body, Front, proof, refused};
+use crate::{
+    Cause, Refusal,
+    session::{Entrance, Proof, Session},
+};
+
+/// For the handshake and the head of the first request.
+const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(10);
+/// Longer than common clients and load balancers keep an idle connection.
+const NEXT_REQUEST_WITHIN: Duration = Duration::from_secs(100);
+/// How long a caller may neither take nor send the next bytes of a body.
+pub(super) const STALL: Duration = Duration::from_secs(60);
+const FINISH_WITHIN: Duration = Duration::from_secs(10);
+const LINGER: Duration = Duration::from_secs(60);
+const HEAD_BYTES: usize = 64 << 10;
+
+/// Accepts, does TLS, checks `Host` and `Origin`, serves the OAuth metadata, authenticates, strips the caller's credentials and
+/// `Revolve-Task`, then calls `handle`. Returns after `stopping`, once its connections have finished.
+pub async fn serve_callers<H, F>(entrance: Entrance, front: Front, socket: TcpListener, handle: H)
+where
+    H: Fn(Session, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = Response<Body>> + Send + 'static,
+{
+    let (front, connections) = (Arc::new(front), TaskTracker::new());
+    while let Some((stream, from, permit)) = entrance.accept(&socket).await {
+        let connection = Connection {
+            entrance: entrance.clone(),
+            front: Arc::clone(&front),
+            from: from.ip(),
+            over_tls: false,
+            chain: Vec::new(),
+            has_asked: AtomicBool::new(false),
+        };
+        let handle = handle.clone();
+        connections.spawn(async move {
+            if let Err(error) = connection.run(stream, handle).await {
+                tracing::debug!(%from, %error, "a caller's connection failed");
+            }
+            drop(permit);
+        });
+    }
+    drop(socket);
+    connections.close();
+    connections.wait().await;
+}
+
+struct Connection {
+    entrance: Entrance,
+    front: Arc<Front>,
+    from: IpAddr,
+    over_tls: bool,
+    chain: Vec<CertificateDer<'static>>,
+    has_asked: AtomicBool,
+}
+
+impl Connection {
+    async fn run<H, F>(mut self, stream: TcpStream, handle: H) -> io::Result<()>
+    where
+        H: Fn(Session, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
+        let deadline = Instant::now() + FIRST_REQUEST_WITHIN;
+        let stream = WriteTimeout { stream, stalled: None };
+        let Some(acceptor) = self.entrance.tls() else { return self.speak(stream, deadline, handle).await };
+        let stream = timeout_at(deadline, acceptor.accept(stream)).await??;
+        self.over_tls = true;
+        self.chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        self.speak(stream, deadline, handle).await
+    }
+
+    async fn speak<S, H, F>(self, stream: S, deadline: Instant, handle: H) -> io::Result<()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        H: Fn(Session, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
+        let this = Arc::new(self);
+        let shared = Arc::clone(&this);
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            let (this, handle) = (Arc::clone(&shared), handle.clone());
+            this.has_asked.store(true, Ordering::Relaxed);
+            async move {
+                Ok::<_, Infallible>(match this.admit(&mut request).await {
+                    Ok(session) => handle(session, request).await,
+                    // Only callers that were let in may keep a connection.
+                    Err(mut response) => {
+                        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                        *response
+                    }
+                })
+            }
+        });
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(NEXT_REQUEST_WITHIN).max_buf_size(HEAD_BYTES);
+        let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let silent = async {
+            sleep_until(deadline).await;
+            if this.has_asked.load(Ordering::Relaxed) {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            result = serving.as_mut() => return result.map_err(io::Error::other),
+            () = silent => return Err(io::ErrorKind::TimedOut.into()),
+            () = this.entrance.stopping().cancelled() => serving.as_mut().graceful_shutdown(),
+        }
+        timeout(FINISH_WITHIN, serving).await?.map_err(io::Error::other)
+    }
+
+    /// The caller's session, or else the answer.
+    async fn admit(&self, request: &mut Request<Incoming>) -> Result<Session, Box<Response<Body>>> {
+        let callers = &self.entrance.listener().callers;
+        self.front.check_names(request, self.over_tls).map_err(|refusal| self.turn_away(&refusal, false))?;
+        if let Some(metadata) = self.front.metadata(request) {
+            return Err(Box::new(metadata));
+        }
+        let (proof, task) =
+            proof::take(request.headers_mut(), self.front.password_header(), callers, &self.chain)
+                .map_err(|refusal| self.turn_away(&refusal, false))?;
+        let had_token = matches!(proof, Proof::Token(_));
+        let admitted = self.entrance.admit(proof, &task, self.from, LINGER).await;
+        admitted.map_err(|refusal| self.turn_away(&refusal, had_token))
+    }
+
+    fn turn_away(&self, refusal: &Refusal, had_token: bool) -> Box<Response<Body>> {
+        let listener = self.entrance.listener();
+        tracing::debug!(listener = listener.name, from = %self.from, %refusal, "a caller was not let in");
+        let mut response = refused(refusal);
+        if refusal.cause == Cause::Unproven {
+            let challenge = self.front.challenge(&listener.callers, had_token);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        Box::new(response)
+    }
+}
+
+/// Fails a write that the caller does not take, for which hyper has no setting.
+struct WriteTimeout {
+    stream: TcpStream,
+    stalled: Option<Pin<Box<Sleep>>>,
+}
+
+impl AsyncRead for WriteTimeout {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for WriteTimeout {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(cx, bytes) {
+            self.stalled = None;
+            return Poll::Ready(written);
+        }
+        ready!(self.stalled.get_or_insert_with(|| Box::pin(sleep(STALL))).as_mut().poll(cx));
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,208 @@
+//! What of a message's head is passed on, in each direction.
+
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+
+use super::{Headers, Mask};
+use crate::{Cause, Refusal};
+
+const OF_THE_CONNECTION: [&str; 12] = [
+    "connection",
+    "content-length",
+    "expect",
+    "host",
+    "http2-settings",
+    "keep-alive",
+    "proxy",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
+/// A cookie is a login too: with the upstream's, a caller could go round the gate.
+const CREDENTIALS: [&str; 5] =
+    ["authorization", "cookie", "proxy-authorization", "revolve-task", "set-cookie"];
+/// Servers believe these more than the request line and the connection.
+const OF_PROXIES: [&str; 8] = [
+    "forwarded",
+    "x-forwarded-",
+    "x-original-",
+    "x-rewrite-",
+    "x-envoy-",
+    "x-real-ip",
+    "x-http-host-override",
+    "x-middleware-",
+];
+const OTHER_METHOD: [&str; 3] = ["x-http-method", "x-http-method-override", "x-method-override"];
+/// Parameters that do the same, by their letters alone: `_method`, `$httpMethod`.
+const OTHER_METHOD_IN_QUERY: [&str; 5] =
+    ["method", "httpmethod", "xhttpmethod", "xhttpmethodoverride", "xmethodoverride"];
+/// These ask for an answer in a form or in pieces in which the mask would not find a secret.
+const RESHAPING: [&str; 4] = ["accept-charset", "accept-encoding", "if-range", "range"];
+const METHOD_BYTES: usize = 20;
+
+pub(super) fn is_of_the_connection(name: &str) -> bool {
+    OF_THE_CONNECTION.contains(&name)
+}
+
+/// Refuses a request that may do something other than what its method and path say.
+pub(super) fn check(method: &Method, query: &str, headers: &HeaderMap) -> Result<(), Refusal> {
+    let refuse = |message: &str, remedy: &str| Err(Refusal::new(Cause::Malformed, message, remedy));
+    let name = method.as_str();
+    if name.len() > METHOD_BYTES || !name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-') {
+        return refuse("the method is not a word in capitals", "");
+    }
+    if matches!(name, "CONNECT" | "TRACE" | "TRACK") {
+        return refuse(&format!("a gate does not pass on {name}"), "");
+    }
+    if headers.keys().any(|name| OTHER_METHOD.contains(&spelled(name).as_str())) || names_a_method(query) {
+        return refuse("the request names a second method", "send it with the method that is meant");
+    }
+    if headers.contains_key("destination") {
+        return refuse("header `Destination` names a second path, which policies do not see", "");
+    }
+    if !is_only(headers, &header::TRANSFER_ENCODING, "chunked") {
+        return refuse("the only `Transfer-Encoding` that a gate takes is `chunked`", "");
+    }
+    Ok(())
+}
+
+/// The caller's headers that the upstream gets. The gate's `own` come on top.
+pub(super) fn to_upstream(headers: &HeaderMap, own: &Headers, has_secret: bool) -> HeaderMap {
+    let own: Vec<String> = own.names().map(spelled).collect();
+    let mut passed = HeaderMap::new();
+    for (name, value) in end_to_end(headers) {
+        let spelled = spelled(name);
+        let is_dropped = own.contains(&spelled)
+            || OF_PROXIES.iter().any(|start| spelled.starts_with(start))
+            || has_secret && RESHAPING.contains(&spelled.as_str());
+        if !is_dropped {
+            passed.append(name, value.clone());
+        }
+    }
+    if has_secret {
+        passed.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+    }
+    passed
+}
+
+/// The upstream's headers that the caller gets. Refuses an answer in which the mask could miss a secret.
+pub(super) fn to_caller(headers: &HeaderMap, mask: &Mask) -> Result<HeaderMap, Refusal> {
+    let is_plain = mask.is_empty() || is_only(headers, &header::CONTENT_ENCODING, "identity");
+    if !is_plain || !is_only(headers, &header::TRANSFER_ENCODING, "chunked") {
+        let message = "the upstream's answer is compressed, so the gate cannot keep the secret out of it";
+        return Err(Refusal::new(
+            Cause::Unavailable,
+            message,
+            "have the upstream heed `Accept-Encoding: identity`",
+        ));
+    }
+    let length =
+        headers.get(header::CONTENT_LENGTH).filter(|_| !headers.contains_key(header::TRANSFER_ENCODING));
+    let mut passed = HeaderMap::new();
+    passed.extend(length.map(|length| (header::CONTENT_LENGTH, length.clone())));
+    for (name, value) in end_to_end(headers) {
+        if name != header::ALT_SVC
+            && !mask.is_in_lowercase(name.as_str())
+            && let Ok(value) = HeaderValue::from_bytes(&mask.hide(value.as_bytes()))
+        {
+            passed.append(name, value);
+        }
+    }
+    Ok(passed)
+}
+
+/// Without credentials, and without what belongs to one connection (RFC 9110, section 7.6.1).
+fn end_to_end(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+    let listed = headers
+        .get_all(header::CONNECTION)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let listed: Vec<&[u8]> = listed.map(<[u8]>::trim_ascii).collect();
+    headers.iter().filter(move |(name, _)| {
+        let spelled = spelled(name);
+        !is_of_the_connection(&spelled)
+            && !CREDENTIALS.contains(&spelled.as_str())
+            && !listed.iter().any(|listed| listed.eq_ignore_ascii_case(name.as_str().as_bytes()))
+    })
+}
+
+/// Servers in the tradition of CGI take `X_Api.Key` for `X-Api-Key`.
+fn spelled(name: &HeaderName) -> String {
+    name.as_str().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-")
+}
+
+/// Whether the header is absent, or there once with this value.
+fn is_only(headers: &HeaderMap, name: &HeaderName, value: &str) -> bool {
+    let mut values = headers.get_all(name).iter();
+    values.next().is_none_or(|first| first.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
+        && values.next().is_none()
+}
+
+fn names_a_method(query: &str) -> bool {
+    let Ok(pairs) = serde_urlencoded::from_str::<Vec<(String, String)>>(&query.replace(';', "&")) else {
+        return true;
+    };
+    pairs.iter().any(|(name, _)| {
+        let letters = name.replace(|letter: char| !letter.is_ascii_alphabetic(), "").to_ascii_lowercase();
+        // Many APIs have an ordinary parameter of this very name.
+        !name.starts_with(['m', 'M']) && OTHER_METHOD_IN_QUERY.contains(&letters.as_str())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn no_second_method_or_path_gets_past_a_policy() {
+        let passes = |method: &str, query: &str, pairs: &[(&str, &str)]| {
+            check(&method.parse().unwrap(), query, &headers(pairs)).is_ok()
+        };
+        assert!(passes("PROPFIND", "method=card&a=_method", &[("transfer-encoding", "chunked")]));
+        for method in ["delete", "CONNECT", "TRACE"] {
+            assert!(!passes(method, "", &[]), "{method}");
+        }
+        for query in ["_method=DELETE", "a=1;%5Fmethod=DELETE", ".method=PUT", "$httpMethod=PUT"] {
+            assert!(!passes("POST", query, &[]), "{query}");
+        }
+        for name in ["X-HTTP-Method-Override", "x_http_method", "destination", "transfer-encoding"] {
+            assert!(!passes("POST", "", &[(name, "DELETE")]), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_upstream_gets_only_what_is_meant_for_it() {
+        let own =
+            Headers::try_from(BTreeMap::from([("X-Api-Key".to_owned(), "{{password}}".to_owned())])).unwrap();
+        let mut sent = vec![("connection", "Upgrade, X-Hop"), ("accept", "a"), ("accept", "b")];
+        let dropped =
+            "x-hop upgrade host cookie x_api_key x-original-url x_forwarded_prefix range accept-encoding";
+        sent.extend(dropped.split(' ').map(|name| (name, "dropped")));
+        let expected = headers(&[("accept", "a"), ("accept", "b"), ("accept-encoding", "identity")]);
+        assert_eq!(to_upstream(&headers(&sent), &own, true), expected);
+        assert!(to_upstream(&headers(&sent), &own, false).contains_key("range"));
+    }
+
+    #[test]
+    fn the_caller_gets_neither_the_secret_nor_an_answer_that_could_hide_it() {
+        let mut mask = Mask::default();
+        mask.add("Secret");
+        let answered =
+            [("x-echo", "key Secret"), ("x-Secret", "1"), ("set-cookie", "a=b"), ("content-length", "3")];
+        let expected = headers(&[("x-echo", "key ******"), ("content-length", "3")]);
+        assert_eq!(to_caller(&headers(&answered), &mask), Ok(expected));
+        for encoded in [("content-encoding", "gzip"), ("transfer-encoding", "gzip, chunked")] {
+            assert!(to_caller(&headers(&[encoded]), &mask).is_err(), "{encoded:?}");
+        }
+    }
+
+    fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
+        pairs
+            .iter()
+            .map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap()))
+            .collect()
+    }
+}

@@ -1,0 +1,252 @@
+//! Under which names a listener is reached, and what it tells callers about signing in.
+
+use std::net::IpAddr;
+
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, header, uri::Authority};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{Body, full};
+use crate::{
+    Cause, Refusal,
+    config::{Callers, Listener},
+};
+
+const METADATA: &str = "/.well-known/oauth-protected-resource";
+
+/// The setting `callers` of a listener.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Front {
+    /// Names besides `localhost` and addresses. With TLS and none of these, any name does.
+    hosts: Vec<String>,
+    /// Besides the listener's own.
+    origins: Vec<String>,
+    /// Carries the fixed password or the token, besides `Authorization`.
+    password_header: Option<String>,
+    oauth: Option<OAuth>,
+}
+
+/// What RFC 9728 tells clients. Which tokens count is up to the identities.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct OAuth {
+    /// The listener's URL as callers know it.
+    resource: String,
+    issuers: Vec<String>,
+    #[serde(default)]
+    scopes: Vec<String>,
+}
+
+impl Front {
+    /// The problem names a field below `callers`.
+    pub fn check(&self, listener: &Listener) -> Result<(), String> {
+        let is_name = |host: &&String| host.parse::<Authority>().is_ok_and(|parsed| parsed.host() == *host);
+        if let Some(host) = self.hosts.iter().find(|host| !is_name(host) || host.contains('*')) {
+            return Err(format!(
+                "`hosts` has `{host}`; write a name without a port, such as `gate.example.com`"
+            ));
+        }
+        let is_origin = |origin: &&String| {
+            origin.split_once("://").is_some_and(|(_, authority)| authority.parse::<Authority>().is_ok())
+        };
+        if let Some(origin) = self.origins.iter().find(|origin| !is_origin(origin)) {
+            return Err(format!("`origins` has `{origin}`; write one such as `https://app.example.com`"));
+        }
+        if let Some(name) = &self.password_header
+            && !HeaderName::try_from(name).is_ok_and(|name| name != header::AUTHORIZATION)
+        {
+            return Err(format!("`passwordHeader` is `{name}`; name a header other than `Authorization`"));
+        }
+        match (&self.oauth, &listener.callers) {
+            (None, _) => Ok(()),
+            (Some(oauth), Callers::Proven { .. }) => oauth.check(),
+            (Some(_), Callers::Password { .. }) => Err("`oauth` and `password` exclude each other".into()),
+        }
+    }
+
+    pub(super) fn password_header(&self) -> Option<&str> {
+        self.password_header.as_deref()
+    }
+
+    /// Keeps out web pages: of another site, or of a name that was rebound to this address.
+    pub(super) fn check_names<B>(&self, request: &Request<B>, over_tls: bool) -> Result<(), Refusal> {
+        if request.uri().authority().is_some() {
+            let message = "the request names a host in its target";
+            return Err(Refusal::new(
+                Cause::Malformed,
+                message,
+                "use the gate as the server, not as a proxy",
+            ));
+        }
+        let host = only(request.headers(), "host")?.filter(|host| !host.contains('@'));
+        let Some(host) = host.and_then(|host| host.parse::<Authority>().ok()) else {
+            return Err(Refusal::new(Cause::Malformed, "the request has no valid `Host`", ""));
+        };
+        if !(self.is_own(host.host()) || over_tls && self.hosts.is_empty()) {
+            let remedy = "add the name to the listener's `callers.hosts`";
+            return Err(Refusal::new(Cause::Forbidden, "the gate does not go by the name in `Host`", remedy));
+        }
+        let Some(origin) = only(request.headers(), "origin")? else { return Ok(()) };
+        let is_same =
+            origin.split_once("://").is_some_and(|(_, from)| host.as_str().eq_ignore_ascii_case(from));
+        if is_same || self.origins.iter().any(|allowed| allowed.eq_ignore_ascii_case(origin)) {
+            return Ok(());
+        }
+        let remedy = "add it to the listener's `callers.origins`";
+        Err(Refusal::new(Cause::Forbidden, "the request comes from another origin", remedy))
+    }
+
+    /// The answer, if this request asks how to sign in.
+    pub(super) fn metadata<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+        let oauth = self.oauth.as_ref().filter(|_| request.method() == Method::GET)?;
+        let rest = request.uri().path().strip_prefix(METADATA)?;
+        if !rest.is_empty() && rest != oauth.origin_and_path().1 {
+            return None;
+        }
+        let mut document = json!({
+            "resource": oauth.resource,
+            "authorization_servers": oauth.issuers,
+            "bearer_methods_supported": ["header"],
+        });
+        if !oauth.scopes.is_empty() {
+            document["scopes_supported"] = json!(oauth.scopes);
+        }
+        let mut response = Response::new(full(document.to_string()));
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        Some(response)
+    }
+
+    /// For `WWW-Authenticate`.
+    pub(super) fn challenge(&self, callers: &Callers, had_token: bool) -> HeaderValue {
+        if matches!(callers, Callers::Password { .. }) {
+            return HeaderValue::from_static("Basic realm=\"revolve gate\", charset=\"UTF-8\"");
+        }
+        let mut challenge = "Bearer realm=\"revolve gate\"".to_owned();
+        if had_token {
+            challenge += ", error=\"invalid_token\"";
+        }
+        if let Some(oauth) = &self.oauth {
+            let (origin, path) = oauth.origin_and_path();
+            challenge += &format!(", resource_metadata=\"{origin}{METADATA}{path}\"");
+            if !oauth.scopes.is_empty() {
+                challenge += &format!(", scope=\"{}\"", oauth.scopes.join(" "));
+            }
+        }
+        HeaderValue::try_from(challenge).unwrap_or(HeaderValue::from_static("Bearer"))
+    }
+
+    fn is_own(&self, host: &str) -> bool {
+        let public = || self.oauth.as_ref()?.resource.parse::<Uri>().ok();
+        address_of(host).is_some()
+            || host.eq_ignore_ascii_case("localhost")
+            || self.hosts.iter().any(|name| name.eq_ignore_ascii_case(host))
+            || public().is_some_and(|url| url.host().is_some_and(|name| name.eq_ignore_ascii_case(host)))
+    }
+}
+
+impl OAuth {
+    fn check(&self) -> Result<(), String> {
+        let is_word = |text: &str| {
+            !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(&byte))
+        };
+        let is_url = |text: &str| {
+            is_word(text)
+                && !text.contains(['?', '#', '@'])
+                && text.parse::<Uri>().is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")))
+        };
+        if !is_url(&self.resource) {
+            return Err(
+                "`oauth.resource` must be the listener's URL as callers know it, without a query".into()
+            );
+        }
+        if self.issuers.is_empty() || !self.issuers.iter().all(|issuer| is_url(issuer)) {
+            return Err("`oauth.issuers` must be one or more URLs".into());
+        }
+        if !self.scopes.iter().all(|scope| is_word(scope)) {
+            return Err("`oauth.scopes` must be words without spaces or quotes".into());
+        }
+        Ok(())
+    }
+
+    /// The well-known part goes between the two (RFC 9728, section 3.1).
+    fn origin_and_path(&self) -> (&str, &str) {
+        let third_slash = self.resource.match_indices('/').nth(2);
+        let (origin, path) = self.resource.split_at(third_slash.map_or(self.resource.len(), |(at, _)| at));
+        (origin, if path == "/" { "" } else { path })
+    }
+}
+
+/// The host of a URL, if it is an address.
+pub(super) fn address_of(host: &str) -> Option<IpAddr> {
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host).parse().ok()
+}
+
+/// A header that may be there once at most.
+pub(super) fn only<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Refusal> {
+    let malformed = |problem| Refusal::new(Cause::Malformed, format!("header `{name}` {problem}"), "");
+    let mut values = headers.get_all(name).iter();
+    match (values.next(), values.next()) {
+        (None, _) => Ok(None),
+        (Some(value), None) => {
+            str::from_utf8(value.as_bytes()).map(Some).map_err(|_| malformed("is not UTF-8"))
+        }
+        (Some(_), Some(_)) => Err(malformed("is there twice")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rebound_name_and_another_origin_are_kept_out() {
+        let named = front(json!({"hosts": ["gate.example"], "origins": ["https://app.example"]}));
+        let cause = |front: &Front, over_tls, headers: &[(&str, &str)]| {
+            let request = headers
+                .iter()
+                .fold(Request::get("/"), |request, (name, value)| request.header(*name, *value));
+            front.check_names(&request.body(()).unwrap(), over_tls).err().map(|refusal| refusal.cause)
+        };
+        for host in ["localhost:80", "127.0.0.1", "[::1]:8080", "Gate.Example:443"] {
+            assert_eq!(cause(&named, false, &[("host", host)]), None, "{host}");
+        }
+        for host in ["other.example", "localhost.other.example", "127.0.0.1.other.example"] {
+            assert_eq!(cause(&named, true, &[("host", host)]), Some(Cause::Forbidden), "{host}");
+            assert_eq!(cause(&Front::default(), false, &[("host", host)]), Some(Cause::Forbidden), "{host}");
+            assert_eq!(cause(&Front::default(), true, &[("host", host)]), None, "{host}");
+        }
+        for (origin, expected) in [
+            ("http://localhost:80", None),
+            ("https://app.example", None),
+            ("http://localhost:81", Some(Cause::Forbidden)),
+            ("null", Some(Cause::Forbidden)),
+        ] {
+            assert_eq!(
+                cause(&named, false, &[("host", "localhost:80"), ("origin", origin)]),
+                expected,
+                "{origin}"
+            );
+        }
+        for headers in [&[][..], &[("host", "localhost"), ("host", "a")], &[("host", "a@localhost")]] {
+            assert_eq!(cause(&named, false, headers), Some(Cause::Malformed), "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn the_challenge_names_where_the_metadata_is_served() {
+        for (resource, path) in [("https://gate.example/mcp", "/mcp"), ("https://gate.example/", "")] {
+            let front = front(json!({"oauth": {"resource": resource, "issuers": ["https://id.example"]}}));
+            let challenge = front.challenge(&Callers::Proven { identities: Vec::new() }, false);
+            let named = format!("resource_metadata=\"https://gate.example{METADATA}{path}\"");
+            assert!(challenge.to_str().unwrap().ends_with(&named), "{challenge:?}");
+            let served =
+                |path: &str| front.metadata(&Request::get(format!("{METADATA}{path}")).body(()).unwrap());
+            assert!(served(path).is_some() && served("/other").is_none());
+        }
+    }
+
+    fn front(settings: serde_json::Value) -> Front {
+        serde_json::from_value(settings).unwrap()
+    }
+}

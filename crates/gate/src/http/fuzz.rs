@@ -1,0 +1,93 @@
+//! What the fuzzer runs.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
+
+use super::{Front, Headers, Mask, forwarded, path, proof, template};
+use crate::config::Callers;
+
+const SECRET: &str = "s3cr/et";
+
+/// The first line is a request's target, the others are headers. All of it is also an answer that may echo the secret.
+pub fn http_request(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let mut lines = text.lines();
+    let target = lines.next().unwrap_or_default();
+    let (written, query) = target.split_once('?').unwrap_or((target, ""));
+    path_has_one_reading(written);
+
+    let header = |line: &str| {
+        let (name, value) = line.split_once(": ")?;
+        Some((HeaderName::try_from(name).ok()?, HeaderValue::from_str(value).ok()?))
+    };
+    let headers: HeaderMap = lines.take(100).filter_map(header).collect();
+    if forwarded::check(&Method::POST, query, &headers).is_ok() {
+        let passed = forwarded::to_upstream(&headers, &Headers::default(), true);
+        for name in
+            ["authorization", "connection", "host", "range", "transfer-encoding", "x-http-method-override"]
+        {
+            assert!(
+                passed.keys().all(|passed| passed.as_str().replace('_', "-") != name),
+                "{name} is passed on"
+            );
+        }
+    }
+    secret_is_hidden(&headers, data);
+
+    let mut request = Request::new(());
+    *request.headers_mut() = headers;
+    if Front::default().check_names(&request, false).is_ok() {
+        assert!(request.headers().contains_key(header::HOST));
+    }
+    let callers = Callers::Password { username: "app".into(), password: SECRET.to_owned().into() };
+    if proof::take(request.headers_mut(), None, &callers, &[]).is_ok() {
+        assert!(!request.headers().contains_key(header::AUTHORIZATION));
+    }
+    assert!(template::fields(&text).unwrap_or_default().iter().all(|field| !field.is_empty()));
+}
+
+fn path_has_one_reading(written: &str) {
+    let Ok(normal) = path::normalise(written) else { return };
+    assert_eq!(path::normalise(&normal).as_ref(), Ok(&normal));
+    let sent: http::uri::PathAndQuery = normal.parse().expect("a normal path can be sent");
+    assert_eq!(sent.path(), normal);
+    let decoded = path::decode(&normal).expect("a normal path can be decoded");
+    assert_eq!(decoded.matches('/').count(), normal.matches('/').count());
+    assert!(!decoded.contains("//") && !decoded.contains(['\\', ';', '?', '#']), "{decoded}");
+    assert!(decoded.split('/').all(|segment| !matches!(segment.trim(), "." | "..")), "{decoded}");
+}
+
+fn secret_is_hidden(headers: &HeaderMap, body: &[u8]) {
+    let shows = |bytes: &[u8]| memchr::memmem::find(bytes, SECRET.as_bytes()).is_some();
+    let mut mask = Mask::default();
+    mask.add(SECRET);
+    if let Ok(passed) = forwarded::to_caller(headers, &mask) {
+        assert!(
+            passed.iter().all(|(name, value)| name == header::CONTENT_LENGTH || !shows(value.as_bytes()))
+        );
+    }
+    let whole = mask.hide(body);
+    let mut stream = mask.stream();
+    let chunks = body.chunks(1 + body.len() % 11);
+    let mut streamed: Vec<u8> =
+        chunks.flat_map(|chunk| stream.push(Bytes::copy_from_slice(chunk), false)).collect();
+    streamed.extend(stream.push(Bytes::new(), true));
+    assert!(streamed == whole && !shows(&whole));
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn no_request_has_two_readings_and_no_answer_shows_the_secret() {
+        let seeds = [
+            "/a/%2e%2e//b/./caf%C3%A9/100%25?_method=PUT&a=b\nhost: localhost:80\norigin: http://localhost:80",
+            "/x/..;/%252e/a%2fb?q\nauthorization: Bearer s3cr/et\nconnection: x-a, range\nx_http_method_override: PUT",
+            "/users/%40me/../{{password|url}}\nauthorization: Basic YXBwOnMzY3IvZXQ=\nx-echo: s3cr/ets3cr\\/et\nrange: 1",
+        ];
+        fuzzing::survives(
+            fuzzing::INPUTS,
+            seeds.map(|seed| seed.as_bytes().to_vec()).into(),
+            super::http_request,
+        );
+    }
+}

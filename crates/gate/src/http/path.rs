@@ -1,0 +1,145 @@
+//! One spelling for each path. Policies judge it and the upstream gets it, so whatever servers read in different ways is refused.
+
+use crate::{Cause, Refusal};
+
+const MAX_BYTES: usize = 4096;
+/// Besides letters and digits, what is written without an escape (RFC 3986, section 3.3).
+const PLAIN: &[u8] = b"-._~!$&'()*+,=:@";
+
+/// Resolves dots, joins slashes, and escapes exactly what has to be, with capitals.
+pub(super) fn normalise(path: &str) -> Result<String, Refusal> {
+    let segments = path.strip_prefix('/').ok_or_else(|| unclear("does not begin with a slash"))?;
+    let mut kept: Vec<String> = Vec::new();
+    let mut ends_in_slash = false;
+    for segment in segments.split('/') {
+        let text = decode(segment)?;
+        ends_in_slash = matches!(text.as_str(), "" | "." | "..");
+        match text.as_str() {
+            "" | "." => {}
+            ".." => drop(kept.pop().ok_or_else(|| unclear("leads above the root"))?),
+            _ => kept.push(encode(checked(&text)?)),
+        }
+    }
+    let slash = if ends_in_slash && !kept.is_empty() { "/" } else { "" };
+    let path = format!("/{}{slash}", kept.join("/"));
+    if path.len() > MAX_BYTES {
+        return Err(Refusal::new(Cause::Malformed, format!("the path has over {MAX_BYTES} bytes"), ""));
+    }
+    Ok(path)
+}
+
+pub(super) fn decode(segment: &str) -> Result<String, Refusal> {
+    let mut bytes = Vec::with_capacity(segment.len());
+    let mut rest = segment.as_bytes();
+    while let Some((&first, after)) = rest.split_first() {
+        if first == b'%' {
+            bytes.push(escaped(after).ok_or_else(|| unclear("has a `%` without two hex digits"))?);
+            rest = &after[2..];
+        } else {
+            bytes.push(first);
+            rest = after;
+        }
+    }
+    String::from_utf8(bytes).map_err(|_| unclear("is not UTF-8"))
+}
+
+fn escaped(digits: &[u8]) -> Option<u8> {
+    let mut byte = [0];
+    hex::decode_to_slice(digits.get(..2)?, &mut byte).ok()?;
+    Some(byte[0])
+}
+
+/// A second server behind the upstream may decode once more, cut at `;`, or trim.
+fn checked(segment: &str) -> Result<&str, Refusal> {
+    if segment.contains(['/', '\\', ';', '?', '#']) {
+        return Err(unclear("has a backslash, a `;`, or an escaped `/`, `?` or `#`"));
+    }
+    if segment.contains(char::is_control) {
+        return Err(unclear("has a control character"));
+    }
+    let is_escape = |after: &str| escaped(after.as_bytes()).is_some() || after.starts_with(['u', 'U']);
+    if segment.split('%').skip(1).any(is_escape) {
+        return Err(unclear("is escaped twice"));
+    }
+    if segment.trim() != segment || segment.chars().all(|letter| matches!(letter, '.' | ' ')) {
+        return Err(unclear("has a segment of dots, or one that begins or ends with a space"));
+    }
+    Ok(segment)
+}
+
+fn encode(segment: &str) -> String {
+    let mut text = String::with_capacity(segment.len());
+    for byte in segment.bytes() {
+        if byte.is_ascii_alphanumeric() || PLAIN.contains(&byte) {
+            text.push(byte.into());
+        } else {
+            text.push('%');
+            text.push_str(&hex::encode_upper([byte]));
+        }
+    }
+    text
+}
+
+fn unclear(problem: &str) -> Refusal {
+    let remedy = "servers read such a path in different ways, so write it without that";
+    Refusal::new(Cause::Malformed, format!("the path {problem}"), remedy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_spelling_of_a_path_becomes_the_same() {
+        for (written, normal) in [
+            ("/", "/"),
+            ("//admin///users", "/admin/users"),
+            ("/public/../admin/./users/", "/admin/users/"),
+            ("/public/%2e%2E/%61dmin", "/admin"),
+            ("/a/b/..", "/a/"),
+            ("/a/..", "/"),
+            ("/users/%40me/job%3arun", "/users/@me/job:run"),
+            ("/caf%c3%a9/café/{a b}", "/caf%C3%A9/caf%C3%A9/%7Ba%20b%7D"),
+            ("/100%25", "/100%25"),
+            ("/zones/example.com.", "/zones/example.com."),
+        ] {
+            assert_eq!(normalise(written).as_deref(), Ok(normal), "{written}");
+        }
+    }
+
+    #[test]
+    fn a_path_that_servers_read_differently_is_refused() {
+        let long = "/a".repeat(MAX_BYTES);
+        for written in [
+            "*",
+            "",
+            "/..",
+            "/a%2fb",
+            "/a%5Cb",
+            "/a\\b",
+            "/a/..;/b",
+            "/a%3Bb",
+            "/a%3F.png",
+            "/a%23",
+            "/a%00",
+            "/a%0d%0a",
+            "/%252e%252e",
+            "/%25%32%65",
+            "/%25u002e",
+            "/%u002e",
+            "/%c0%ae",
+            "/%",
+            "/%+1",
+            "/a%20",
+            "/...",
+            "/..%20",
+            &long,
+        ] {
+            assert_eq!(
+                normalise(written).map_err(|refusal| refusal.cause),
+                Err(Cause::Malformed),
+                "{written}"
+            );
+        }
+    }
+}

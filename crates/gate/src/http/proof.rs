@@ -1,0 +1,99 @@
+//! What a caller shows to be let in.
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use http::HeaderMap;
+use rustls_pki_types::CertificateDer;
+use secrecy::ExposeSecret as _;
+use sha2::{Digest as _, Sha256};
+
+use super::front::only;
+use crate::{Cause, Refusal, config::Callers, session::Proof};
+
+const AUTHORIZATION: &str = "authorization";
+const TASK: &str = "revolve-task";
+
+/// The proof and the task. Takes them out of the headers, so that nothing behind this sees them.
+pub(super) fn take(
+    headers: &mut HeaderMap,
+    password_header: Option<&str>,
+    callers: &Callers,
+    chain: &[CertificateDer<'static>],
+) -> Result<(Proof, String), Refusal> {
+    let named = password_header.map(|name| only(headers, name)).transpose()?.flatten();
+    let authorization = only(headers, AUTHORIZATION)?;
+    let secret = named.or_else(|| with_scheme(authorization?, "bearer"));
+    let shown = match callers {
+        Callers::Password { username, password } => {
+            let password = password.expose_secret();
+            let basic = || STANDARD.decode(with_scheme(authorization?, "basic")?).ok();
+            let is_right = match secret {
+                Some(secret) => same(secret.as_bytes(), password),
+                None => basic().is_some_and(|pair| is_login(&pair, username, password)),
+            };
+            if !is_right {
+                let remedy = "send the listener's fixed password as Basic or Bearer";
+                return Err(Refusal::new(Cause::Unproven, "the password is missing or wrong", remedy));
+            }
+            (Proof::Password, String::new())
+        }
+        Callers::Proven { .. } => {
+            let proof = match secret {
+                Some(token) => Proof::Token(token.to_owned().into()),
+                None if !chain.is_empty() => Proof::Certificate(chain.to_vec()),
+                None => {
+                    let remedy = "send a token as `Authorization: Bearer`";
+                    return Err(Refusal::new(Cause::Unproven, "the request shows no proof", remedy));
+                }
+            };
+            (proof, only(headers, TASK)?.unwrap_or_default().to_owned())
+        }
+    };
+    for name in [AUTHORIZATION, "proxy-authorization", TASK].into_iter().chain(password_header) {
+        headers.remove(name);
+    }
+    Ok(shown)
+}
+
+fn with_scheme<'a>(authorization: &'a str, scheme: &str) -> Option<&'a str> {
+    let (named, rest) = authorization.split_once(' ')?;
+    Some(rest.trim_start()).filter(|rest| named.eq_ignore_ascii_case(scheme) && !rest.is_empty())
+}
+
+/// Without a user name in the configuration, any does.
+fn is_login(pair: &[u8], username: &str, password: &str) -> bool {
+    let Some(colon) = memchr::memchr(b':', pair) else { return false };
+    same(&pair[colon + 1..], password) & (username.is_empty() | same(&pair[..colon], username))
+}
+
+/// Compares hashes, so that the time tells neither the content nor the length.
+fn same(shown: &[u8], known: &str) -> bool {
+    verify_slices_are_equal(&Sha256::digest(shown), &Sha256::digest(known)).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fixed_password_counts_in_three_places_and_is_taken_out() {
+        let callers = Callers::Password { username: "app".into(), password: "o:ld".to_owned().into() };
+        let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
+        for (name, value, is_right) in [
+            (AUTHORIZATION, basic("app:o:ld"), true),
+            (AUTHORIZATION, "bearer o:ld".into(), true),
+            ("x-api-key", "o:ld".into(), true),
+            (AUTHORIZATION, basic("other:o:ld"), false),
+            (AUTHORIZATION, basic("app:"), false),
+            (AUTHORIZATION, "Bearer o:l".into(), false),
+            (AUTHORIZATION, "o:ld".into(), false),
+            ("x-api-key", String::new(), false),
+            ("x-other", "o:ld".into(), false),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(name, value.parse().unwrap());
+            let taken = take(&mut headers, Some("X-Api-Key"), &callers, &[]);
+            assert_eq!((taken.is_ok(), headers.is_empty()), (is_right, is_right), "{name}: {value}");
+        }
+    }
+}

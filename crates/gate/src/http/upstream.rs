@@ -1,0 +1,123 @@
+//! The one server that a listener's requests go to. Redirects are not followed.
+
+use std::{error::Error, time::Duration};
+
+use http::{Request, Response, Uri, uri::PathAndQuery};
+use hyper::body::Incoming;
+use hyper_rustls::HttpsConnector;
+use hyper_util::{
+    client::legacy::{Client, connect::HttpConnector},
+    rt::{TokioExecutor, TokioTimer},
+};
+
+use super::{Body, Settings, front::address_of};
+use crate::{Cause, Refusal, session::upstream_tls};
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+/// Shorter than common servers keep an idle connection, so that a request seldom meets one that is closing.
+const KEEP_IDLE: Duration = Duration::from_secs(4);
+const IDLE_CONNECTIONS: usize = 64;
+const KEEPALIVE: Duration = Duration::from_secs(30);
+
+pub(super) struct Upstream {
+    url: Uri,
+    pool: Pool,
+}
+
+enum Pool {
+    Plain(Client<HttpConnector, Body>),
+    Tls(Client<HttpsConnector<HttpConnector>, Body>),
+}
+
+/// Checks a URL to which secrets are sent. The problem reads as a sentence after the field's name.
+pub fn check_url(text: &str, insecure_plaintext: bool) -> Result<Uri, String> {
+    let url = text.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
+    let url = url.ok_or("must be a URL that begins with `https://` or `http://`")?;
+    if url.authority().is_some_and(|authority| authority.as_str().contains('@')) {
+        return Err("has a login in it; put that into `headers`".into());
+    }
+    let host = url.host().unwrap_or_default();
+    let is_here = host == "localhost" || address_of(host).is_some_and(|address| address.is_loopback());
+    if url.scheme_str() == Some("http") && !is_here && !insecure_plaintext {
+        return Err(
+            "would get the secret without TLS; use `https://`, or set `insecurePlaintext: true` beside it"
+                .into(),
+        );
+    }
+    Ok(url)
+}
+
+impl Upstream {
+    pub(super) fn new(settings: &Settings) -> Result<Self, String> {
+        let url = check_url(&settings.upstream, settings.insecure_plaintext)
+            .map_err(|problem| format!("`http.upstream` {problem}"))?;
+        if url.path() != "/" || url.query().is_some() {
+            return Err(
+                "`http.upstream` has a path or query; leave it out, callers send the whole path".into()
+            );
+        }
+        let mut connector = HttpConnector::new();
+        connector.enforce_http(false);
+        connector.set_nodelay(true);
+        connector.set_keepalive(Some(KEEPALIVE));
+        connector.set_connect_timeout(Some(CONNECT_WITHIN));
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(KEEP_IDLE)
+            .pool_max_idle_per_host(IDLE_CONNECTIONS);
+        let pool = if url.scheme_str() == Some("https") {
+            let tls = upstream_tls(settings.cacert.as_deref())
+                .map_err(|problem| format!("`http.cacert`: {problem}"))?;
+            Pool::Tls(builder.build(HttpsConnector::from((connector, tls))))
+        } else if settings.cacert.is_some() {
+            return Err("`http.cacert` needs an `http.upstream` that begins with `https://`".into());
+        } else {
+            Pool::Plain(builder.build(connector))
+        };
+        Ok(Self { url, pool })
+    }
+
+    pub(super) fn url(&self, target: PathAndQuery) -> Uri {
+        let mut parts = self.url.clone().into_parts();
+        parts.path_and_query = Some(target);
+        Uri::from_parts(parts).expect("the upstream's URL has a scheme and a host")
+    }
+
+    /// The path and query of a URL at this upstream.
+    pub(super) fn local<'a>(&self, url: &'a [u8]) -> Option<&'a [u8]> {
+        let origin = format!("{}://{}", self.url.scheme_str()?, self.url.authority()?);
+        let rest = url.strip_prefix(origin.as_bytes())?;
+        (rest.starts_with(b"/") && !matches!(rest.get(1), Some(b'/' | b'\\'))).then_some(rest)
+    }
+
+    pub(super) async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Refusal> {
+        let sent = match &self.pool {
+            Pool::Plain(pool) => pool.request(request),
+            Pool::Tls(pool) => pool.request(request),
+        };
+        sent.await.map_err(|error| {
+            let first: &(dyn Error + 'static) = &error;
+            let cause = std::iter::successors(Some(first), |error| (*error).source()).last().unwrap_or(first);
+            let what = if error.is_connect() { "cannot be reached" } else { "did not answer" };
+            let remedy = "check the upstream, and the listener's `http.upstream` and `http.cacert`";
+            Refusal::new(Cause::Unavailable, format!("the upstream {what}: {cause}"), remedy)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_leaves_this_machine_only_over_tls_unless_that_is_waived() {
+        for url in ["https://api.example", "http://127.0.0.1:80", "http://[::1]", "http://localhost"] {
+            assert!(check_url(url, false).is_ok(), "{url}");
+        }
+        assert!(check_url("http://api.example", false).unwrap_err().contains("insecurePlaintext"));
+        assert!(check_url("http://api.example", true).is_ok());
+        assert!(!check_url("https://app:hidden@api.example", true).unwrap_err().contains("hidden"));
+        assert!(check_url("api.example:443", true).is_err());
+    }
+}
