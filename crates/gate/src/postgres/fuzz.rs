@@ -1,0 +1,180 @@
+//! What the fuzz targets run.
+
+use std::{
+    cell::RefCell,
+    sync::{Arc, LazyLock},
+};
+
+use super::{
+    buffer::Buffer,
+    hints::{CustomSettings, Hints, prepare_of},
+    relay::{Guard, Pause, Relay, Stop},
+    scram::{Client, Keys, Salt, Server},
+    startup::Packet,
+    wire::{self, Fields, HEADER_BYTES, SqlError},
+};
+use crate::{Cause, Refusal, Statement, record::Call};
+
+/// Takes the bytes as each of the messages that are read before a caller is let in, and as a text of SQL.
+///
+/// # Panics
+///
+/// When they pass for a password.
+pub fn postgres_startup(data: &[u8]) {
+    static KEYS: LazyLock<Keys> = LazyLock::new(|| Keys::new(&"pencil".into(), Salt::random()));
+    if let Ok(Packet::Startup(startup)) = Packet::read(data) {
+        assert!(startup.parameters.iter().all(|(name, _)| name != "user" && name != "replication"));
+        drop(startup.as_statements());
+    }
+    for server in [data, b"n,,n=,r=x"].into_iter().flat_map(|first| Server::new(&KEYS, first)) {
+        assert_eq!(server.finish(&KEYS, data), None);
+    }
+    assert!(Client::new().challenge(data).is_err());
+    drop(SqlError::read(data));
+    Hints::of(data, &mut CustomSettings::default());
+    prepare_of(data, b"p");
+}
+
+/// Takes the bytes as turns of a caller and an upstream: a byte whose highest bit says who speaks and whose others say how
+/// many bytes follow.
+///
+/// # Panics
+///
+/// When something reaches the upstream that is forbidden or not a message.
+pub fn postgres_relay(data: &[u8]) {
+    for judges in [true, false] {
+        let mut relay = Relay::new(Forbidding::new("secret"), judges, true);
+        let [mut requests, mut sent, mut answers, mut received] = <[Buffer; 4]>::default();
+        let mut turns = Fields(data);
+        while let Ok([turn]) = turns.array() {
+            let Ok(bytes) = turns.bytes(usize::from(turn & 0x7f)) else { break };
+            if turn < 0x80 { &mut requests } else { &mut answers }.put(bytes);
+            relay.pause = if turn == 0 { Pause::ToMove } else { Pause::No };
+            if relay.answers(&mut answers, &mut received).is_err()
+                || take(&mut relay, &mut requests, &mut sent).is_err()
+            {
+                break;
+            }
+        }
+        relay.record_cut("the input is over");
+        while let Some((tag, length)) = wire::header(sent.bytes()).expect("only messages are sent")
+            && let Some(body) = sent.bytes().get(HEADER_BYTES..length)
+        {
+            let text = body.split(|byte| *byte == 0).nth(usize::from(tag == b'P')).unwrap_or_default();
+            let is_forbidden = matches!(tag, b'Q' | b'P') && memchr::memmem::find(text, b"secret").is_some();
+            assert!(!judges || !(is_forbidden || tag == b'F'));
+            sent.consume(length);
+        }
+    }
+}
+
+/// Has the relay take what it can, and reads the statements that it asks for.
+pub(super) fn take(
+    relay: &mut Relay<Forbidding>,
+    input: &mut Buffer,
+    output: &mut Buffer,
+) -> Result<Stop, wire::Violation> {
+    loop {
+        match relay.requests(input, output)? {
+            Stop::Read(text) => {
+                relay.has_read(Ok(Arc::new(Statement { text: text.into(), ..Statement::default() })))
+            }
+            stop @ (Stop::Starved(_) | Stop::Waiting | Stop::Paused | Stop::Left) => return Ok(stop),
+        }
+    }
+}
+
+/// Refuses the statements that have a word, and keeps its records.
+pub(super) struct Forbidding {
+    pub word: &'static str,
+    pub calls: RefCell<Vec<Call>>,
+}
+
+impl Forbidding {
+    pub fn new(word: &'static str) -> Self {
+        Self { word, calls: RefCell::default() }
+    }
+}
+
+impl Guard for Forbidding {
+    fn known(&self, _: &str) -> Option<Arc<Statement>> {
+        None
+    }
+
+    fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal> {
+        if statement.text.contains(self.word) {
+            return Err(Refusal::new(Cause::Forbidden, "forbidden", "ask"));
+        }
+        Ok(())
+    }
+
+    fn check(&self, statement: Option<&Arc<Statement>>) -> Result<(), Refusal> {
+        statement.map_or(Ok(()), |statement| self.judge(statement))
+    }
+
+    fn spend(&self, _: u64, _: u64) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn record(&self, call: Call) {
+        self.calls.borrow_mut().push(call);
+    }
+}
+
+/// Messages that are written as a tag and a body with `|` for each zero byte, and parted by commas.
+#[cfg(test)]
+pub(super) fn messages(text: &str) -> Vec<u8> {
+    let mut buffer = Buffer::default();
+    for message in text.replace('|', "\0").split(", ").filter(|message| !message.is_empty()) {
+        buffer.message(message.as_bytes()[0], &[&message.as_bytes()[1..]]);
+    }
+    buffer.bytes().to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_greeting_panics_or_passes_for_a_password() {
+        let seeds = [
+            "\0\x03\0\x02user\0u\0options\0-c a=b\\ c --d=e\0_pq_.x\0y\0\0",
+            "n,,n=,r=nonce",
+            "c=biws,r=x,p=AAAA",
+            "r=x,s=AAAA,i=4096",
+            "SFATAL\0C28P01\0Mno\0\0",
+            "set a.b = $a$;$a$; /* /* */ */ prepare p as select set_config($1, 'x'); deallocate \"p\" --",
+        ];
+        fuzzing::survives(
+            fuzzing::INPUTS,
+            seeds.map(|seed| seed.as_bytes().to_vec()).into(),
+            postgres_startup,
+        );
+    }
+
+    #[test]
+    fn no_conversation_gets_a_forbidden_statement_through() {
+        let conversation = |turns: &[&str]| {
+            let turn =
+                |(text, who): (&&str, u8)| [vec![who | messages(text).len() as u8], messages(text)].concat();
+            turns.iter().zip([0, 0x80].into_iter().cycle()).flat_map(turn).collect()
+        };
+        let seeds = vec![
+            conversation(&["Qselect 1|, Qsecret|", "T||, D||, CSELECT 1|, ZI, EC42601||, ZI", "F||||, X"]),
+            conversation(&[
+                "Ps|a|||, B|s|||||||, DP|, E|||||, S",
+                "1, 2, n, CINSERT|, ZT",
+                "P|secret|||, S",
+                "3, 3, E|, ZE",
+            ]),
+            conversation(&[
+                "P|copy|||, B||||||||, E|||||, S",
+                "1, 2, G|||",
+                "dx, c, S",
+                "CCOPY|, Sa|b|, ZI",
+                "Qé\\|",
+            ]),
+        ];
+        fuzzing::survives(fuzzing::INPUTS, seeds, postgres_relay);
+    }
+}

@@ -1,0 +1,271 @@
+//! From a new socket to a caller that is let in and has its upstream connection.
+
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
+
+use rustls_pki_types::CertificateDer;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::{
+    Shared, Visit,
+    buffer::{Peer, Stream},
+    connection::Connection,
+    database_of, lock, login,
+    relay::{Guard as _, call},
+    scram::{self, Keys},
+    startup::{PACKET_BYTES, Packet, Startup, VERSION},
+    upstream::{Upstream, UpstreamError},
+    wire::{Fields, SqlError, Violation},
+};
+use crate::{
+    Cause, Refusal,
+    record::Outcome,
+    session::{Login, Proof, Session},
+};
+
+/// For all that a caller says before it is let in.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+const PROOF_BYTES: usize = 16 << 10;
+/// The session of a fixed password has no lease, and is kept for the next connection.
+const LINGER: Duration = Duration::from_secs(30);
+/// Newer logins that are tried after one was refused.
+const RETRIES: usize = 2;
+/// The first byte of a caller that begins with TLS, as `sslnegotiation=direct` does.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// A caller that has sent its startup packet.
+struct Arrival {
+    peer: Peer,
+    startup: Result<Startup, SqlError>,
+    certificates: Vec<CertificateDer<'static>>,
+}
+
+pub(super) async fn greet(shared: &Arc<Shared>, stream: TcpStream, from: IpAddr) -> Option<Connection> {
+    let proven = timeout(GREETING_TIMEOUT, async {
+        let Some(Arrival { mut peer, startup, certificates }) = arrive(shared, stream).await? else {
+            return Ok(None);
+        };
+        let proven = match startup {
+            Ok(startup) => {
+                prove(shared, &mut peer, &startup, certificates).await?.map(|proof| (startup, proof))
+            }
+            Err(error) => Err(error),
+        };
+        io::Result::Ok(Some((peer, proven)))
+    });
+    let proven = shared.entrance.stopping().run_until_cancelled(proven).await?;
+    let (mut peer, proven) = match proven.unwrap_or_else(|late| Err(late.into())) {
+        Ok(proven) => proven?,
+        Err(error) => {
+            tracing::debug!(%from, %error, "a caller has left before it was let in");
+            return None;
+        }
+    };
+    let error = match proven {
+        Ok((startup, proof)) => match enter(shared, &startup, proof, from).await {
+            Ok((visit, login, upstream)) => {
+                peer.output.message(b'R', &[&[0; 4]]);
+                return Some(Connection::new(visit, startup.parameters, peer, login, upstream));
+            }
+            Err(error) => error,
+        },
+        Err(error) => {
+            if shared.logged.is_news(Some(from), "refused") {
+                let listener = &shared.entrance.listener().name;
+                tracing::warn!(listener, %from, why = error.message, "a caller is refused");
+            }
+            error
+        }
+    };
+    peer.farewell(Some(&error)).await;
+    None
+}
+
+/// Reads up to the startup packet. `None` after a cancel request, which is all that its connection has to say.
+async fn arrive(shared: &Shared, mut stream: TcpStream) -> io::Result<Option<Arrival>> {
+    let tls = shared.entrance.tls();
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    if first != [TLS_HANDSHAKE] {
+        // A caller may ask for each kind of encryption once.
+        let mut asked = 0;
+        loop {
+            match packet(&mut stream).await? {
+                Ok(Packet::Tls) if tls.is_some() => break stream.write_all(b"S").await?,
+                Ok(Packet::Tls | Packet::Gss) if asked < 2 => stream.write_all(b"N").await?,
+                Ok(Packet::Startup(_)) if tls.is_some() => {
+                    let error = SqlError::fatal(
+                        "28000",
+                        "this listener needs TLS",
+                        "connect with `sslmode=verify-full`",
+                    );
+                    return Ok(Some(Arrival {
+                        peer: Peer::new(stream),
+                        startup: Err(error),
+                        certificates: Vec::new(),
+                    }));
+                }
+                packet => return Ok(arrival(shared, stream, packet, Vec::new()).await),
+            }
+            asked += 1;
+        }
+    }
+    let mut stream = tls.ok_or(Violation("this listener has no TLS"))?.accept(stream).await?;
+    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let packet = packet(&mut stream).await?;
+    Ok(arrival(shared, stream, packet, certificates).await)
+}
+
+async fn arrival(
+    shared: &Shared,
+    stream: impl Stream + 'static,
+    packet: Result<Packet, Violation>,
+    certificates: Vec<CertificateDer<'static>>,
+) -> Option<Arrival> {
+    let startup = match packet {
+        Ok(Packet::Cancel(key)) => {
+            let canceller = lock(&shared.cancellers).get(&key).cloned()?;
+            canceller.cancel().await;
+            return None;
+        }
+        Ok(Packet::Startup(startup)) => Ok(startup),
+        Ok(Packet::Tls | Packet::Gss) => Err(Violation("encryption was asked for already").into()),
+        Err(violation) => Err(violation.into()),
+    };
+    Some(Arrival { peer: Peer::new(stream), startup, certificates })
+}
+
+/// Reads no byte beyond the packet, so nothing that was sent in the clear can pass for encrypted.
+async fn packet(stream: &mut impl Stream) -> io::Result<Result<Packet, Violation>> {
+    let length = stream.read_u32().await? as usize;
+    if !(8..=PACKET_BYTES).contains(&length) {
+        return Ok(Err(Violation("this is not a startup packet of PostgreSQL")));
+    }
+    let mut body = vec![0; length - 4];
+    stream.read_exact(&mut body).await?;
+    Ok(Packet::read(&body))
+}
+
+async fn prove(
+    shared: &Shared,
+    peer: &mut Peer,
+    startup: &Startup,
+    certificates: Vec<CertificateDer<'static>>,
+) -> io::Result<Result<Proof, SqlError>> {
+    if startup.is_newer || !startup.extensions.is_empty() {
+        let names: Vec<u8> = startup.extensions.iter().flat_map(|name| name.bytes().chain([0])).collect();
+        peer.output.message(b'v', &[&VERSION, &(startup.extensions.len() as u32).to_be_bytes(), &names]);
+    }
+    let proof = match &shared.fixed {
+        Some((username, keys)) => {
+            let last = scram(peer, keys).await?.filter(|_| *username == startup.user);
+            last.map(|last| peer.output.message(b'R', &[&12_u32.to_be_bytes(), last.as_bytes()]))
+                .map(|()| Proof::Password)
+        }
+        None if !certificates.is_empty() => Some(Proof::Certificate(certificates)),
+        None => {
+            let token = ask(peer, 3, &[]).await?;
+            str::from_utf8(Fields(&token).text()?).ok().map(|token| Proof::Token(token.into()))
+        }
+    };
+    let message = || format!("password authentication failed for user \"{}\"", startup.user.escape_debug());
+    Ok(proof.ok_or_else(|| Refusal::new(Cause::Unproven, message(), "").into()))
+}
+
+/// The server's final message, if the caller knows the password.
+async fn scram(peer: &mut Peer, keys: &Keys) -> io::Result<Option<String>> {
+    let initial = ask(peer, 10, &[scram::MECHANISM, &[0, 0]].concat()).await?;
+    let mut fields = Fields(&initial);
+    if fields.text()? != scram::MECHANISM {
+        return Ok(None);
+    }
+    let server = scram::Server::new(keys, fields.value()?.unwrap_or_default())?;
+    Ok(server.finish(keys, &ask(peer, 11, server.first.as_bytes()).await?))
+}
+
+/// Sends an authentication request, and gives the answer.
+async fn ask(peer: &mut Peer, step: u32, data: &[u8]) -> io::Result<Vec<u8>> {
+    peer.output.message(b'R', &[&step.to_be_bytes(), data]);
+    match peer.receive(PROOF_BYTES).await? {
+        (b'p', answer) => Ok(answer),
+        _ => Err(Violation("the caller has sent no password").into()),
+    }
+}
+
+async fn enter(
+    shared: &Arc<Shared>,
+    startup: &Startup,
+    proof: Proof,
+    from: IpAddr,
+) -> Result<(Visit, Login, Upstream), SqlError> {
+    let is_fixed = shared.fixed.is_some();
+    let (task, linger) = if is_fixed { ("", LINGER) } else { (startup.user.as_str(), Duration::ZERO) };
+    let session = shared.entrance.admit(proof, task, from, linger).await?;
+    let first = login(&session).await?;
+    // Drivers fill in the user name for a missing database, and the name of a task is none.
+    let database = match startup.database.as_str() {
+        "" if is_fixed => &startup.user,
+        name if name.is_empty() || name == task => database_of(&first),
+        name => name,
+    };
+    let database = Arc::<str>::from(database);
+    let (login, upstream) = connect(shared, &session, first, &database, startup).await?;
+    let visit = Visit { shared: Arc::clone(shared), session, reader: shared.reader(&database), database };
+    if shared.settings.judge
+        && let Err(error) = judge_parameters(&visit, startup).await
+    {
+        upstream.close().await;
+        return Err(error);
+    }
+    Ok((visit, login, upstream))
+}
+
+async fn connect(
+    shared: &Shared,
+    session: &Session,
+    mut login: Login,
+    database: &str,
+    startup: &Startup,
+) -> Result<(Login, Upstream), SqlError> {
+    let mut retries = 0..RETRIES;
+    loop {
+        let error = match shared.connect(&login, database, &startup.parameters).await {
+            Ok(upstream) => return Ok((login, upstream)),
+            Err(error) => error,
+        };
+        let mut remedy = "see the gate's log".to_owned();
+        if (error.is_about_the_login() || login.is_superseded()) && retries.next().is_some() {
+            match session.login_after(&login).await {
+                Ok(newer) => {
+                    login = newer;
+                    continue;
+                }
+                Err(refusal) => remedy = refusal.line(),
+            }
+        } else if let UpstreamError::Sql(error) = error {
+            return Err(error);
+        }
+        if shared.logged.is_news(None, "upstream") {
+            let listener = &shared.entrance.listener().name;
+            tracing::warn!(listener, login = login.username(), %error, "the gate cannot log in at its upstream");
+        }
+        let message = format!("the gate cannot log in at its upstream: {error}");
+        return Err(Refusal::new(Cause::Unavailable, message, remedy).into());
+    }
+}
+
+async fn judge_parameters(visit: &Visit, startup: &Startup) -> Result<(), SqlError> {
+    for set in startup.as_statements()? {
+        let statement = visit.read(&set).await?;
+        if let Err(mut refusal) = visit.judge(&statement) {
+            visit.record(call(Arc::clone(&statement.text), Outcome::Refused(refusal.message.clone())));
+            refusal.message =
+                format!("a startup parameter stands for `{}`: {}", statement.text, refusal.message);
+            return Err(refusal.into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! Looks for a few words in a text, without parsing it. A word in a literal or comment is found as well, which costs a
+//! little time and nothing else.
+
+use std::collections::BTreeSet;
+
+use super::wire::Name;
+
+/// Custom settings whose names one connection keeps.
+const CUSTOM_SETTINGS: usize = 1024;
+const SETTING_NAME_BYTES: usize = 128;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Hints {
+    /// It may start a COPY or remove prepared statements, so its answer decides what the next message means.
+    pub is_barrier: bool,
+    /// The statement that it removes, if that is all it does.
+    pub deallocates: Option<Name>,
+    pub reads_sequence: bool,
+    /// A bit for each parameter that names a setting, as in `set_config($1, …)`.
+    pub setting_parameters: u64,
+}
+
+/// Names such as `app.tenant`, which PostgreSQL does not list.
+#[derive(Debug, Default)]
+pub(super) struct CustomSettings {
+    pub names: BTreeSet<Vec<u8>>,
+    pub is_incomplete: bool,
+}
+
+impl CustomSettings {
+    pub fn note(&mut self, name: &[u8]) {
+        let is_name = name.len() <= SETTING_NAME_BYTES
+            && name.contains(&b'.')
+            && name.iter().all(|byte| is_word(*byte) || b".$".contains(byte));
+        if is_name && !self.names.contains(name) {
+            self.is_incomplete |= self.names.len() == CUSTOM_SETTINGS;
+            if !self.is_incomplete {
+                self.names.insert(name.to_vec());
+            }
+        }
+    }
+}
+
+impl Hints {
+    /// For a text that is too long to be kept.
+    pub const UNREAD: Self =
+        Self { is_barrier: true, deallocates: None, reads_sequence: false, setting_parameters: 0 };
+
+    pub fn of(text: &[u8], custom: &mut CustomSettings) -> Self {
+        let (mut hints, mut at) = (Self::default(), 0);
+        for word in text.split(|byte| !is_word(*byte)) {
+            at += word.len();
+            let (is, rest) = (|known: &str| word.eq_ignore_ascii_case(known.as_bytes()), &text[at..]);
+            at += 1;
+            if is("set") {
+                let (first, rest) = name(rest);
+                let set = if first.eq_ignore_ascii_case(b"session") { name(rest).0 } else { first };
+                if set.contains(&b'.') {
+                    custom.note(&set.iter().copied().filter(|byte| *byte != b'"').collect::<Vec<_>>());
+                }
+            } else if is("set_config") {
+                hints.set_config(rest, custom);
+            } else if is("copy") || is("discard") || is("deallocate") {
+                hints.is_barrier = true;
+            } else if is("currval") || is("lastval") {
+                hints.reads_sequence = true;
+            }
+        }
+        if hints.is_barrier {
+            hints.deallocates = deallocated(text);
+        }
+        hints
+    }
+
+    fn set_config(&mut self, rest: &[u8], custom: &mut CustomSettings) {
+        let start = rest.iter().take(16).take_while(|byte| b"\"(' \t\r\n".contains(byte)).count();
+        match name(&rest[start..]).0 {
+            [b'$', number @ ..] => {
+                let number = str::from_utf8(number).ok().and_then(|number| number.parse::<u32>().ok());
+                self.setting_parameters |=
+                    number.and_then(|number| 1_u64.checked_shl(number.checked_sub(1)?)).unwrap_or(0);
+            }
+            setting => custom.note(setting),
+        }
+    }
+}
+
+fn deallocated(text: &[u8]) -> Option<Name> {
+    let (verb, rest) = name(text);
+    let (mut statement, mut rest) = name(rest);
+    if statement.eq_ignore_ascii_case(b"prepare") {
+        (statement, rest) = name(rest);
+    }
+    if !verb.eq_ignore_ascii_case(b"deallocate") || !matches!(rest.trim_ascii(), b"" | b";") {
+        return None;
+    }
+    identifier(statement)
+}
+
+/// The one statement of `source` that prepares `statement`. `None` if that is not certain.
+pub(super) fn prepare_of<'a>(source: &'a [u8], statement: &[u8]) -> Option<&'a [u8]> {
+    let prepares = |text: &&[u8]| {
+        let (verb, rest) = name(skip_space(text, usize::MAX));
+        verb.eq_ignore_ascii_case(b"prepare") && identifier(name(rest).0) == Some(Name::new(statement))
+    };
+    // What a backslash means depends on settings of the past.
+    let statements = if source.contains(&b'\\') { vec![source] } else { split(source) };
+    let mut found = statements.into_iter().filter(prepares);
+    found.next().filter(|_| found.next().is_none())
+}
+
+/// Splits a text without backslashes at its semicolons.
+fn split(text: &[u8]) -> Vec<&[u8]> {
+    let (mut statements, mut start, mut at) = (Vec::new(), 0, 0);
+    while at < text.len() {
+        let rest = &text[at..];
+        let quoted = |quote: &[u8]| {
+            memchr::memmem::find(&rest[quote.len()..], quote).map_or(rest.len(), |end| end + 2 * quote.len())
+        };
+        let word = |from: usize| from + rest[from..].iter().take_while(|byte| is_word(**byte)).count();
+        at += match rest[0] {
+            b';' => {
+                statements.push(&text[start..at]);
+                start = at + 1;
+                1
+            }
+            b'\'' | b'"' => quoted(&rest[..1]),
+            b'$' if rest.get(word(1)) == Some(&b'$') => quoted(&rest[..=word(1)]),
+            byte if is_word(byte) => rest.iter().take_while(|byte| is_word(**byte) || **byte == b'$').count(),
+            _ => (rest.len() - skip_space(rest, usize::MAX).len()).max(1),
+        };
+    }
+    statements.push(&text[start..]);
+    statements
+}
+
+/// The name at the start, with its dots and quotes, and what follows it.
+fn name(text: &[u8]) -> (&[u8], &[u8]) {
+    // Bounded, because it is asked at many places of one text.
+    let text = skip_space(text, 64);
+    let mut is_quoted = false;
+    let belongs = |byte: &&u8| {
+        is_quoted ^= **byte == b'"';
+        is_quoted || is_word(**byte) || b".\"$".contains(byte)
+    };
+    text.split_at(text.iter().take(2 * SETTING_NAME_BYTES).take_while(belongs).count())
+}
+
+fn identifier(name: &[u8]) -> Option<Name> {
+    match name {
+        [b'"', inner @ .., b'"'] if !inner.contains(&b'"') => Some(Name::new(inner)),
+        _ if name.is_empty() || name.contains(&b'"') => None,
+        _ => Some(Name::new(&name.to_ascii_lowercase())),
+    }
+}
+
+/// Skips white space and comments, for about `limit` bytes at most.
+fn skip_space(text: &[u8], limit: usize) -> &[u8] {
+    let (mut at, mut depth, mut is_line) = (0, 0_usize, false);
+    while at < limit {
+        match &text[at..] {
+            [] => break,
+            [byte, ..] if is_line => is_line = !b"\r\n".contains(byte),
+            [b'/', b'*', ..] => (at, depth) = (at + 1, depth + 1),
+            [b'*', b'/', ..] if depth > 0 => (at, depth) = (at + 1, depth - 1),
+            [b'-', b'-', ..] if depth == 0 => is_line = true,
+            [byte, ..] if depth > 0 || byte.is_ascii_whitespace() => {}
+            _ => break,
+        }
+        at += 1;
+    }
+    &text[at..]
+}
+
+fn is_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn custom_settings_are_found_and_data_is_not() {
+        let mut custom = CustomSettings::default();
+        let text = r#"SET a.b = 1; set SESSION /* x */ "c"."d" TO 2; SELECT set_config( 'e.f', 'g.h', false),
+            set_config($3, $1, false); UPDATE t SET mail = 'i.j'; SET LOCAL k.l = 1"#;
+        assert_eq!(Hints::of(text.as_bytes(), &mut custom).setting_parameters, 0b100);
+        assert_eq!(Vec::from_iter(custom.names), [b"a.b", b"c.d", b"e.f"]);
+    }
+
+    #[test]
+    fn a_removed_statement_is_named_only_when_that_is_certain() {
+        let hints = |text: &str| Hints::of(text.as_bytes(), &mut CustomSettings::default());
+        assert_eq!(hints("DEALLOCATE _PG3_0").deallocates, Some(Name::new(b"_pg3_0")));
+        assert_eq!(hints(r#"deallocate prepare "S 1";"#).deallocates, Some(Name::new(b"S 1")));
+        for text in ["deallocate a; deallocate b", r#"deallocate U&"a""#, "select 1;/**/CoPy t from stdin"] {
+            assert_eq!((hints(text).is_barrier, hints(text).deallocates), (true, None), "{text}");
+        }
+        assert!(!hints("select copyright from t").is_barrier);
+    }
+
+    #[test]
+    fn of_several_statements_only_the_prepare_is_repeated() {
+        let source = b"insert into t values ('; prepare p as x', $a$;$a$); -- ;\nPREPARE P(int) AS select $1; drop table t";
+        assert_eq!(prepare_of(source, b"p"), Some(&b" -- ;\nPREPARE P(int) AS select $1"[..]));
+        assert_eq!(prepare_of(b"prepare p as select 1; deallocate p; prepare p as select 2", b"p"), None);
+        assert_eq!(prepare_of(br"select E'\'; prepare p as delete from t; '", b"p"), None);
+    }
+}

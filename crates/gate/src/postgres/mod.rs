@@ -1,0 +1,199 @@
+//! PostgreSQL's wire protocol, with one upstream connection for each caller's. `greeting` lets a caller in, `relay` decides
+//! what passes, `connection` moves the bytes, and `carry` takes a session along to a new login.
+
+mod buffer;
+mod carry;
+mod connection;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+mod greeting;
+mod hints;
+mod relay;
+mod scram;
+mod settings;
+mod startup;
+mod upstream;
+mod wire;
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::{net::TcpListener, sync::Semaphore};
+use tokio_util::task::TaskTracker;
+
+pub use self::settings::{Settings, SslMode};
+use self::{
+    relay::Guard,
+    scram::{Keys, Salt},
+    upstream::{Canceller, SaltedPasswords, Upstream, UpstreamError},
+};
+use crate::{
+    Cause, Refusal, Request, Statement,
+    config::Callers,
+    record::Call,
+    session::{Entrance, Login, Session},
+    sql::{Catalog, Reader},
+};
+
+/// Connections of one listener that move at the same time; each has two upstream connections meanwhile.
+const MOVES: usize = 8;
+/// Databases whose statements a listener keeps.
+const DATABASES: usize = 64;
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns after the gate is stopping, once its connections have finished.
+pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) {
+    let (shared, connections) = (Arc::new(Shared::new(entrance, settings)), TaskTracker::new());
+    while let Some((stream, from, permit)) = shared.entrance.accept(&socket).await {
+        let shared = Arc::clone(&shared);
+        connections.spawn(async move {
+            if let Some(connection) = Box::pin(greeting::greet(&shared, stream, from.ip())).await {
+                connection.run().await;
+            }
+            drop(permit);
+        });
+    }
+    drop(socket);
+    connections.close();
+    connections.wait().await;
+}
+
+/// Reads the catalog of a database, by default the login's, by a connection of its own.
+///
+/// # Errors
+///
+/// When the upstream cannot be reached or refuses.
+pub async fn catalog(settings: &Settings, login: &Login, database: Option<&str>) -> Result<Catalog, Refusal> {
+    let read = async {
+        let database = database.unwrap_or_else(|| database_of(login));
+        let parameters = [("application_name", "revolve gate"), ("client_encoding", "UTF8")];
+        let parameters = parameters.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let route = settings.route(login).map_err(std::io::Error::other)?;
+        let mut upstream =
+            Upstream::connect(route, &SaltedPasswords::default(), login, database, &parameters).await?;
+        upstream.peer.output.message(b'Q', &[Catalog::QUERY.as_bytes(), &[0]]);
+        let rows = upstream.answer().await?;
+        upstream.close().await;
+        Ok::<_, UpstreamError>(rows)
+    };
+    let rows = tokio::time::timeout(CATALOG_TIMEOUT, read).await;
+    let rows = rows.unwrap_or_else(|late| Err(UpstreamError::Io(late.into()))).map_err(|error| {
+        Refusal::new(
+            Cause::Unavailable,
+            format!("the gate cannot read the database's catalog: {error}"),
+            "try again",
+        )
+    })?;
+    let text = |value: &Vec<u8>| String::from_utf8_lossy(value).into_owned();
+    Ok(Catalog::from_rows(rows.into_iter().map(|row| row.iter().map(text).collect()).collect()))
+}
+
+/// What the connections of one listener share.
+struct Shared {
+    entrance: Entrance,
+    settings: Settings,
+    /// The user name and keys of the fixed password.
+    fixed: Option<(String, Keys)>,
+    salted: SaltedPasswords,
+    readers: Mutex<HashMap<String, Arc<Reader>>>,
+    /// By the keys that callers were given.
+    cancellers: Mutex<HashMap<Vec<u8>, Canceller>>,
+    moves: Semaphore,
+    logged: tls::Throttle,
+}
+
+impl Shared {
+    fn new(entrance: Entrance, settings: Settings) -> Self {
+        let fixed = match &entrance.listener().callers {
+            Callers::Password { username, password } => {
+                Some((username.clone(), Keys::new(password, Salt::random())))
+            }
+            Callers::Proven { .. } => None,
+        };
+        let (salted, readers, cancellers, logged) = Default::default();
+        Self { entrance, settings, fixed, salted, readers, cancellers, moves: Semaphore::new(MOVES), logged }
+    }
+
+    async fn connect(
+        &self,
+        login: &Login,
+        database: &str,
+        parameters: &[(String, String)],
+    ) -> Result<Upstream, UpstreamError> {
+        let route = self.settings.route(login).map_err(std::io::Error::other)?;
+        if self.entrance.listener().is_at(&route.host, route.port) {
+            return Err(
+                std::io::Error::other("its address is the gate's own; set `postgres.upstream`").into()
+            );
+        }
+        Upstream::connect(route, &self.salted, login, database, parameters).await
+    }
+
+    fn reader(&self, database: &str) -> Arc<Reader> {
+        let mut readers = lock(&self.readers);
+        if readers.len() >= DATABASES {
+            readers.retain(|_, reader| Arc::strong_count(reader) > 1);
+        }
+        Arc::clone(readers.entry(database.to_owned()).or_default())
+    }
+}
+
+/// A session in one database.
+#[derive(Clone)]
+struct Visit {
+    shared: Arc<Shared>,
+    session: Session,
+    database: Arc<str>,
+    reader: Arc<Reader>,
+}
+
+impl Visit {
+    async fn read(&self, text: &str) -> Result<Arc<Statement>, Refusal> {
+        let load = || async {
+            catalog(&self.shared.settings, &login(&self.session).await?, Some(&self.database)).await
+        };
+        self.reader.read(text, load).await
+    }
+}
+
+impl Guard for Visit {
+    fn known(&self, text: &str) -> Option<Arc<Statement>> {
+        self.reader.known(text)
+    }
+
+    fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal> {
+        self.session.judge(&Request::Query(statement))
+    }
+
+    fn check(&self, statement: Option<&Arc<Statement>>) -> Result<(), Refusal> {
+        match statement {
+            Some(statement) => self.session.check(&Request::Query(statement)),
+            None => self.session.count_request(),
+        }
+    }
+
+    fn spend(&self, rows: u64, bytes: u64) -> Result<(), Refusal> {
+        self.session.spend(rows, bytes)
+    }
+
+    fn record(&self, call: Call) {
+        self.session.record(call);
+    }
+}
+
+async fn login(session: &Session) -> Result<Login, Refusal> {
+    let missing =
+        || Refusal::new(Cause::Unavailable, "the listener has no login", "give it a `credential` or `lease`");
+    session.login().await?.ok_or_else(missing)
+}
+
+fn database_of(login: &Login) -> &str {
+    login.field("dbname").unwrap_or("postgres")
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

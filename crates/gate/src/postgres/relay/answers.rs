@@ -1,0 +1,223 @@
+//! The upstream's messages.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{Batch, Guard, Pending, Portal, Relay, Rest, call};
+use crate::{
+    postgres::{
+        buffer::Buffer,
+        wire::{self, Fields, HEADER_BYTES, Name, SqlError, Violation},
+    },
+    record::Outcome,
+};
+
+/// How much of a message is looked at. A shorter one is sent on whole, so that an error can follow it.
+const START_BYTES: usize = 32 << 10;
+const PARAMETERS: usize = 256;
+const UNEXPECTED: Violation = Violation("the upstream sent a message that answers no request");
+
+impl<G: Guard> Relay<G> {
+    /// Takes all that it can from `input`. An error ends the connection.
+    pub fn answers(&mut self, input: &mut Buffer, output: &mut Buffer) -> Result<(), SqlError> {
+        while self.answer.pass(input, output)
+            && let Some((tag, length)) = wire::header(input.bytes())?
+            && let Some(body) = input.bytes().get(HEADER_BYTES..length.min(START_BYTES))
+        {
+            // Errors, notices and settings can carry data as well as rows can.
+            let is_data = match (tag, self.pending.front()) {
+                (b'D', Some(Pending::Own(_))) | (b'E', Some(Pending::Refused { .. })) | (b'S', None) => false,
+                _ => matches!(tag, b'D' | b'd' | b'V' | b'E' | b'N' | b'A' | b'S'),
+            };
+            if is_data {
+                self.spend(u64::from(matches!(tag, b'D' | b'd')), length as u64)?;
+            }
+            let is_passed = self.answer(tag, body, output)?;
+            self.answer = Rest { bytes: length, is_passed };
+        }
+        Ok(())
+    }
+
+    /// Takes what a new upstream has said so far. Of its parameters the caller gets those that differ in the end.
+    pub fn moved(&mut self, said: &mut Buffer, output: &mut Buffer) -> Result<(), SqlError> {
+        let (mut parameters, mut news) = (BTreeMap::new(), Buffer::default());
+        while let Some((tag, length)) = wire::header(said.bytes())? {
+            let message = Fields(said.bytes()).bytes(length)?;
+            let mut fields = Fields(&message[HEADER_BYTES..]);
+            match tag {
+                b'S' => drop(parameters.insert(fields.text()?.to_vec(), fields.text()?.to_vec())),
+                _ => news.put(message),
+            }
+            said.consume(length);
+        }
+        for (name, value) in
+            parameters.iter().filter(|(name, value)| self.parameters.get(*name) != Some(value))
+        {
+            news.message(b'S', &[name, &[0], value, &[0]]);
+        }
+        self.answers(&mut news, output)
+    }
+
+    /// Whether the caller gets the message.
+    fn answer(&mut self, tag: u8, body: &[u8], output: &mut Buffer) -> Result<bool, Violation> {
+        match (tag, self.pending.front()) {
+            (b'D' | b'd' | b'c' | b'H', Some(Pending::Execute(_) | Pending::Query(_)))
+            | (b'T' | b'I', Some(Pending::Query(_)))
+            | (b'V', Some(Pending::Function))
+            | (b't', Some(Pending::Describe))
+            | (b'N' | b'A', _) => {}
+            (b'G', Some(Pending::Execute(_) | Pending::Query(_))) if self.pending.len() == 1 => {
+                self.is_copying_in = true;
+            }
+            (b'C', Some(Pending::Query(run))) => self.completed(body, run.deallocates),
+            (b'S', _) => self.parameter(Fields(body))?,
+            (b'D', Some(Pending::Own(Some(setting)))) => {
+                let mut fields = Fields(body);
+                fields.count()?;
+                self.lexing.show(setting, fields.value()?.unwrap_or_default());
+                return Ok(false);
+            }
+            (b'E', _) => return Ok(self.error(SqlError::read(body), output)),
+            _ => return self.finish(tag, body),
+        }
+        Ok(true)
+    }
+
+    /// The last message of an answer.
+    fn finish(&mut self, tag: u8, body: &[u8]) -> Result<bool, Violation> {
+        match (tag, self.pending.pop_front().ok_or(UNEXPECTED)?) {
+            (b'1', Pending::Parse { name, prepared, is_own }) => {
+                self.set_statement(name, Some(prepared));
+                return Ok(!is_own);
+            }
+            (b'2', Pending::Bind(name, Some(portal))) => drop(self.portals.insert(name, portal)),
+            (b'2', Pending::Bind(name, None)) | (b'3', Pending::ClosePortal(name)) => {
+                drop(self.portals.remove(&name))
+            }
+            (b'3', Pending::CloseStatement { name, is_own }) => {
+                self.set_statement(name, None);
+                return Ok(!is_own);
+            }
+            (b'T' | b'n', Pending::Describe) => {}
+            (b'C' | b'I' | b's', Pending::Execute(run)) => {
+                self.completed(body, run.deallocates);
+                self.record(run, Outcome::Done);
+            }
+            (b'1' | b'2' | b'3' | b'C', Pending::Own(_)) => return Ok(false),
+            (b'Z', Pending::Sync | Pending::Function) => self.ready(body),
+            (b'Z', Pending::Query(mut run)) => {
+                let outcome = run.failure.take().map_or(Outcome::Done, Outcome::Failed);
+                self.record(run, outcome);
+                self.set_statement(Name::UNNAMED, None);
+                self.ready(body);
+            }
+            (b'Z', Pending::Refused { is_query: true, .. }) => {
+                self.set_statement(Name::UNNAMED, None);
+                self.ready(body);
+            }
+            (_, pending) => {
+                self.pending.push_front(pending);
+                return Err(UNEXPECTED);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether the caller gets the upstream's error, and not a refusal in its place.
+    fn error(&mut self, error: SqlError, output: &mut Buffer) -> bool {
+        self.is_copying_in = false;
+        self.has_failed = error.is_fatal;
+        let mut is_passed = true;
+        match self.pending.front_mut() {
+            _ if error.is_fatal => return true,
+            None | Some(Pending::Sync | Pending::Function) => return true,
+            Some(Pending::Query(run)) => {
+                run.failure = Some(error.code);
+                return true;
+            }
+            Some(Pending::Refused { error, is_query }) => {
+                output.error(error);
+                if *is_query {
+                    return false;
+                }
+                is_passed = false;
+            }
+            Some(Pending::Parse { prepared, .. } | Pending::Bind(_, Some(Portal { prepared, .. }))) => {
+                if let Some(statement) = &prepared.statement {
+                    self.guard.record(call(Arc::clone(&statement.text), Outcome::Failed(error.code.clone())));
+                }
+            }
+            Some(
+                Pending::Bind(_, None)
+                | Pending::CloseStatement { .. }
+                | Pending::ClosePortal(_)
+                | Pending::Describe
+                | Pending::Execute(_)
+                | Pending::Own(_),
+            ) => {}
+        }
+        match self.pending.pop_front() {
+            Some(Pending::Execute(run)) => self.record(run, Outcome::Failed(error.code)),
+            Some(Pending::Parse { name: Name::UNNAMED, is_own: false, .. }) => {
+                self.set_statement(Name::UNNAMED, None)
+            }
+            _ => {}
+        }
+        // The server now skips everything up to the next Sync.
+        match self.pending.iter().position(|pending| matches!(pending, Pending::Sync)) {
+            Some(skipped) => drop(self.pending.drain(..skipped)),
+            None => {
+                self.pending.clear();
+                self.batch = Batch::Failed;
+            }
+        }
+        is_passed
+    }
+
+    /// Follows what a command's tag says about prepared statements and sequences.
+    fn completed(&mut self, tag: &[u8], deallocates: Option<Name>) {
+        self.sequences.is_after_insert = tag.starts_with(b"INSERT");
+        self.sequences.inserts += u64::from(self.sequences.is_after_insert);
+        match (tag, deallocates) {
+            (b"DEALLOCATE\0", Some(name)) => self.set_statement(name, None),
+            (b"DEALLOCATE\0", None) => self.has_doubtful_names = true,
+            (b"DEALLOCATE ALL\0" | b"DISCARD ALL\0", _) => {
+                self.statements.retain(|name, _| *name == Name::UNNAMED);
+                self.statement_bytes = self.statements.values().map(|prepared| prepared.parse.len()).sum();
+            }
+            (b"COMMIT\0", _) => self.portals.clear(),
+            _ => {}
+        }
+    }
+
+    fn ready(&mut self, status: &[u8]) {
+        self.is_in_transaction = status != b"I";
+        if !self.is_in_transaction {
+            self.portals.clear();
+        }
+        self.lexing.settle();
+        self.lexing.is_stale &= self.is_running();
+    }
+
+    fn parameter(&mut self, mut fields: Fields<'_>) -> Result<(), Violation> {
+        // Only a value that is too long to be looked at lacks its end.
+        let (name, value) = (fields.text()?, fields.text().unwrap_or_default());
+        self.lexing.report(name, value);
+        if self.parameters.len() < PARAMETERS {
+            self.parameters.insert(name.to_vec(), value.to_vec());
+        }
+        Ok(())
+    }
+
+    fn spend(&mut self, rows: u64, bytes: u64) -> Result<(), SqlError> {
+        self.guard.spend(rows, bytes)?;
+        let (all_rows, all_bytes) = match self.pending.front_mut() {
+            Some(Pending::Execute(run) | Pending::Query(run)) if self.judges => {
+                (&mut run.rows, &mut run.bytes)
+            }
+            _ => (&mut self.unrecorded_rows, &mut self.unrecorded_bytes),
+        };
+        *all_rows += rows;
+        *all_bytes += bytes;
+        Ok(())
+    }
+}

@@ -1,0 +1,192 @@
+//! Both sides of SCRAM-SHA-256 (RFC 5802 and 7677), without channel binding. The keys are made apart from an exchange, so
+//! that a password is hashed once and not for each connection.
+
+use std::{borrow::Cow, num::NonZeroU32};
+
+use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac, pbkdf2};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use secrecy::{ExposeSecret as _, SecretBox, SecretString};
+
+use super::wire::Violation;
+
+pub(super) const MECHANISM: &[u8] = b"SCRAM-SHA-256";
+/// PostgreSQL's default.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
+/// An upstream cannot keep the gate hashing for longer.
+const MOST_ITERATIONS: u32 = 1_000_000;
+const MALFORMED: Violation = Violation("a SCRAM message is malformed");
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Salt {
+    bytes: Vec<u8>,
+    iterations: NonZeroU32,
+}
+
+impl Salt {
+    pub fn random() -> Self {
+        Self { bytes: rand::random::<[u8; 16]>().to_vec(), iterations: ITERATIONS }
+    }
+}
+
+/// A salted password.
+pub(super) struct Keys {
+    pub salt: Salt,
+    salted: SecretBox<[u8; 32]>,
+}
+
+impl Keys {
+    /// Takes milliseconds.
+    pub fn new(password: &SecretString, salt: Salt) -> Self {
+        // PostgreSQL takes a password that SASLprep refuses as it is.
+        let password = password.expose_secret();
+        let password = stringprep::saslprep(password).unwrap_or(Cow::Borrowed(password));
+        let salted = SecretBox::init_with_mut(|salted: &mut [u8; 32]| {
+            pbkdf2::derive(
+                pbkdf2::PBKDF2_HMAC_SHA256,
+                salt.iterations,
+                &salt.bytes,
+                password.as_bytes(),
+                salted,
+            );
+        });
+        Self { salt, salted }
+    }
+
+    fn client_proof(&self, exchange: &str) -> Vec<u8> {
+        let key = sign(self.salted.expose_secret(), "Client Key");
+        let signature = sign(digest::digest(&digest::SHA256, key.as_ref()).as_ref(), exchange);
+        key.as_ref().iter().zip(signature.as_ref()).map(|(key, signature)| key ^ signature).collect()
+    }
+
+    fn server_final(&self, exchange: &str) -> String {
+        let key = sign(self.salted.expose_secret(), "Server Key");
+        format!("v={}", STANDARD.encode(sign(key.as_ref(), exchange)))
+    }
+}
+
+/// The gate's side towards a caller.
+pub(super) struct Server {
+    /// The start of the client's final message, up to its proof.
+    expected: String,
+    client_first: String,
+    pub first: String,
+}
+
+impl Server {
+    pub fn new(keys: &Keys, client_first: &[u8]) -> Result<Self, Violation> {
+        let (binding, bare) = text(client_first)?.split_at_checked(3).ok_or(MALFORMED)?;
+        if !["n,,", "y,,"].contains(&binding) {
+            return Err(Violation("the gate offers neither channel binding nor another identity"));
+        }
+        let [_, theirs] = attributes(bare, ["n=", "r="])?;
+        let nonce = format!("{theirs}{}", nonce());
+        let Salt { bytes, iterations } = &keys.salt;
+        Ok(Self {
+            expected: format!("c={},r={nonce}", STANDARD.encode(binding)),
+            client_first: bare.to_owned(),
+            first: format!("r={nonce},s={},i={iterations}", STANDARD.encode(bytes)),
+        })
+    }
+
+    /// The server's final message, if the caller knows the password.
+    pub fn finish(&self, keys: &Keys, client_final: &[u8]) -> Option<String> {
+        let (start, proof) = text(client_final).ok()?.rsplit_once(",p=")?;
+        let exchange = format!("{},{},{start}", self.client_first, self.first);
+        verify_slices_are_equal(&STANDARD.decode(proof).ok()?, &keys.client_proof(&exchange)).ok()?;
+        (start == self.expected).then(|| keys.server_final(&exchange))
+    }
+}
+
+/// The gate's side towards the upstream.
+pub(super) struct Client {
+    nonce: String,
+}
+
+pub(super) struct Challenge {
+    pub salt: Salt,
+    start: String,
+    exchange: String,
+}
+
+impl Client {
+    pub fn new() -> Self {
+        Self { nonce: nonce() }
+    }
+
+    pub fn first(&self) -> String {
+        format!("n,,n=,r={}", self.nonce)
+    }
+
+    pub fn challenge(&self, server_first: &[u8]) -> Result<Challenge, Violation> {
+        let server_first = text(server_first)?;
+        let [nonce, salt, iterations] = attributes(server_first, ["r=", "s=", "i="])?;
+        let bytes = STANDARD.decode(salt).map_err(|_| MALFORMED)?;
+        let iterations: NonZeroU32 = iterations.parse().map_err(|_| MALFORMED)?;
+        if !nonce.starts_with(&self.nonce) || iterations.get() > MOST_ITERATIONS {
+            return Err(MALFORMED);
+        }
+        let start = format!("c=biws,r={nonce}");
+        let exchange = format!("n=,r={},{server_first},{start}", self.nonce);
+        Ok(Challenge { salt: Salt { bytes, iterations }, start, exchange })
+    }
+}
+
+impl Challenge {
+    /// The client's final message, and the one that the server has to answer with.
+    pub fn answer(&self, keys: &Keys) -> (String, String) {
+        let proof = STANDARD.encode(keys.client_proof(&self.exchange));
+        (format!("{},p={proof}", self.start), keys.server_final(&self.exchange))
+    }
+}
+
+fn sign(key: &[u8], text: &str) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes())
+}
+
+fn nonce() -> String {
+    STANDARD.encode(rand::random::<[u8; 18]>())
+}
+
+fn text(bytes: &[u8]) -> Result<&str, Violation> {
+    str::from_utf8(bytes).map_err(|_| MALFORMED)
+}
+
+/// The values of the first attributes, which must have these names.
+fn attributes<'a, const N: usize>(text: &'a str, names: [&str; N]) -> Result<[&'a str; N], Violation> {
+    let (mut values, mut parts) = ([""; N], text.split(','));
+    for (value, name) in values.iter_mut().zip(names) {
+        *value = parts.next().and_then(|part| part.strip_prefix(name)).ok_or(MALFORMED)?;
+    }
+    Ok(values)
+}
+
+#[cfg(test)]
+mod tests {
+    use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
+
+    use super::*;
+
+    #[test]
+    fn another_implementation_gets_in_with_the_password_alone_and_only_once() {
+        // The soft hyphen is one of the characters that SASLprep takes out.
+        let keys = Keys::new(&"pen\u{ad}cil".into(), Salt::random());
+        for (password, is_right) in [("pencil", true), ("pen", false)] {
+            let mut client = ScramSha256::new(password.as_bytes(), ChannelBinding::unrequested());
+            let [server, other] = [(); 2].map(|()| Server::new(&keys, client.message()).unwrap());
+            client.update(server.first.as_bytes()).unwrap();
+            assert_eq!(other.finish(&keys, client.message()), None);
+            let last = server.finish(&keys, client.message());
+            assert_eq!(last.is_some_and(|last| client.finish(last.as_bytes()).is_ok()), is_right);
+        }
+    }
+
+    #[test]
+    fn an_upstream_can_neither_choose_the_nonce_nor_keep_the_gate_hashing() {
+        let client = Client::new();
+        let challenge =
+            |nonce: &str, count: u32| client.challenge(format!("r={nonce}x,s=AAAA,i={count}").as_bytes());
+        assert!(challenge(&client.nonce, 4096).is_ok());
+        assert!(challenge("other", 4096).is_err());
+        assert!(challenge(&client.nonce, u32::MAX).is_err());
+    }
+}

@@ -1,0 +1,165 @@
+//! The `postgres` section of a listener.
+
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+};
+
+use rustls::{
+    ClientConfig, DigitallySignedStruct, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature},
+};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use serde::Deserialize;
+
+use crate::{
+    config::{Listener, LoginSource},
+    session::{Login, upstream_tls},
+};
+
+const PORT: u16 = 5432;
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct Settings {
+    /// `host:port`, in place of the login's.
+    pub upstream: Option<String>,
+    /// By default `disable` for a loopback address without `cacert`, and otherwise `verify-full`.
+    pub sslmode: Option<SslMode>,
+    pub cacert: Option<PathBuf>,
+    pub judge: bool,
+    #[serde(skip)]
+    tls: OnceLock<Arc<ClientConfig>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SslMode {
+    Disable,
+    /// Encrypted, but the certificate is not read.
+    Require,
+    VerifyFull,
+}
+
+/// Where and how the upstream is reached.
+#[derive(Clone)]
+pub(super) struct Route {
+    pub host: String,
+    pub port: u16,
+    pub tls: Option<Arc<ClientConfig>>,
+    /// Whether it is certain who listens there. Only then may the upstream ask for less than SCRAM.
+    pub is_trusted: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { upstream: None, sslmode: None, cacert: None, judge: true, tls: OnceLock::new() }
+    }
+}
+
+impl Settings {
+    /// Resolves relative paths.
+    ///
+    /// # Errors
+    ///
+    /// Names the field that cannot be used.
+    pub fn check(&mut self, listener: &Listener, folder: &Path) -> Result<(), String> {
+        if matches!(listener.login, LoginSource::None) {
+            return Err("`postgres` needs a `credential` or a `lease`".to_owned());
+        }
+        if self.upstream.as_deref().is_some_and(|upstream| host_and_port(upstream).is_none()) {
+            return Err("`postgres.upstream` must be `host:port`".to_owned());
+        }
+        if let Some(cacert) = &mut self.cacert {
+            if self.sslmode.is_some_and(|mode| mode != SslMode::VerifyFull) {
+                return Err("`postgres.cacert` is read only with `sslmode: verify-full`".to_owned());
+            }
+            *cacert = folder.join(&*cacert);
+            self.tls().map_err(|problem| format!("`postgres.cacert`: {problem}"))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn route(&self, login: &Login) -> Result<Route, String> {
+        if let Some(engine) = login.field("engine").filter(|engine| *engine != "postgres") {
+            return Err(format!("the login is one of `{engine}`, not of PostgreSQL"));
+        }
+        let port = login.field("port").and_then(|port| port.parse().ok()).unwrap_or(PORT);
+        let (host, port) = match &self.upstream {
+            Some(upstream) => host_and_port(upstream),
+            None => login.field("host").map(|host| (host, port)),
+        }
+        .ok_or("the login names no host, and `postgres.upstream` is not set")?;
+        let is_loopback =
+            host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        let usual = if is_loopback && self.cacert.is_none() { SslMode::Disable } else { SslMode::VerifyFull };
+        let mode = self.sslmode.unwrap_or(usual);
+        let tls = (mode != SslMode::Disable).then(|| self.tls()).transpose()?;
+        Ok(Route { host: host.to_owned(), port, tls, is_trusted: is_loopback || mode == SslMode::VerifyFull })
+    }
+
+    fn tls(&self) -> Result<Arc<ClientConfig>, String> {
+        if let Some(config) = self.tls.get() {
+            return Ok(Arc::clone(config));
+        }
+        let config = match self.sslmode {
+            Some(SslMode::Require) => unverified().map_err(|error| error.to_string())?,
+            Some(SslMode::Disable | SslMode::VerifyFull) | None => upstream_tls(self.cacert.as_deref())?,
+        };
+        Ok(Arc::clone(self.tls.get_or_init(|| Arc::new(config))))
+    }
+}
+
+fn host_and_port(text: &str) -> Option<(&str, u16)> {
+    let (host, port) = text.rsplit_once(':')?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    ServerName::try_from(host).ok()?;
+    Some((host, port.parse().ok()?))
+}
+
+fn unverified() -> Result<ClientConfig, rustls::Error> {
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms));
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+}
+
+#[derive(Debug)]
+struct AnyCertificate(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}

@@ -1,0 +1,189 @@
+//! Messages of PostgreSQL's protocol, version 3.0: a tag, a length that counts itself, and a body.
+
+use super::buffer::Buffer;
+use crate::{Cause, Refusal};
+
+pub(super) const HEADER_BYTES: usize = 5;
+/// PostgreSQL takes no longer message.
+const MESSAGE_BYTES: usize = 1 << 30;
+/// PostgreSQL tells statements and portals apart by this many bytes.
+const NAME_BYTES: usize = 63;
+
+/// The gate's own statement and portal.
+pub(super) const OWN: &[u8] = b"revolve gate";
+
+/// The peer does not speak the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Violation(pub &'static str);
+
+/// The tag of the first message, and its length with the header. `None` while the header is incomplete.
+pub(super) fn header(bytes: &[u8]) -> Result<Option<(u8, usize)>, Violation> {
+    let Some(&[tag, length @ ..]) = bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+    match u32::from_be_bytes(length) as usize {
+        length @ 4..=MESSAGE_BYTES => Ok(Some((tag, length + 1))),
+        _ => Err(Violation("a message has an impossible length")),
+    }
+}
+
+/// What is left of a body.
+#[derive(Clone, Copy)]
+pub(super) struct Fields<'a>(pub &'a [u8]);
+
+impl<'a> Fields<'a> {
+    const SHORT: Violation = Violation("a message ends too early");
+
+    pub fn text(&mut self) -> Result<&'a [u8], Violation> {
+        let end = memchr::memchr(0, self.0).ok_or(Self::SHORT)?;
+        Ok(&self.bytes(end + 1)?[..end])
+    }
+
+    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], Violation> {
+        let (taken, rest) = self.0.split_at_checked(count).ok_or(Self::SHORT)?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Violation> {
+        self.bytes(N)?.try_into().map_err(|_| Self::SHORT)
+    }
+
+    pub fn count(&mut self) -> Result<usize, Violation> {
+        Ok(u16::from_be_bytes(self.array()?).into())
+    }
+
+    /// A column or parameter; `None` is NULL.
+    pub fn value(&mut self) -> Result<Option<&'a [u8]>, Violation> {
+        let length = usize::try_from(i32::from_be_bytes(self.array()?));
+        length.ok().map(|length| self.bytes(length)).transpose()
+    }
+
+    /// The parameters of a Bind, from behind its two names, for as far as they are here.
+    pub fn parameters(mut self) -> impl Iterator<Item = Option<&'a [u8]>> {
+        let count = self.count().and_then(|formats| self.bytes(2 * formats)).and_then(|_| self.count());
+        (0..count.unwrap_or(0)).map_while(move |_| self.value().ok())
+    }
+}
+
+/// That of a statement or portal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Name {
+    length: u8,
+    bytes: [u8; NAME_BYTES],
+}
+
+impl Name {
+    pub const UNNAMED: Self = Self { length: 0, bytes: [0; NAME_BYTES] };
+
+    pub fn new(name: &[u8]) -> Self {
+        let (length, mut bytes) = (name.len().min(NAME_BYTES), [0; NAME_BYTES]);
+        bytes[..length].copy_from_slice(&name[..length]);
+        Self { length: length as u8, bytes }
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..self.length.into()]
+    }
+}
+
+impl std::hash::Hash for Name {
+    fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
+        hasher.write(self.as_bytes());
+    }
+}
+
+/// What the gate reads and writes of an ErrorResponse.
+#[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]
+#[error("{message} ({code})")]
+pub(super) struct SqlError {
+    pub is_fatal: bool,
+    pub code: String,
+    pub message: String,
+    pub hint: String,
+}
+
+impl SqlError {
+    pub fn fatal(code: &str, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { is_fatal: true, code: code.to_owned(), message: message.into(), hint: hint.into() }
+    }
+
+    /// Takes what is there of a body that may be cut short.
+    pub fn read(body: &[u8]) -> Self {
+        let (mut error, mut fields) = (Self::default(), Fields(body));
+        while let Ok([kind, value @ ..]) = fields.text() {
+            let text = || String::from_utf8_lossy(value).into_owned();
+            match kind {
+                b'S' | b'V' => error.is_fatal = matches!(value, b"FATAL" | b"PANIC"),
+                b'C' => error.code = text(),
+                b'M' => error.message = text(),
+                b'H' => error.hint = text(),
+                _ => {}
+            }
+        }
+        error
+    }
+}
+
+impl From<Refusal> for SqlError {
+    fn from(refusal: Refusal) -> Self {
+        let code = match refusal.cause {
+            Cause::Unproven => "28P01",
+            Cause::Malformed | Cause::Forbidden | Cause::NeedsApproval | Cause::Limit => "42501",
+            Cause::Ended => "57P01",
+            Cause::Unavailable => "57P03",
+        };
+        Self::fatal(code, refusal.message, refusal.remedy)
+    }
+}
+
+impl From<Violation> for SqlError {
+    fn from(violation: Violation) -> Self {
+        Self::fatal("08P01", violation.0, "")
+    }
+}
+
+impl Buffer {
+    pub fn message(&mut self, tag: u8, parts: &[&[u8]]) {
+        self.put(&[tag]);
+        self.packet(parts);
+    }
+
+    /// A message without a tag, as a connection's first.
+    pub fn packet(&mut self, parts: &[&[u8]]) {
+        let length = 4 + parts.iter().map(|part| part.len()).sum::<usize>();
+        self.put(&(length as u32).to_be_bytes());
+        parts.iter().for_each(|part| self.put(part));
+    }
+
+    pub fn error(&mut self, error: &SqlError) {
+        let severity = if error.is_fatal { "FATAL" } else { "ERROR" };
+        let SqlError { code, message, hint, .. } = error;
+        let fields = [(b'S', severity), (b'V', severity), (b'C', code), (b'M', message), (b'H', hint)];
+        let mut body = Vec::new();
+        for (kind, text) in fields.into_iter().filter(|(_, text)| !text.is_empty()) {
+            body.push(kind);
+            body.extend(text.bytes().filter(|byte| *byte != 0));
+            body.push(0);
+        }
+        self.message(b'E', &[&body, &[0]]);
+    }
+
+    /// Runs one statement and leaves the caller's unnamed statement and portal alone. Each of its
+    /// [`OWN_MESSAGES`] messages has an answer.
+    pub fn own_statement(&mut self, sql: &[u8], parameters: &[&[u8]]) {
+        let mut values = (parameters.len() as u16).to_be_bytes().to_vec();
+        for parameter in parameters {
+            values.extend((parameter.len() as u32).to_be_bytes());
+            values.extend(*parameter);
+        }
+        // An error may have left the last one behind.
+        self.message(b'C', &[b"S", OWN, &[0]]);
+        self.message(b'P', &[OWN, &[0], sql, &[0; 3]]);
+        self.message(b'B', &[OWN, &[0], OWN, &[0; 3], &values, &[0; 2]]);
+        self.message(b'E', &[OWN, &[0; 5]]);
+        self.message(b'C', &[b"P", OWN, &[0]]);
+        self.message(b'C', &[b"S", OWN, &[0]]);
+    }
+}
+
+pub(super) const OWN_MESSAGES: usize = 6;
