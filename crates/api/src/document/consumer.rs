@@ -30,6 +30,9 @@ document! {
         /// It receives events, and no secret
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         listen_only: bool,
+        /// It is a gate, which lets workloads in and holds their leases. Only an admin declares this
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        gate: bool,
         /// The events it receives
         #[serde(default)]
         subscription: SubscriptionSpec,
@@ -157,6 +160,7 @@ impl TryFrom<v1::Consumer> for PutConsumer {
             owner: wire.owner,
             environment: wire.environment,
             listen_only: wire.listen_only,
+            gate: wire.gate,
             subscription: subscription
                 .try_into()
                 .map_err(|error: FieldError| error.within("subscription"))?,
@@ -277,6 +281,7 @@ pub fn to_wire(state: &State, row: &Consumer, now: Time) -> v1::Consumer {
         excused_until_ms: or_zero(row.waived_until.values().max().copied()),
         environment: row.environment.clone(),
         listen_only: row.listen_only,
+        gate: row.gate,
         unenforced: state.unenforced_by(row).into_iter().map(ToString::to_string).collect(),
     }
 }
@@ -311,8 +316,9 @@ impl ResourceMessage for v1::Consumer {
             n if !self.undelivered.is_empty() => (format!("{n} outstanding, delivery fails"), Tone::Bad),
             n => (format!("{n} outstanding, oldest {}", oldest_outstanding(self)), Tone::Warn),
         };
+        let gate = if self.gate { ", gate" } else { "" };
         Summary {
-            about: format!("{}{}", self.owner, if self.required { ", required" } else { "" }),
+            about: format!("{}{gate}{}", self.owner, if self.required { ", required" } else { "" }),
             state,
             tone,
             moment: Some(Moment { what: "answered", at: Time(self.last_answer_ms), is_deadline: false }),

@@ -84,6 +84,7 @@ impl TryFrom<v1::IssueLeaseRequest> for IssueLease {
             step: wire.step,
             ttl: time::Span(wire.ttl_ms),
             from: String::new(),
+            gate: None,
         })
     }
 }

@@ -50,6 +50,9 @@ document! {
         max_ttl: scalar::Span = max_ttl_ms,
         /// The identities that may request a lease
         identities: Vec<String>,
+        /// Lend only through these gates, so that no workload has the password
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        gates: Vec<String>,
         /// Maximum concurrent leases; unlimited by default
         #[serde(default, deserialize_with = "scalar::nonzero", skip_serializing_if = "is_zero")]
         at_once: u32,
@@ -180,6 +183,7 @@ impl TryFrom<v1::LeaseTemplate> for PutLeaseTemplate {
             autonomy: autonomy(&wire.autonomy, Autonomy::Autonomous)?,
             exception: wire.exception.map(Exception::from),
             may: wire.may.map(Permissions::from),
+            gates: parse_all("gates", &wire.gates)?,
         })
     }
 }
@@ -231,6 +235,7 @@ impl From<&LeaseTemplate> for v1::LeaseTemplate {
             },
             exception: row.exception.as_ref().map(v1::SharedException::from),
             may: row.may.as_ref().map(v1::Permissions::from),
+            gates: row.gates.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -256,8 +261,10 @@ impl ResourceMessage for v1::LeaseTemplate {
 
     fn summary(&self) -> Summary {
         let may = self.may.clone().map(|may| format!(" ({})", Permissions::from(may))).unwrap_or_default();
+        let gates =
+            if self.gates.is_empty() { String::new() } else { format!(" through {}", self.gates.join(", ")) };
         Summary {
-            about: format!("{}{may} at {} for {}", self.role, self.target, self.identities.join(", ")),
+            about: format!("{}{may} at {} for {}{gates}", self.role, self.target, self.identities.join(", ")),
             state: format!("at most {}", Span(self.max_ttl_ms)),
             target: Some(self.target.clone()),
             ..Summary::default()

@@ -10,8 +10,9 @@ use super::{
 };
 use crate::{
     State,
+    apply::SYSTEM,
     command::who,
-    name::{GrantId, IdentityName},
+    name::{ConsumerName, GrantId, IdentityName},
     table::Row,
 };
 
@@ -41,6 +42,24 @@ pub struct Origin {
     pub claims: BTreeMap<String, String>,
     /// The policies that allowed it; empty where none applied.
     pub policies: Vec<String>,
+    /// The gate that holds the login of a lease.
+    pub gate: Option<ConsumerName>,
+}
+
+/// How [`Origin::proof`] begins for a workload's JWT or certificate.
+const WORKLOAD_PROOF: &str = "workload proof";
+
+impl Origin {
+    /// Whether a workload showed a JWT or a certificate for it.
+    #[must_use]
+    pub fn is_exchanged(&self) -> bool {
+        self.proof.starts_with(WORKLOAD_PROOF)
+    }
+
+    pub(crate) fn through(self, gate: Option<&ConsumerName>) -> Self {
+        let Some(gate) = gate else { return self };
+        Self { proof: format!("{}, through gate {gate}", self.proof), gate: Some(gate.clone()), ..self }
+    }
 }
 
 /// That of a lease. It is kept as long as the lease.
@@ -68,6 +87,15 @@ impl<'a> Requester<'a> {
         Self { principal, has_token: name.is_some(), token, decision }
     }
 
+    /// The cluster itself, which is bound to no run.
+    pub(crate) const fn cluster() -> Self {
+        Self { principal: SYSTEM, has_token: false, token: None, decision: None }
+    }
+
+    pub(crate) fn consumer(&self) -> Option<&ConsumerName> {
+        self.token.as_ref()?.consumer.as_ref()
+    }
+
     /// The identity of a workload.
     pub(crate) fn identity(&self) -> Option<&IdentityName> {
         self.token.as_ref()?.identity.as_ref()
@@ -93,13 +121,14 @@ impl<'a> Requester<'a> {
             proof: self.token.as_ref().map_or_else(|| "not recorded".to_owned(), proof),
             claims: claims.collect(),
             policies: self.decision.as_ref().map(Decision::policy_names).unwrap_or_default(),
+            gate: None,
         }
     }
 }
 
 fn proof(token: &Token) -> String {
     match (token.is_exchanged(), token.role == Role::Workload) {
-        (true, true) => format!("workload proof: {}", token.reason),
+        (true, true) => format!("{WORKLOAD_PROOF}: {}", token.reason),
         (true, false) => format!("{}: {}", token.issued_by, token.reason),
         (false, _) => format!("token {}", token.name),
     }

@@ -1,6 +1,8 @@
 //! Leases: temporary logins that a template allows a machine for one task. They share the life cycle of break-glass
 //! grants, without approval or review.
 
+mod offer;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -11,8 +13,9 @@ use crate::{
     command::{StampedCommand, who},
     feed::event::{ReasonCode, Revoke, Subject},
     finding::Kind,
+    growth::AddedFields,
     level::Level,
-    name::{GrantId, IdentityName, TargetName, TaskName, TemplateName},
+    name::{ConsumerName, GrantId, IdentityName, TargetName, TaskName, TemplateName},
     outcome::{CommandEffect, Outcome},
     process::{
         attempt::{Job, Progress},
@@ -20,7 +23,7 @@ use crate::{
         task::TaskLogin,
     },
     refusal::{Code, Refusal},
-    resource::{schedule::RotationPolicy, template::LeaseTemplate},
+    resource::schedule::RotationPolicy,
     time::{Span, Time},
 };
 
@@ -48,6 +51,8 @@ pub struct IssueLease {
     pub ttl: Span,
     /// The address that asks.
     pub from: String,
+    /// The gate that is given the login in the workload's place.
+    pub gate: Option<ConsumerName>,
 }
 
 /// Lets a lease last longer, if it would be issued again now.
@@ -66,7 +71,7 @@ pub struct ShowLease {
     pub id: GrantId,
 }
 
-/// Ends the leases that match all given filters.
+/// Ends the leases that match all given filters, and such sessions at gates as have none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndLeases {
     pub id: Option<GrantId>,
@@ -82,13 +87,18 @@ impl Apply for IssueLease {
     const SINCE: Level = Level::SECOND;
     const NEEDS_REQUESTER: bool = true;
 
+    fn added_fields(&self) -> AddedFields {
+        AddedFields::default().with(3, &self.gate)
+    }
+
     fn object(&self) -> String {
         format!("identity/{}", self.identity)
     }
 
     fn detail(&self) -> String {
         let step = if self.step.is_empty() { String::new() } else { format!(", step {}", self.step) };
-        format!("role {} at {} for task {}{step}", self.role, self.target, self.task)
+        let gate = self.gate.as_ref().map(|gate| format!(", through gate {gate}")).unwrap_or_default();
+        format!("role {} at {} for task {}{step}{gate}", self.role, self.target, self.task)
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
@@ -106,6 +116,7 @@ impl Apply for IssueLease {
         let requester = Requester::of(state, actor);
         state.check_declared(&requester, &self.identity, &self.task)?;
         let (template, ttl) = state.leasable(&self.identity, &self.target, &self.role, self.ttl)?;
+        template.check_way(state, self.gate.as_ref())?;
         let login = TaskLogin { target: self.target.clone(), role: self.role.clone() };
         let part = state.step_for(&self.task, &self.identity, &login)?;
         let declaration = part.and_then(|(task, _)| task.declaration.as_ref());
@@ -139,7 +150,7 @@ impl Apply for IssueLease {
             ..asked
         });
         if state.level() >= Level::THIRD {
-            state.origins.put(id, origin);
+            state.origins.put(id, origin.through(self.gate.as_ref()));
         }
         state.note_use(&self.identity);
         state.note_lease(&self.identity, &self.target);
@@ -175,8 +186,16 @@ impl Apply for RenewLease {
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         state.check_confirmed("a lease")?;
         let (mut grant, lease) = state.known_lease(self.id)?;
-        state.check_declared(&Requester::of(state, actor), &lease.identity, &lease.task)?;
-        let (_, ttl) = state.leasable(&lease.identity, &grant.target, &grant.role, self.ttl)?;
+        let (requester, gate) = (Requester::of(state, actor), state.gate_of(self.id));
+        if requester.has_token && requester.consumer() != gate {
+            let holder = gate.map_or_else(|| "its workload".to_owned(), |gate| format!("gate `{gate}`"));
+            return refuse(Code::NotLeased, format!("only {holder} renews {}", self.id));
+        }
+        // The run of a gate's caller was checked when it came in.
+        let requester = if gate.is_some() { Requester::cluster() } else { requester };
+        state.check_declared(&requester, &lease.identity, &lease.task)?;
+        let (template, ttl) = state.leasable(&lease.identity, &grant.target, &grant.role, self.ttl)?;
+        template.check_way(state, gate)?;
         let login = TaskLogin { target: grant.target.clone(), role: grant.role.clone() };
         let part = state.step_for(&lease.task, &lease.identity, &login)?;
         let last =
@@ -248,7 +267,8 @@ impl Apply for EndLeases {
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
-        self.matching(state).flat_map(|id| state.scopes_of_lease(id)).collect()
+        let callers = state.callers_ended_by(self).map(|(identity, _, _)| Scope::Identity(identity));
+        self.matching(state).flat_map(|id| state.scopes_of_lease(id)).chain(callers).collect()
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
@@ -264,13 +284,15 @@ impl Apply for EndLeases {
         }
         let ending: Vec<GrantId> = self.matching(state).collect();
         let task = self.whole_task(state);
-        if ending.is_empty() && task.is_none() {
+        let callers: Vec<_> = state.callers_ended_by(self).cloned().collect();
+        if ending.is_empty() && task.is_none() && callers.is_empty() {
             return Ok(CommandEffect::Unchanged);
         }
         let requester = Requester::of(state, actor);
         // One run must not end the work of another.
         let leases = ending.iter().filter_map(|id| state.grants.get(id)?.lease.as_ref());
-        for name in leases.map(|lease| lease.task.as_str()).chain(task.as_ref().map(TaskName::as_str)) {
+        let names = leases.map(|lease| &lease.task).chain(callers.iter().map(|(_, task, _)| task));
+        for name in names.map(String::as_str).chain(task.as_ref().map(TaskName::as_str)) {
             if state.declared_task(name).is_some_and(|(row, _)| Some(&row.identity) == requester.identity()) {
                 state.check_run(&requester, name)?;
             }
@@ -280,6 +302,7 @@ impl Apply for EndLeases {
             state.end_task(&task, &end);
         }
         state.end_leases(ending, &end);
+        state.end_callers(&callers, &end);
         Ok(CommandEffect::Changed)
     }
 
@@ -314,105 +337,6 @@ impl State {
     pub fn has_leased(&self, is_meant: impl Fn(&Lease) -> bool) -> bool {
         let leases = self.grants.range(GrantId::FIRST_LEASE..);
         leases.into_iter().any(|(_, row)| row.lease.as_ref().is_some_and(&is_meant))
-    }
-
-    /// The template by which `identity` may have a lease now, and for how long; otherwise why not.
-    pub(crate) fn leasable(
-        &self,
-        identity: &IdentityName,
-        target: &TargetName,
-        role: &str,
-        ttl: Span,
-    ) -> Result<(&LeaseTemplate, Span), Refusal> {
-        let row = self.known_identity(identity)?;
-        self.known_target(target)?;
-        let (now, until) = (self.now(), self.needed_until(row));
-        if until <= now {
-            let message = format!("nobody has said since {until} that identity `{identity}` is needed");
-            return refuse(Code::ReviewOverdue, message);
-        }
-        if self.is_locked(identity) {
-            return refuse(Code::IdentityLocked, format!("identity `{identity}` is on hold"));
-        }
-        let template = self.offered(identity, target, role)?;
-        if !template.is_open(self.clock(), now) {
-            return refuse(
-                Code::OffSchedule,
-                format!("template `{}` has no leases at this time", template.name),
-            );
-        }
-        let until = until.min(self.offered_until(template, row)?);
-        let longest = template.longest_for(row, now);
-        if ttl > longest || ttl != Span(0) && ttl < caps::GRANT_MIN {
-            let message =
-                format!("template `{}` allows `{identity}` {longest} at most, not {ttl}", template.name);
-            return refuse(Code::LeaseTooLong, message);
-        }
-        let ttl = if ttl == Span(0) { longest } else { ttl };
-        // A lease must not outlast the identity's review date, nor the exception that it needs.
-        Ok((template, ttl.min(until.since(now))))
-    }
-
-    fn offered(
-        &self,
-        identity: &IdentityName,
-        target: &TargetName,
-        role: &str,
-    ) -> Result<&LeaseTemplate, Refusal> {
-        let offered = || self.templates.values().filter(|row| row.target == *target && row.role == role);
-        offered().find(|row| row.identities.contains(identity)).ok_or_else(|| {
-            let message = match offered().next() {
-                Some(other) => format!("template `{}` is not for identity `{identity}`", other.name),
-                None => format!("no template leases role `{role}` at target `{target}`"),
-            };
-            Refusal::new(Code::NotLeased, message)
-        })
-    }
-
-    /// Refuses a login that no template has for `identity`, now or at another time.
-    pub(crate) fn check_offered(
-        &self,
-        identity: &IdentityName,
-        target: &TargetName,
-        role: &str,
-    ) -> Result<(), Refusal> {
-        self.offered(identity, target, role).map(drop)
-    }
-
-    /// Refuses more leases than the template allows at the same time, or in a minute.
-    fn check_room(&self, template: &LeaseTemplate, identity: &IdentityName) -> Result<(), Refusal> {
-        let open = self.open_leases().filter(|(_, lease)| lease.template == template.name).count();
-        if template.at_once > 0 && open >= template.at_once as usize {
-            let message = format!("there are {open} leases of template `{}` already", template.name);
-            return refuse(Code::TooManyLeases, message);
-        }
-        if template.per_minute == 0 {
-            return Ok(());
-        }
-        let minute = Time(self.now().0.saturating_sub(Span::minutes(1).0));
-        let is_alike = |row: &Grant| row.lease.as_ref().is_some_and(|lease| lease.template == template.name);
-        let since = |begin: Time| {
-            let last = self.grants.range(GrantId::FIRST_LEASE..).rev();
-            last.take_while(|(_, row)| row.requested > begin).filter(|(_, row)| is_alike(row)).count()
-        };
-        let is_full = |count: usize| count >= template.per_minute as usize;
-        // Leases from before an unlock do not count.
-        if is_full(since(minute)) && is_full(since(minute.max(self.unlocked(identity)))) {
-            let message =
-                format!("template `{}` allows {} leases in a minute", template.name, template.per_minute);
-            return refuse(Code::LeaseBurst, message);
-        }
-        Ok(())
-    }
-
-    /// When the last hold on an identity was lifted.
-    fn unlocked(&self, identity: &IdentityName) -> Time {
-        if self.level() < Level::THIRD {
-            return Time(0);
-        }
-        let holds =
-            self.revocations.values().filter(|row| row.subject == Subject::Identity(identity.clone()));
-        holds.filter_map(|row| Some(row.lifted.as_ref()?.0)).max().unwrap_or_default()
     }
 
     /// Puts a misbehaving identity on hold. Its leases end; standing logins keep working.

@@ -22,7 +22,7 @@ use crate::{
     level::Level,
     name::{ConsumerName, CredentialName, TargetName},
     outcome::{CommandEffect, Outcome},
-    refusal::Code,
+    refusal::{Code, Refusal},
     resource::labels::{ByLabel, Labels, check_labels},
     sealed::Ciphertext,
     state::Timer,
@@ -80,6 +80,8 @@ pub struct Consumer {
     pub environment: String,
     /// Whether it gets events and no secret.
     pub listen_only: bool,
+    /// Whether it is a gate, which lets workloads in and holds their leases.
+    pub gate: bool,
 }
 
 impl Row for Consumer {
@@ -98,7 +100,7 @@ impl Row for Consumer {
         let judged = delivery.with(2, &self.by_label).with(2, &self.silence).with(2, &self.waived_until);
         let measured = judged.with(2, &self.received_after).with(2, &self.enforced_after);
         let third = measured.with(3, &self.turns).with(3, &self.undelivered_since).with(3, &self.is_gone);
-        third.with(3, &self.environment).with(3, &self.listen_only)
+        third.with(3, &self.environment).with(3, &self.listen_only).with(3, &self.gate)
     }
 }
 
@@ -203,6 +205,7 @@ pub struct PutConsumer {
     pub silence: Silence,
     pub environment: String,
     pub listen_only: bool,
+    pub gate: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -247,7 +250,35 @@ impl PutConsumer {
             is_gone: false,
             environment: String::new(),
             listen_only: false,
+            gate: false,
         }
+    }
+
+    fn check(&self, state: &State) -> Result<(), Refusal> {
+        check::text("owner", &self.owner, Code::OwnerRequired)?;
+        let subscription = &self.subscription;
+        // A gate may have leases alone.
+        if subscription.is_empty() && self.labels.is_empty() && !self.gate {
+            return refuse(
+                Code::EmptySubscription,
+                format!("consumer `{}` would never be told anything", self.name),
+            );
+        }
+        if self.gate && self.listen_only {
+            return refuse(Code::InvalidRequest, "a gate holds secrets: leave `gate` or `listenOnly` out");
+        }
+        check::count("credentials", subscription.credentials.len(), caps::LIST)?;
+        check::count("targets", subscription.targets.len(), caps::LIST)?;
+        for name in &subscription.credentials {
+            state.known_credential(name)?;
+        }
+        for name in &subscription.targets {
+            state.known_target(name)?;
+        }
+        check_labels(&self.labels)?;
+        self.silence.check()?;
+        state.check_channel(self)?;
+        state.check_isolation(self)
     }
 }
 
@@ -259,6 +290,7 @@ impl Apply for PutConsumer {
             .with(2, &self.silence)
             .with(3, &self.environment)
             .with(3, &self.listen_only)
+            .with(3, &self.gate)
     }
 
     fn level(&self) -> Level {
@@ -271,7 +303,7 @@ impl Apply for PutConsumer {
     }
 
     fn detail(&self) -> String {
-        format!("owner {}", self.owner)
+        format!("owner {}{}", self.owner, if self.gate { ", a gate" } else { "" })
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
@@ -285,28 +317,9 @@ impl Apply for PutConsumer {
         scopes
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        check::text("owner", &self.owner, Code::OwnerRequired)?;
-        let subscription = &self.subscription;
-        if subscription.is_empty() && self.labels.is_empty() {
-            return refuse(
-                Code::EmptySubscription,
-                format!("consumer `{}` would never be told anything", self.name),
-            );
-        }
-        check::count("credentials", subscription.credentials.len(), caps::LIST)?;
-        check::count("targets", subscription.targets.len(), caps::LIST)?;
-        for name in &subscription.credentials {
-            state.known_credential(name)?;
-        }
-        for name in &subscription.targets {
-            state.known_target(name)?;
-        }
-        check_labels(&self.labels)?;
-        self.silence.check()?;
-        state.check_channel(self)?;
-        state.check_isolation(self)?;
-        let (subscription, by_label) = state.selection(subscription, &self.labels);
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        self.check(state)?;
+        let (subscription, by_label) = state.selection(&self.subscription, &self.labels);
         let old = state.consumers.get(&self.name);
         // A stream belongs to its receiver: to declare the consumer again leaves it.
         let kept = old.filter(|old| self.channel == Channel::Feed && old.channel.stream().is_some());
@@ -321,6 +334,7 @@ impl Apply for PutConsumer {
                 && old.channel == channel
                 && old.environment == self.environment
                 && old.listen_only == self.listen_only
+                && old.gate == self.gate
         });
         if unchanged {
             return Ok(CommandEffect::Unchanged);
@@ -344,6 +358,10 @@ impl Apply for PutConsumer {
         consumer.instances = self.instances;
         consumer.environment.clone_from(&self.environment);
         consumer.listen_only = self.listen_only;
+        if consumer.gate && !self.gate {
+            state.close_gate(&self.name, actor);
+        }
+        consumer.gate = self.gate;
         state.consumers.put(self.name.clone(), consumer);
         state.check_drains();
         Ok(CommandEffect::Changed)
@@ -361,8 +379,9 @@ impl Apply for RemoveConsumer {
         state.scopes_of_consumer(&self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> Outcome {
-        state.known_consumer(&self.name)?;
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        let is_gate = state.known_consumer(&self.name)?.gate;
+        state.check_unleased(|row| row.gates.contains(&self.name))?;
         let speaks = |token: &&crate::access::token::Token| {
             token.consumer.as_ref() == Some(&self.name) && token.is_live(state.now())
         };
@@ -372,6 +391,9 @@ impl Apply for RemoveConsumer {
                 message.push_str(&format!("; run `revolve token revoke {} --reason REASON`", token.name));
             }
             return refuse(Code::InUse, message);
+        }
+        if is_gate {
+            state.close_gate(&self.name, actor);
         }
         state.timed(Timer::Waivers(self.name.clone()), |state| state.consumers.remove(&self.name));
         state.forget_reader(&self.name);

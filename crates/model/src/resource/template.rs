@@ -1,6 +1,7 @@
 //! Lease templates. Each lets named identities lease one role, or some data, at one target for a limited time.
 
 mod breadth;
+mod gates;
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use crate::{
     finding::Kind,
     growth::AddedFields,
     level::Level,
-    name::{GrantId, IdentityName, TargetName, TemplateName},
+    name::{ConsumerName, GrantId, IdentityName, TargetName, TemplateName},
     outcome::{CommandEffect, Outcome},
     process::{grant::GrantEnd, lease::Lease},
     refusal::{Code, Refusal},
@@ -50,6 +51,8 @@ pub struct LeaseTemplate {
     pub exception: Option<Exception>,
     /// Exactly what a lease may do, in place of a role.
     pub may: Option<Permissions>,
+    /// If there are any, it lends only through them, so that the workload never has the password.
+    pub gates: BTreeSet<ConsumerName>,
 }
 
 impl Row for LeaseTemplate {
@@ -86,7 +89,7 @@ impl LeaseTemplate {
     }
 
     fn later(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.may)
+        AddedFields::default().with(3, &self.may).with(3, &self.gates)
     }
 
     /// What a lease gets, in words.
@@ -173,6 +176,7 @@ impl LeaseTemplate {
             ));
         }
         more.extend(self.may_grows_from(old));
+        more.extend(self.ways_grow_from(old));
         if self.max_ttl > old.max_ttl {
             more.push(format!("{} instead of {}", self.max_ttl, old.max_ttl));
         }
@@ -220,7 +224,8 @@ impl Apply for PutLeaseTemplate {
 
     fn detail(&self) -> String {
         let may = self.may.as_ref().map(|may| format!(": {may}")).unwrap_or_default();
-        format!("role {} at {} for at most {}{may}", self.role, self.target, self.max_ttl)
+        let gates = if self.gates.is_empty() { String::new() } else { format!(" through {}", self.ways()) };
+        format!("role {} at {} for at most {}{gates}{may}", self.role, self.target, self.max_ttl)
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
@@ -237,6 +242,7 @@ impl Apply for PutLeaseTemplate {
             return refuse(Code::TextRequired, "`identities` names nobody who may have such a lease");
         }
         check::count("identities", self.identities.len(), caps::LIST)?;
+        self.check_gates(state)?;
         let old = state.templates.get(&self.name);
         if old == Some(self) {
             return Ok(CommandEffect::Unchanged);
@@ -257,6 +263,7 @@ impl Apply for PutLeaseTemplate {
             state.note_finding(Kind::PrivilegeGrown, self.object(), text, state.owners_of(&self.identities));
         }
         self.end_wider_leases(state, actor);
+        self.end_leases_of_other_ways(state, actor);
         Ok(put(&mut state.templates, self.name.clone(), self.clone()))
     }
 }

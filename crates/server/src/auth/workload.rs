@@ -1,6 +1,8 @@
 //! Exchanges a workload's JWT (from Kubernetes or a pipeline, say) or certificate for a short-lived cluster token (RFC 8693, RFC 8705),
 //! so that the workload stores no secret.
 
+pub(crate) mod at_gate;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use jsonwebtoken::dangerous::insecure_decode_claims;
@@ -38,6 +40,49 @@ pub(crate) struct ExchangedToken {
     pub(crate) lifetime: Duration,
 }
 
+/// The identities that a proof may be good for.
+#[derive(Clone, Copy)]
+enum Among<'a> {
+    /// Those that the caller names in `field` of its form; all, if it names none.
+    Named { field: &'static str, names: &'a [String] },
+    /// Those that a listener of a gate takes.
+    Listener(&'a [String]),
+}
+
+impl Among<'_> {
+    fn has(self, identity: &IdentityName) -> bool {
+        match self {
+            Self::Named { names: [], .. } => true,
+            Self::Named { names, .. } | Self::Listener(names) => {
+                names.iter().any(|name| name == identity.as_str())
+            }
+        }
+    }
+
+    /// They, in the words of a refusal.
+    fn none(self) -> String {
+        match self {
+            Self::Named { names: [], .. } => "no identity".to_owned(),
+            Self::Named { field, .. } => format!("no identity that `{field}` names"),
+            Self::Listener(_) => "no identity of this listener".to_owned(),
+        }
+    }
+
+    /// The only one; nothing when there is none.
+    fn one_of(self, proven: &[IdentityName]) -> Option<Result<IdentityName, CallError>> {
+        let (first, second) = match proven {
+            [] => return None,
+            [one] => return Some(Ok(one.clone())),
+            [first, second, ..] => (first, second),
+        };
+        let remedy = match self {
+            Self::Named { field, .. } => format!("name one as `{field}`, or with `--identity`"),
+            Self::Listener(_) => "name only one of them in `identities` of the listener".to_owned(),
+        };
+        Some(Err(refused(&format!("it is that of `{first}` and of `{second}`: {remedy}"))))
+    }
+}
+
 /// Takes the proof of a workload, and issues a token for its identity. `wanted` narrows the identities down, unless it is empty.
 pub(crate) async fn exchange(
     context: &ServiceContext,
@@ -48,12 +93,10 @@ pub(crate) async fn exchange(
     let _permit =
         context.issuers.workloads.try_acquire().map_err(|_| CallError::Overloaded("proofs of workloads"))?;
     let state = context.shared_read.read().await?.state;
-    let identity = identify(context, &state, proof, wanted).await;
+    let identity = identify(context, &state, proof, Among::Named { field: "audience", names: wanted }).await;
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
-    // Leaves out the signature: an attacker can encode some signatures in a second way.
-    let signed = proof.rsplit_once('.').map_or(proof, |(signed, _)| signed);
-    let claims = Claims::read(proof).map(|claims| claims.kept()).unwrap_or_default();
-    issue_for(context, &identity, subject(proof), terms(&state, signed.as_bytes(), claims, from)).await
+    issue(context, identity.to_string(), token_for(&identity, subject(proof), jwt_terms(&state, proof, from)))
+        .await
 }
 
 /// The same for the certificate that the connection came with (RFC 8705).
@@ -64,11 +107,21 @@ pub(crate) async fn exchange_certificate(
     from: Option<&ClientAddress>,
 ) -> Result<ExchangedToken, CallError> {
     let state = context.shared_read.read().await?.state;
-    let identity = certified(context, &state, chain, wanted);
+    let wanted = wanted.map(str::to_owned);
+    let identity =
+        certified(context, &state, chain, Among::Named { field: "client_id", names: wanted.as_slice() });
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
     let facts = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
     let terms = terms(&state, &chain.leaf, BTreeMap::new(), from);
-    issue_for(context, &identity, format!("certificate {}", facts.serial), terms).await
+    issue(context, identity.to_string(), token_for(&identity, format!("certificate {}", facts.serial), terms))
+        .await
+}
+
+fn jwt_terms(state: &State, proof: &str, from: Option<&ClientAddress>) -> Terms {
+    // Leaves out the signature: an attacker can encode some signatures in a second way.
+    let signed = proof.rsplit_once('.').map_or(proof, |(signed, _)| signed);
+    let claims = Claims::read(proof).map(|claims| claims.kept()).unwrap_or_default();
+    terms(state, signed.as_bytes(), claims, from)
 }
 
 fn terms(
@@ -89,13 +142,8 @@ fn audit_refusal(context: &ServiceContext, error: &CallError) {
     drop(context.refuse("", ANONYMOUS, Action::Lease, "", error));
 }
 
-async fn issue_for(
-    context: &ServiceContext,
-    identity: &IdentityName,
-    reason: String,
-    terms: Terms,
-) -> Result<ExchangedToken, CallError> {
-    let wanted = TokenSpec {
+fn token_for(identity: &IdentityName, reason: String, terms: Terms) -> TokenSpec {
+    TokenSpec {
         beginning: EXCHANGED,
         principal: identity.to_string(),
         role: Role::Workload,
@@ -103,8 +151,7 @@ async fn issue_for(
         lasts: model::caps::EXCHANGED_TOKEN,
         reason,
         terms,
-    };
-    issue(context, identity.to_string(), wanted).await
+    }
 }
 
 pub(super) struct TokenSpec {
@@ -150,7 +197,7 @@ fn certified(
     context: &ServiceContext,
     state: &State,
     chain: &Chain,
-    wanted: Option<&str>,
+    among: Among<'_>,
 ) -> Result<IdentityName, CallError> {
     let facts = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
     let now = Duration::from_millis(context.consensus.now().0);
@@ -168,27 +215,15 @@ fn certified(
         }
     };
     let is_meant = |row: &&Identity| {
-        wanted.is_none_or(|wanted| wanted == row.name.as_str())
+        among.has(&row.name)
             && row.authentication.as_ref().is_some_and(|by| !by.certificate.is_empty() && is_named(row, by))
     };
     let proven: Vec<_> = state.identities().values().filter(is_meant).map(|row| row.name.clone()).collect();
-    one_of(&proven, "client_id").unwrap_or_else(|| {
+    among.one_of(&proven).unwrap_or_else(|| {
+        let none = if matches!(among, Among::Listener(_)) { among.none() } else { "no identity".to_owned() };
         let name = shown(facts.uris.first().unwrap_or(&facts.name));
-        Err(refused(&format!(
-            "no identity has the certificate of this connection, `{name}`, from its authority"
-        )))
+        Err(refused(&format!("{none} has the certificate of this connection, `{name}`, from its authority")))
     })
-}
-
-/// The only one; nothing when there is none. The caller chooses among several by `field` of the form.
-fn one_of(proven: &[IdentityName], field: &str) -> Option<Result<IdentityName, CallError>> {
-    match proven {
-        [] => None,
-        [one] => Some(Ok(one.clone())),
-        [first, second, ..] => Some(Err(refused(&format!(
-            "it is that of `{first}` and of `{second}`: name one as `{field}`, or with `--identity`"
-        )))),
-    }
 }
 
 /// The one identity that the proof is good for.
@@ -196,23 +231,22 @@ async fn identify(
     context: &ServiceContext,
     state: &State,
     proof: &str,
-    wanted: &[String],
+    among: Among<'_>,
 ) -> Result<IdentityName, CallError> {
     let mut proven = Vec::new();
     let mut failure = None;
-    for row in candidates(state, proof, wanted)? {
+    for row in candidates(state, proof, among)? {
         let Some(Authentication { issuer, audience, keys, .. }) = &row.authentication else { continue };
         match verify_from(context, proof, TrustedIssuer { issuer, audience, keys }, Source::of(row)).await {
             Ok(()) => proven.push(row.name.clone()),
             Err(error) => failure = Some(error),
         }
     }
-    one_of(&proven, "audience")
-        .unwrap_or_else(|| Err(failure.unwrap_or_else(|| refused("it fits no identity"))))
+    among.one_of(&proven).unwrap_or_else(|| Err(failure.unwrap_or_else(|| refused("it fits no identity"))))
 }
 
 /// The identities whose declarations the proof fits, if its signature holds.
-fn candidates<'a>(state: &'a State, proof: &str, wanted: &[String]) -> Result<Vec<&'a Identity>, CallError> {
+fn candidates<'a>(state: &'a State, proof: &str, among: Among<'_>) -> Result<Vec<&'a Identity>, CallError> {
     if BearerToken::parse(proof).is_ok() {
         return Err(refused(
             "it is a token of this cluster, which is used as it is: with `--token-file`, without `--proof`",
@@ -221,7 +255,7 @@ fn candidates<'a>(state: &'a State, proof: &str, wanted: &[String]) -> Result<Ve
     let claims = Claims::read(proof).ok_or_else(|| refused("it is not a JWT"))?;
     let is_meant = |row: &&Identity| {
         row.authentication.as_ref().is_some_and(|by| claims.is_of_issuer(by) && claims.has_claims(by))
-            && (wanted.is_empty() || wanted.iter().any(|name| name == row.name.as_str()))
+            && among.has(&row.name)
     };
     let mut found: Vec<_> = state.identities().values().filter(is_meant).collect();
     let is_addressed = |row: &&Identity| row.authentication.as_ref().is_some_and(|by| claims.is_for(by));
@@ -230,12 +264,12 @@ fn candidates<'a>(state: &'a State, proof: &str, wanted: &[String]) -> Result<Ve
         found.retain(is_addressed);
     }
     if found.is_empty() {
-        let among = if wanted.is_empty() { "" } else { " that `audience` names" };
+        let none = among.none();
         let (subject, issuer) = (shown(claims.text("sub")), shown(claims.text("iss")));
         let issuer =
             if issuer.is_empty() { "it has no `iss`".into() } else { format!("its `iss` is `{issuer}`") };
         return Err(refused(&format!(
-            "no identity{among} has its issuer and its claims; its `sub` is `{subject}`, and {issuer}; `revolve identity explain` compares them"
+            "{none} has its issuer and its claims; its `sub` is `{subject}`, and {issuer}; `revolve identity explain` compares them"
         )));
     }
     Ok(found)

@@ -25,9 +25,10 @@ use policy::{Action, Kind, Policies, PolicyContext, PolicyEntity, PolicyRequest}
 use super::pace::aside;
 use crate::auth::authenticator::Caller;
 
-/// How a workload has shown who it is.
-const EXCHANGED_PROOF: &str = "exchanged";
-const TOKEN_PROOF: &str = "token";
+/// How a workload has shown who it is, as `context.proof` says it.
+pub(crate) const fn proof_word(is_exchanged: bool) -> &'static str {
+    if is_exchanged { "exchanged" } else { "token" }
+}
 
 /// The policies of a state, read once.
 #[derive(Default)]
@@ -106,33 +107,10 @@ impl PolicyEvaluator {
 
 /// The policy requests for a command. Most commands need none, and some need several.
 fn questions(state: &State, caller: &Caller, command: &Command, now: Time) -> Vec<PolicyRequest> {
-    let by = caller.principal.clone();
+    if let Some(question) = for_lease(state, caller, command, now) {
+        return vec![question];
+    }
     let person = || person(state, caller);
-    let proof = if caller.token.as_str().starts_with(EXCHANGED) { EXCHANGED_PROOF } else { TOKEN_PROOF };
-    if let Command::IssueLease(it) = command {
-        let lasts = it.ttl.0;
-        let context = PolicyContext {
-            role: it.role.clone(),
-            task: it.task.clone(),
-            step: step_of(state, it),
-            on_behalf_of: done_for(state, &it.task),
-            lasts,
-            proof: proof.to_owned(),
-            by,
-            ..PolicyContext::default()
-        };
-        let question =
-            PolicyRequest::new(Action::Issue, identity(state, &it.identity), target(state, &it.target), now);
-        return vec![PolicyRequest { context, ..question }];
-    }
-    if let Command::RenewLease(it) = command {
-        let asked = state.grants().get(&it.id).and_then(|row| of_lease(state, Action::Renew, row, now));
-        let with = |question: PolicyRequest| {
-            let context = PolicyContext { lasts: it.ttl.0, proof: proof.to_owned(), by, ..question.context };
-            PolicyRequest { context, ..question }
-        };
-        return asked.map(with).into_iter().collect();
-    }
     let of_grant = |action, id: &GrantId| {
         let row = state.grants().get(id)?;
         let context = PolicyContext {
@@ -173,9 +151,43 @@ fn questions(state: &State, caller: &Caller, command: &Command, now: Time) -> Ve
     about.into_iter().map(ask).collect()
 }
 
+/// The request for a command that issues or renews a lease.
+fn for_lease(state: &State, caller: &Caller, command: &Command, now: Time) -> Option<PolicyRequest> {
+    let by = caller.principal.clone();
+    let proof = proof_word(caller.token.as_str().starts_with(EXCHANGED));
+    if let Command::IssueLease(it) = command {
+        let lasts = it.ttl.0;
+        let context = PolicyContext {
+            role: it.role.clone(),
+            task: it.task.clone(),
+            step: step_of(state, it),
+            on_behalf_of: done_for(state, &it.task),
+            lasts,
+            proof: proof.to_owned(),
+            by,
+            gate: it.gate.as_ref().map(ToString::to_string).unwrap_or_default(),
+            ..PolicyContext::default()
+        };
+        let question =
+            PolicyRequest::new(Action::Issue, identity(state, &it.identity), target(state, &it.target), now);
+        return Some(PolicyRequest { context, ..question });
+    }
+    let Command::RenewLease(it) = command else { return None };
+    let question = of_lease(state, Action::Renew, state.grants().get(&it.id)?, now)?;
+    // A gate renews in the place of the workload that it has let in.
+    if state.gate_of(it.id).is_some() {
+        return Some(question);
+    }
+    let context = PolicyContext { lasts: it.ttl.0, proof: proof.to_owned(), by, ..question.context };
+    Some(PolicyRequest { context, ..question })
+}
+
 fn of_lease(state: &State, action: Action, row: &Grant, now: Time) -> Option<PolicyRequest> {
     let lease = row.lease.as_ref()?;
+    let gated = state.origin_of(row.id).filter(|origin| origin.gate.is_some());
     let context = PolicyContext {
+        gate: state.gate_of(row.id).map(ToString::to_string).unwrap_or_default(),
+        proof: gated.map(|origin| proof_word(origin.is_exchanged()).to_owned()).unwrap_or_default(),
         role: row.role.clone(),
         task: lease.task.clone(),
         step: lease.step.clone(),
@@ -226,7 +238,7 @@ fn revoked(state: &State, subject: &Subject) -> Vec<PolicyEntity> {
     }
 }
 
-fn identity(state: &State, name: &IdentityName) -> PolicyEntity {
+pub(crate) fn identity(state: &State, name: &IdentityName) -> PolicyEntity {
     let thing = PolicyEntity::new(Kind::Identity, name).with("risk", state.standing_of(name).risk.as_str());
     let Some(row) = state.identities().get(name) else { return thing };
     thing
@@ -332,6 +344,7 @@ mod tests {
                 step: String::new(),
                 ttl: template.max_ttl,
                 from: from.into(),
+                gate: None,
             };
             let issued = node.cluster.apply("test", issue.into()).unwrap();
             let CommandEffect::Requested(id) = issued else { panic!("{issued:?}") };

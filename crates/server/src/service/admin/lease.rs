@@ -42,7 +42,7 @@ pub(super) async fn issue(
     lend(call, wanted).await
 }
 
-/// A lease that names a step of its declared task enters that step, unless the step lacks the login.
+/// A lease that names a step of its declared task enters that step, unless the step lacks the login or a gate has it.
 async fn enter_named_step(call: &Call, wanted: &IssueLease) -> Result<(), CallError> {
     if wanted.step.is_empty() {
         return Ok(());
@@ -52,14 +52,15 @@ async fn enter_named_step(call: &Call, wanted: &IssueLease) -> Result<(), CallEr
     let login = TaskLogin { target: wanted.target.clone(), role: wanted.role.clone() };
     let has_login = task.steps.iter().any(|step| step.name == wanted.step && step.logins.contains(&login));
     let is_entered = task.present().is_some_and(|step| step.name == wanted.step);
-    if task.identity == wanted.identity && has_login && !is_entered {
+    if task.identity == wanted.identity && has_login && !is_entered && !state.is_gated(&task.identity, &login)
+    {
         call.propose(EnterStep { task: task.name.clone(), step: wanted.step.clone() }).await?;
     }
     Ok(())
 }
 
 /// Creates a login and returns it once it works.
-pub(super) async fn lend(call: &Call, wanted: IssueLease) -> Result<v1::IssueLeaseResponse, CallError> {
+pub(crate) async fn lend(call: &Call, wanted: IssueLease) -> Result<v1::IssueLeaseResponse, CallError> {
     let applied = call.propose_once(IssueLease { from: call.address.clone(), ..wanted }).await?;
     let CommandEffect::Requested(id) = applied else { return Err(CallError::unexpected(&applied)) };
     let grant = match ready(call, id).await {
@@ -142,7 +143,7 @@ fn check_meant(state: &State, command: &EndLeases) -> Result<(), CallError> {
     let is_task = known.is_some_and(|task| identity.as_ref().is_none_or(|name| *name == task.identity));
     let is_known = match id {
         Some(id) => state.grants().get(id).and_then(|row| row.lease.as_ref()).is_some_and(is_meant),
-        None => is_task || state.has_leased(is_meant),
+        None => is_task || state.has_admitted(command) || state.has_leased(is_meant),
     };
     if is_known {
         return Ok(());
@@ -203,7 +204,7 @@ async fn check_own(call: &Call, id: GrantId) -> Result<(), CallError> {
 }
 
 /// Waits until the target honours the lease as it is now.
-async fn ready(call: &Call, id: GrantId) -> Result<Grant, CallError> {
+pub(crate) async fn ready(call: &Call, id: GrantId) -> Result<Grant, CallError> {
     let consensus = &call.context.consensus;
     let mut progress = consensus.watch();
     let waiting = async {

@@ -97,6 +97,9 @@ fn why_it_shares_secrets(before: &State, command: &Command) -> Option<String> {
         return proves_more.then(|| format!("other tokens would open the leases of identity `{}`", put.name));
     }
     if let Command::PutConsumer(put) = command {
+        if put.gate && !before.consumers().get(&put.name).is_some_and(|old| old.gate) {
+            return Some(format!("as a gate, consumer `{}` would speak for workloads", put.name));
+        }
         return widens_consumer(before, put);
     }
     if let Command::PutCredential(put) = command {

@@ -1,0 +1,252 @@
+//! Callers at gates. One with a lease lasts as long as the lease. One without is on record here, so that it can be ended too.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    access::origin::Requester,
+    apply::{Apply, check, refuse},
+    caps,
+    finding::Kind,
+    level::Level,
+    name::{ConsumerName, GrantId, IdentityName},
+    outcome::{CommandEffect, Outcome},
+    process::{grant::GrantEnd, lease::EndLeases, task::Task},
+    refusal::{Code, Refusal},
+    table::Row,
+    time::Time,
+};
+
+/// The sessions without a lease that an identity has for one task at one gate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateCaller {
+    /// Sessions from before this instant have ended.
+    pub since: Time,
+    /// When it was last let in.
+    pub last: Time,
+    /// If the task has steps: when it started, and how many were entered.
+    pub run: Option<(Time, u32)>,
+    pub ended: Option<GrantEnd>,
+}
+
+/// The identity, the task and the gate.
+type Key = (IdentityName, String, ConsumerName);
+
+impl Row for GateCaller {
+    type Key = Key;
+    const TAG: u8 = 160;
+}
+
+/// Records that a gate lets a workload in without a lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdmitCaller {
+    pub gate: ConsumerName,
+    pub listener: String,
+    pub identity: IdentityName,
+    pub task: String,
+    /// The caller's address; may be unknown.
+    pub from: String,
+}
+
+impl Apply for AdmitCaller {
+    const SINCE: Level = Level::THIRD;
+    const NEEDS_REQUESTER: bool = true;
+
+    fn object(&self) -> String {
+        format!("identity/{}", self.identity)
+    }
+
+    fn detail(&self) -> String {
+        let from = if self.from.is_empty() { String::new() } else { format!(" from {}", self.from) };
+        format!("listener {} for task {}{from}, through gate {}", self.listener, self.task, self.gate)
+    }
+
+    fn context(&self, state: &State) -> String {
+        state.chain_of(&self.task)
+    }
+
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        state.check_confirmed("a session at a gate")?;
+        state.check_gate(&self.gate)?;
+        check::text("task", &self.task, Code::TextRequired)?;
+        check::at_most("task", &self.task, caps::GATE_TASK_BYTES)?;
+        check::at_most("listener", &self.listener, caps::NAME_BYTES)?;
+        let now = state.now();
+        let run = state.check_work(&Requester::of(state, actor), &self.identity, &self.task, now)?.map(run);
+        state.check_unlocked(&self.identity)?;
+        let key = (self.identity.clone(), self.task.clone(), self.gate.clone());
+        let going_on = state.gate_callers.get(&key).filter(|row| row.ended.is_none() && row.run == run);
+        let since = going_on.map_or(now, |row| row.since);
+        state.gate_callers.put(key.clone(), GateCaller { since, last: now, run, ended: None });
+        state.forget_old_callers(&key);
+        state.note_use(&self.identity);
+        if state.is_off_hours(&self.identity, now) {
+            let text = format!("identity `{}` came to gate `{}` outside its hours", self.identity, self.gate);
+            state.note_finding(Kind::UseOffHours, self.object(), text, state.owners_of([&self.identity]));
+        }
+        Ok(CommandEffect::Changed)
+    }
+
+    fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
+        state.note_outside_task(actor, &self.task, outcome);
+    }
+}
+
+const fn run(task: &Task) -> (Time, u32) {
+    (task.started, task.entered)
+}
+
+impl State {
+    /// Refuses a name that is not that of a gate.
+    ///
+    /// # Errors
+    /// There is no such consumer, or it lacks `gate: true`.
+    pub fn check_gate(&self, name: &ConsumerName) -> Result<(), Refusal> {
+        if self.known_consumer(name)?.gate {
+            return Ok(());
+        }
+        let message = format!("consumer `{name}` is no gate: an admin has to declare it with `gate: true`");
+        refuse(Code::InvalidRequest, message)
+    }
+
+    /// The gate through which a lease was issued.
+    #[must_use]
+    pub fn gate_of(&self, lease: GrantId) -> Option<&ConsumerName> {
+        self.origin_of(lease)?.gate.as_ref()
+    }
+
+    /// Why a session without a lease, which was admitted at that instant, has to end; none while it goes on.
+    #[must_use]
+    pub fn end_of_caller(&self, key: &Key, admitted: Time, now: Time) -> Option<String> {
+        let (identity, task, _) = key;
+        // A gate learns nothing about an identity that it has not let in.
+        let Some(row) = self.gate_callers.get(key).filter(|row| row.since <= admitted) else {
+            return Some("the session is no longer on record at the cluster".to_owned());
+        };
+        let why = match &row.ended {
+            Some(GrantEnd::Ended { by }) => format!("task `{task}` was ended by {by}"),
+            Some(_) if self.is_locked(identity) => format!("identity `{identity}` is locked"),
+            Some(_) => format!("identity `{identity}` was revoked"),
+            None if self.restoration.get(&0).is_some_and(|restored| admitted < restored.at) => {
+                "the cluster was restored from a backup".to_owned()
+            }
+            None if now.since(admitted.min(row.last)) >= caps::LEASE_IN_ALL => {
+                format!("a session lasts {} at most", caps::LEASE_IN_ALL)
+            }
+            None => match self.check_work(&Requester::cluster(), identity, task, now) {
+                Ok(present) if present.map(run) == row.run => return None,
+                Ok(_) => format!("task `{task}` has gone on to another step"),
+                Err(refusal) => refusal.message,
+            },
+        };
+        Some(why)
+    }
+
+    /// Whether the command names a caller without a lease that is or was at a gate.
+    #[must_use]
+    pub fn has_admitted(&self, command: &EndLeases) -> bool {
+        self.callers_named_by(command).next().is_some()
+    }
+
+    /// The callers without a lease that the command ends.
+    pub(super) fn callers_ended_by<'a>(&'a self, command: &'a EndLeases) -> impl Iterator<Item = &'a Key> {
+        self.callers_named_by(command).filter(|(_, row)| row.ended.is_none()).map(|(key, _)| key)
+    }
+
+    /// The callers without a lease of an identity that have not been ended.
+    pub(crate) fn open_callers_of(&self, identity: &IdentityName) -> Vec<Key> {
+        self.callers_of(identity).filter(|(_, row)| row.ended.is_none()).map(|(key, _)| key.clone()).collect()
+    }
+
+    pub(crate) fn end_callers(&mut self, callers: &[Key], end: &GrantEnd) {
+        for key in callers {
+            self.gate_callers.update(key, |row| row.ended = Some(end.clone()));
+        }
+    }
+
+    /// Call it when an identity is removed.
+    pub(crate) fn forget_callers_of(&mut self, identity: &IdentityName) {
+        let own = self.callers_of(identity).map(|(key, _)| key.clone()).collect();
+        self.forget_callers(own);
+    }
+
+    /// Ends all that came through a consumer which is a gate no longer.
+    pub(crate) fn close_gate(&mut self, gate: &ConsumerName, actor: &str) {
+        let leases = self.open_leases().map(|(id, _)| id).filter(|id| self.gate_of(*id) == Some(gate));
+        self.end_leases(leases.collect(), &GrantEnd::Ended { by: actor.to_owned() });
+        let callers = self.gate_callers.keys().filter(|(_, _, at)| at == gate).cloned().collect();
+        self.forget_callers(callers);
+    }
+
+    /// What a lease asks of its identity and task, apart from the lock. Returns the task if it has steps.
+    fn check_work(
+        &self,
+        requester: &Requester<'_>,
+        identity: &IdentityName,
+        task: &str,
+        now: Time,
+    ) -> Result<Option<&Task>, Refusal> {
+        self.check_needed(self.known_identity(identity)?, now)?;
+        self.check_declared(requester, identity, task)?;
+        let Some(row) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else { return Ok(None) };
+        if !row.is_open(now) {
+            return refuse(Code::TaskOver, format!("task `{task}` is over"));
+        }
+        if row.identity != *identity {
+            return refuse(
+                Code::OutsideStep,
+                format!("task `{task}` is done by identity `{}`", row.identity),
+            );
+        }
+        Ok(Some(row))
+    }
+
+    fn callers_named_by<'a>(
+        &'a self,
+        command: &'a EndLeases,
+    ) -> impl Iterator<Item = (&'a Key, &'a GateCaller)> {
+        let among: Box<dyn Iterator<Item = (&'a Key, &'a GateCaller)> + 'a> =
+            match (command.id, &command.identity) {
+                (Some(_), _) => Box::new(std::iter::empty()),
+                (None, Some(identity)) => Box::new(self.callers_of(identity)),
+                (None, None) => Box::new(self.gate_callers.iter()),
+            };
+        let is_in_step = move |task: &str| {
+            let row = task.parse().ok().and_then(|name| self.tasks.get(&name));
+            row.and_then(Task::present).is_some_and(|step| step.name == command.step)
+        };
+        among.filter(move |((_, task, _), _)| {
+            (command.task.is_empty() || command.task == *task)
+                && (command.step.is_empty() || is_in_step(task))
+        })
+    }
+
+    fn callers_of<'a>(
+        &'a self,
+        identity: &'a IdentityName,
+    ) -> impl Iterator<Item = (&'a Key, &'a GateCaller)> {
+        let first: Key = (identity.clone(), String::new(), "0".parse().expect("a digit is a name"));
+        self.gate_callers.range(first..).take_while(move |((of, _, _), _)| of == identity)
+    }
+
+    /// Makes room beside `newest`. Each identity has its own limit, so that it cannot push out the callers of others.
+    fn forget_old_callers(&mut self, newest: &Key) {
+        let now = self.now();
+        let others = || self.callers_of(&newest.0).filter(|(key, _)| *key != newest);
+        let is_over = |row: &GateCaller| now.since(row.last) >= caps::LEASE_IN_ALL;
+        let mut old: Vec<Key> =
+            others().filter(|(_, row)| is_over(row)).map(|(key, _)| key.clone()).collect();
+        if old.is_empty() && others().count() >= caps::GATE_CALLERS {
+            old.extend(
+                others().min_by_key(|(_, row)| (row.ended.is_none(), row.last)).map(|(key, _)| key.clone()),
+            );
+        }
+        self.forget_callers(old);
+    }
+
+    fn forget_callers(&mut self, callers: Vec<Key>) {
+        for key in callers {
+            self.gate_callers.remove(&key);
+        }
+    }
+}

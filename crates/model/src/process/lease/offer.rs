@@ -1,0 +1,138 @@
+//! Which template lends a login to an identity, for how long, and how often.
+
+use crate::{
+    State,
+    apply::refuse,
+    caps,
+    feed::event::Subject,
+    level::Level,
+    name::{GrantId, IdentityName, TargetName},
+    process::{grant::Grant, task::TaskLogin},
+    refusal::{Code, Refusal},
+    resource::{identity::Identity, template::LeaseTemplate},
+    time::{Span, Time},
+};
+
+impl State {
+    /// The template by which `identity` may have a lease now, and for how long; otherwise why not.
+    pub(crate) fn leasable(
+        &self,
+        identity: &IdentityName,
+        target: &TargetName,
+        role: &str,
+        ttl: Span,
+    ) -> Result<(&LeaseTemplate, Span), Refusal> {
+        let row = self.known_identity(identity)?;
+        self.known_target(target)?;
+        let now = self.now();
+        let until = self.check_needed(row, now)?;
+        self.check_unlocked(identity)?;
+        let template = self.offered(identity, target, role)?;
+        if !template.is_open(self.clock(), now) {
+            return refuse(
+                Code::OffSchedule,
+                format!("template `{}` has no leases at this time", template.name),
+            );
+        }
+        let until = until.min(self.offered_until(template, row)?);
+        let longest = template.longest_for(row, now);
+        if ttl > longest || ttl != Span(0) && ttl < caps::GRANT_MIN {
+            let message =
+                format!("template `{}` allows `{identity}` {longest} at most, not {ttl}", template.name);
+            return refuse(Code::LeaseTooLong, message);
+        }
+        let ttl = if ttl == Span(0) { longest } else { ttl };
+        // A lease must not outlast the identity's review date, nor the exception that it needs.
+        Ok((template, ttl.min(until.since(now))))
+    }
+
+    /// Until when somebody has said that the identity is needed.
+    pub(crate) fn check_needed(&self, identity: &Identity, now: Time) -> Result<Time, Refusal> {
+        let until = self.needed_until(identity);
+        if until <= now {
+            let message =
+                format!("nobody has said since {until} that identity `{}` is needed", identity.name);
+            return refuse(Code::ReviewOverdue, message);
+        }
+        Ok(until)
+    }
+
+    pub(crate) fn check_unlocked(&self, identity: &IdentityName) -> Result<(), Refusal> {
+        if self.is_locked(identity) {
+            return refuse(Code::IdentityLocked, format!("identity `{identity}` is on hold"));
+        }
+        Ok(())
+    }
+
+    /// Whether `identity` has this login only through a gate.
+    #[must_use]
+    pub fn is_gated(&self, identity: &IdentityName, login: &TaskLogin) -> bool {
+        self.offered(identity, &login.target, &login.role).is_ok_and(|template| !template.gates.is_empty())
+    }
+
+    fn offered(
+        &self,
+        identity: &IdentityName,
+        target: &TargetName,
+        role: &str,
+    ) -> Result<&LeaseTemplate, Refusal> {
+        let offered = || self.templates.values().filter(|row| row.target == *target && row.role == role);
+        offered().find(|row| row.identities.contains(identity)).ok_or_else(|| {
+            let message = match offered().next() {
+                Some(other) => format!("template `{}` is not for identity `{identity}`", other.name),
+                None => format!("no template leases role `{role}` at target `{target}`"),
+            };
+            Refusal::new(Code::NotLeased, message)
+        })
+    }
+
+    /// Refuses a login that no template has for `identity`, now or at another time.
+    pub(crate) fn check_offered(
+        &self,
+        identity: &IdentityName,
+        target: &TargetName,
+        role: &str,
+    ) -> Result<(), Refusal> {
+        self.offered(identity, target, role).map(drop)
+    }
+
+    /// Refuses more leases than the template allows at the same time, or in a minute.
+    pub(super) fn check_room(
+        &self,
+        template: &LeaseTemplate,
+        identity: &IdentityName,
+    ) -> Result<(), Refusal> {
+        let open = self.open_leases().filter(|(_, lease)| lease.template == template.name).count();
+        if template.at_once > 0 && open >= template.at_once as usize {
+            let message = format!("there are {open} leases of template `{}` already", template.name);
+            return refuse(Code::TooManyLeases, message);
+        }
+        if template.per_minute == 0 {
+            return Ok(());
+        }
+        let minute = Time(self.now().0.saturating_sub(Span::minutes(1).0));
+        let is_alike = |row: &Grant| row.lease.as_ref().is_some_and(|lease| lease.template == template.name);
+        let since = |begin: Time| {
+            let last = self.grants.range(GrantId::FIRST_LEASE..).rev();
+            last.take_while(|(_, row)| row.requested > begin).filter(|(_, row)| is_alike(row)).count()
+        };
+        let is_full = |count: usize| count >= template.per_minute as usize;
+        // Leases from before an unlock do not count.
+        if is_full(since(minute)) && is_full(since(minute.max(self.unlocked(identity)))) {
+            let message =
+                format!("template `{}` allows {} leases in a minute", template.name, template.per_minute);
+            return refuse(Code::LeaseBurst, message);
+        }
+        Ok(())
+    }
+
+    /// When the last hold on an identity was lifted.
+    fn unlocked(&self, identity: &IdentityName) -> Time {
+        if self.level() < Level::THIRD {
+            return Time(0);
+        }
+        let holds =
+            self.revocations.values().filter(|row| row.subject == Subject::Identity(identity.clone()));
+        holds.filter_map(|row| Some(row.lifted.as_ref()?.0)).max().unwrap_or_default()
+    }
+}

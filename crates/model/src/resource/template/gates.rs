@@ -1,0 +1,77 @@
+//! Templates that lend only through gates.
+
+use super::LeaseTemplate;
+use crate::{
+    State,
+    apply::{check, refuse},
+    caps,
+    name::{ConsumerName, GrantId},
+    process::{grant::GrantEnd, lease::Lease},
+    refusal::{Code, Refusal},
+};
+
+impl LeaseTemplate {
+    /// Refuses a lease that does not come the way that the template says: through one of its gates, or without any.
+    pub(crate) fn check_way(&self, state: &State, gate: Option<&ConsumerName>) -> Result<(), Refusal> {
+        if self.lends_through(gate) {
+            return gate.map_or(Ok(()), |gate| state.check_gate(gate));
+        }
+        let (name, ways) = (&self.name, self.ways());
+        let message = match gate {
+            Some(gate) => format!("template `{name}` does not name `{gate}` in `gates`"),
+            None => format!("template `{name}` lends only through {ways}: connect there with your own proof"),
+        };
+        refuse(Code::NotLeased, message)
+    }
+
+    /// Its gates, in words.
+    pub(super) fn ways(&self) -> String {
+        self.gates.iter().map(|gate| format!("gate `{gate}`")).collect::<Vec<_>>().join(" or ")
+    }
+
+    /// Refuses names that are no gates, and a second template by which an identity would get around them.
+    pub(super) fn check_gates(&self, state: &State) -> Result<(), Refusal> {
+        check::count("gates", self.gates.len(), caps::LIST)?;
+        self.gates.iter().try_for_each(|gate| state.check_gate(gate))?;
+        let rivals = state.templates.values().filter(|row| {
+            row.gates != self.gates
+                && row.name != self.name
+                && (&row.target, &row.role) == (&self.target, &self.role)
+        });
+        let mut shared =
+            rivals.filter_map(|row| Some((row, row.identities.intersection(&self.identities).next()?)));
+        shared.next().map_or(Ok(()), |(row, identity)| {
+            let message = format!(
+                "template `{}` lends `{}/{}` to `{identity}` already, with other `gates`: name the identity in one of them",
+                row.name, row.target, row.role
+            );
+            refuse(Code::TakenByAnother, message)
+        })
+    }
+
+    /// Who else gets to hold its passwords, compared with `old`.
+    pub(super) fn ways_grow_from(&self, old: &Self) -> Option<String> {
+        if old.gates.is_empty() {
+            return None;
+        }
+        if self.gates.is_empty() {
+            return Some("without a gate".to_owned());
+        }
+        (!self.gates.is_subset(&old.gates))
+            .then(|| format!("through {} instead of {}", self.ways(), old.ways()))
+    }
+
+    pub(super) fn end_leases_of_other_ways(&self, state: &mut State, actor: &str) {
+        let is_astray = |(id, lease): &(GrantId, &Lease)| {
+            !self.lends_through(state.gate_of(*id))
+                && self.identities.contains(&lease.identity)
+                && state.grants.get(id).is_some_and(|row| row.target == self.target && row.role == self.role)
+        };
+        let astray = state.open_leases().filter(is_astray).map(|(id, _)| id).collect();
+        state.end_leases(astray, &GrantEnd::Ended { by: actor.to_owned() });
+    }
+
+    fn lends_through(&self, gate: Option<&ConsumerName>) -> bool {
+        gate.map_or(self.gates.is_empty(), |gate| self.gates.contains(gate))
+    }
+}

@@ -1,0 +1,56 @@
+//! The calls of `GateService`.
+
+use api::MESSAGE_BYTES;
+
+use crate::{
+    Client, Error,
+    connection::Effect,
+    proto::{self as v1, gate_service_client::GateServiceClient},
+};
+
+impl Client {
+    /// Has the proof of a gate's caller checked, and gets a lease for its task if one is wanted.
+    ///
+    /// # Errors
+    /// [`Error`] says whether it was refused, never sent, or may have been carried out.
+    pub async fn admit(&self, request: v1::AdmitRequest) -> Result<v1::AdmitResponse, Error> {
+        let effect = if request.target.is_empty() { Effect::Idempotent } else { Effect::Once };
+        self.call(effect, request, |channel, request| async move {
+            GateServiceClient::new(channel).admit(request).await
+        })
+        .await
+    }
+
+    /// Extends a lease that was issued through this gate.
+    ///
+    /// # Errors
+    /// As [`Client::admit`].
+    pub async fn extend_gate_lease(&self, request: v1::ExtendRequest) -> Result<v1::ExtendResponse, Error> {
+        self.call(Effect::Idempotent, request, |channel, request| async move {
+            GateServiceClient::new(channel).extend(request).await
+        })
+        .await
+    }
+
+    /// Ends a lease that was issued through this gate.
+    ///
+    /// # Errors
+    /// As [`Client::admit`].
+    pub async fn leave(&self, request: v1::LeaveRequest) -> Result<v1::LeaveResponse, Error> {
+        self.call(Effect::Idempotent, request, |channel, request| async move {
+            GateServiceClient::new(channel).leave(request).await
+        })
+        .await
+    }
+
+    /// Asks which sessions of this gate have to end, and what the policies are.
+    ///
+    /// # Errors
+    /// As [`Client::admit`].
+    pub async fn review(&self, request: v1::ReviewRequest) -> Result<v1::ReviewResponse, Error> {
+        self.call(Effect::Read, request, |channel, request| async move {
+            GateServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES).review(request).await
+        })
+        .await
+    }
+}

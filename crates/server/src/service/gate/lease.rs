@@ -1,0 +1,49 @@
+//! The leases that a gate holds.
+
+use api::v1;
+use model::{
+    caps,
+    command::{EndLeases, RenewLease},
+    name::GrantId,
+    process::lease::Lease,
+    refusal::Code,
+    time::Span,
+};
+
+use super::own_gate;
+use crate::{
+    error::CallError,
+    service::{admin::lease::ready, call::Call},
+};
+
+pub(super) async fn extend(call: &Call, request: v1::ExtendRequest) -> Result<v1::ExtendResponse, CallError> {
+    let (id, lease) = own_lease(call, &request.lease).await?;
+    // Policies go on seeing the address of the gate's caller.
+    let call = call.in_place_of(call.caller.clone(), lease.issued_to);
+    call.propose(RenewLease { id, ttl: Span(0), from: String::new() }).await?;
+    Ok(v1::ExtendResponse { expires_ms: ready(&call, id).await?.expires.map_or(0, |at| at.0) })
+}
+
+pub(super) async fn leave(call: &Call, request: v1::LeaveRequest) -> Result<v1::LeaveResponse, CallError> {
+    let (id, _) = own_lease(call, &request.lease).await?;
+    // No text is worth a lease that lives on.
+    let mut reason = request.reason.replace(char::is_control, " ");
+    reason.truncate(reason.floor_char_boundary(caps::TEXT_BYTES));
+    if reason.trim().is_empty() {
+        "its session at the gate is over".clone_into(&mut reason);
+    }
+    let (task, step) = (String::new(), String::new());
+    call.propose(EndLeases { id: Some(id), task, step, identity: None, reason }).await?;
+    Ok(v1::LeaveResponse {})
+}
+
+/// Answers in the same way for a lease of somebody else and for one that does not exist.
+async fn own_lease(call: &Call, id: &str) -> Result<(GrantId, Lease), CallError> {
+    let state = call.current_state().await?;
+    let gate = own_gate(call, &state)?;
+    let id: GrantId = api::parse("lease", id)?;
+    call.note_object("lease", &id.to_string());
+    let row = state.grants().get(&id).filter(|_| state.gate_of(id) == Some(&gate));
+    let unknown = || CallError::refused(Code::UnknownLease, format!("gate `{gate}` has no lease {id}"));
+    Ok((id, row.and_then(|row| row.lease.clone()).ok_or_else(unknown)?))
+}

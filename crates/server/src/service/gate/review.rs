@@ -1,0 +1,152 @@
+//! Tells a gate which sessions have to end. It is asked several times a second, so it only looks rows up, and writes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::{FieldError, document::grant::end_reason, v1};
+use model::{
+    State, caps,
+    name::{ConsumerName, GrantId, IdentityName},
+    process::grant::GrantEnd,
+    resource::credential::Credential,
+    time::Time,
+};
+
+use super::own_gate;
+use crate::{
+    error::CallError,
+    service::{call::Call, pace::Pace, policy_evaluator},
+};
+
+const UNKNOWN: &str = "the session is no longer on record at the cluster";
+
+struct Review<'a> {
+    state: &'a State,
+    gate: &'a ConsumerName,
+    now: Time,
+    /// The identities of the credentials that the gate uses and may read.
+    of_credentials: BTreeSet<IdentityName>,
+}
+
+pub(super) async fn review(call: &Call, request: v1::ReviewRequest) -> Result<v1::ReviewResponse, CallError> {
+    let state = call.current_state().await?;
+    let gate = own_gate(call, &state)?;
+    check_count("sessions", request.sessions.len(), caps::GATE_SESSIONS)?;
+    check_count("credentials", request.credentials.len(), caps::LIST)?;
+    let credentials: Vec<&Credential> =
+        request.credentials.iter().filter_map(|name| covered(&state, &gate, name)).collect();
+    let of_credentials = credentials.iter().map(|row| row.identity.clone()).collect();
+    let review = Review { state: &state, gate: &gate, now: call.now().max(state.now()), of_credentials };
+    let (mut identities, mut ended) = (review.of_credentials.clone(), BTreeMap::new());
+    let mut pace = Pace::new();
+    for session in &request.sessions {
+        match review.check(session) {
+            Ok(identity) => drop(identities.insert(identity)),
+            Err(why) => drop(ended.insert(session.id, why)),
+        }
+        pace.part_done().await;
+    }
+    // A digest of the texts, because a counter could repeat itself after a restore.
+    let policy_version = state.policies().digest().to_string();
+    let mut policies = BTreeMap::new();
+    if policy_version != request.policy_version {
+        policies.extend(state.policies().values().map(|row| (row.name.to_string(), row.text.clone())));
+    }
+    Ok(v1::ReviewResponse {
+        gate: gate.to_string(),
+        policy_version,
+        policies,
+        identities: identities.iter().map(|name| gate_identity(&state, name)).collect(),
+        credentials: credentials.iter().map(|row| gate_credential(&state, row)).collect(),
+        ended,
+        now_ms: review.now.0,
+    })
+}
+
+fn check_count(field: &str, count: usize, most: usize) -> Result<(), FieldError> {
+    if count > most {
+        Err(FieldError::new(field, format!("holds {count}, more than {most}")))
+    } else {
+        Ok(())
+    }
+}
+
+fn covered<'a>(state: &'a State, gate: &ConsumerName, name: &str) -> Option<&'a Credential> {
+    let row = state.credentials().get(&name.parse().ok()?).filter(|row| row.access_for.is_none())?;
+    state.consumers().get(gate)?.subscription.covers_credential(&row.name, &row.target).then_some(row)
+}
+
+impl Review<'_> {
+    /// The identity of a session that goes on; otherwise why it ends. The gate's word counts only where the state bears it out.
+    fn check(&self, session: &v1::GateSession) -> Result<IdentityName, String> {
+        let identity: IdentityName = session.identity.parse().map_err(|_| UNKNOWN)?;
+        if session.admitted_ms == 0 {
+            self.check_fixed_password(&identity)?;
+        } else if session.lease.is_empty() {
+            let key = (identity.clone(), session.task.clone(), self.gate.clone());
+            self.state.end_of_caller(&key, Time(session.admitted_ms), self.now).map_or(Ok(()), Err)?;
+        } else {
+            self.check_lease(&identity, session.lease.parse().map_err(|_| UNKNOWN)?)?;
+        }
+        self.check_proof(&identity, session)?;
+        Ok(identity)
+    }
+
+    fn check_fixed_password(&self, identity: &IdentityName) -> Result<(), String> {
+        if !self.of_credentials.contains(identity) {
+            return Err(format!("gate `{}` has no credential of identity `{identity}` any more", self.gate));
+        }
+        if self.state.is_locked(identity) { Err(locked(identity)) } else { Ok(()) }
+    }
+
+    fn check_lease(&self, identity: &IdentityName, id: GrantId) -> Result<(), String> {
+        let row = self.state.grants().get(&id).filter(|_| self.state.gate_of(id) == Some(self.gate));
+        let row = row.filter(|row| row.lease.as_ref().is_some_and(|lease| lease.identity == *identity));
+        let row = row.ok_or(UNKNOWN)?;
+        match &row.ended {
+            Some((GrantEnd::Revoked, _)) if self.state.is_locked(identity) => Err(locked(identity)),
+            Some((end, _)) => Err(format!("{id} is over: {}", end_reason(end))),
+            None if row.expires.is_some_and(|end| self.now < end) => Ok(()),
+            None => Err(format!("{id} is over: {}", end_reason(&GrantEnd::Expired))),
+        }
+    }
+
+    fn check_proof(&self, identity: &IdentityName, session: &v1::GateSession) -> Result<(), String> {
+        if !session.token.is_empty() {
+            let token = session.token.parse().ok().and_then(|name| self.state.tokens().get(&name));
+            if !token.is_some_and(|row| row.identity.as_ref() == Some(identity) && row.is_live(self.now)) {
+                return Err("the token has expired or was revoked".to_owned());
+            }
+        }
+        if !session.certificate.is_empty() {
+            let row =
+                session.certificate.parse().ok().and_then(|serial| self.state.certificates().get(&serial));
+            if let Some(row) = row.filter(|row| row.revoked.is_some()) {
+                return Err(format!("certificate {} was revoked", row.serial));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn locked(identity: &IdentityName) -> String {
+    format!("identity `{identity}` is locked")
+}
+
+pub(super) fn gate_identity(state: &State, name: &IdentityName) -> v1::GateIdentity {
+    let attributes = policy_evaluator::identity(state, name).attributes.into_iter();
+    v1::GateIdentity {
+        name: name.to_string(),
+        attributes: attributes.filter_map(|(name, value)| Some((name, value.as_str()?.to_owned()))).collect(),
+        locked: state.is_locked(name),
+    }
+}
+
+fn gate_credential(state: &State, row: &Credential) -> v1::GateCredential {
+    v1::GateCredential {
+        name: row.name.to_string(),
+        identity: row.identity.to_string(),
+        target: row.target.to_string(),
+        provider: state.targets().get(&row.target).map(|target| target.provider.clone()).unwrap_or_default(),
+        strategy: row.strategy.as_str().to_owned(),
+    }
+}

@@ -1,0 +1,256 @@
+use model::{
+    command::{DeclareTask, LockIdentity, RevokeToken},
+    feed::silence::Silence,
+    finding::Kind,
+    process::task::{TaskLogin, TaskStep},
+    time::Span,
+};
+
+use super::*;
+
+#[tokio::test]
+async fn each_kind_of_proof_gets_a_lease_whose_origin_names_the_gate() {
+    let scene = Scene::start();
+    let certificate = v1::AdmitRequest { certificates: vec![scene.certificate()], ..with_lease("") };
+    for (request, identity, proof, origin) in [
+        (
+            with_lease(&scene.jwt("7")),
+            "agent",
+            "exchanged",
+            "workload proof: agent of https://issuer.example",
+        ),
+        (certificate, "robot", "exchanged", "workload proof: certificate "),
+        (with_lease(&scene.token), "job", "token", "token job"),
+    ] {
+        let admitted = scene.admit(request).await.unwrap();
+        let session = admitted.session.unwrap();
+        assert_eq!((session.identity.as_str(), admitted.proof.as_str()), (identity, proof));
+        assert_eq!((admitted.password.as_str(), admitted.provider.as_str()), ("lent", "postgres"));
+        assert_eq!(admitted.identity.unwrap().attributes["owner"], "team-orders");
+        assert_eq!(session.token, if identity == "job" { "job" } else { "" });
+        assert_eq!(session.certificate.is_empty(), identity != "robot");
+        assert_eq!(admitted.proof_expires_ms > admitted.expires_ms, identity != "job");
+        let (state, id) = (scene.state(), session.lease.parse().unwrap());
+        let found = state.origin_of(id).unwrap();
+        assert!(found.proof.starts_with(origin) && found.proof.ends_with("through gate gate-1"), "{found:?}");
+        assert_eq!((found.by.as_str(), found.claims.contains_key("run_id")), (identity, identity == "agent"));
+        assert_eq!(state.grants().get(&id).unwrap().lease.as_ref().unwrap().issued_to, "10.1.2.3");
+    }
+}
+
+#[tokio::test]
+async fn a_caller_without_a_lease_is_audited_and_gets_no_login() {
+    let scene = Scene::start();
+    let admitted = scene.admit(without_lease(&scene.jwt("7"))).await.unwrap();
+    assert!(admitted.password.is_empty() && scene.state().grants().is_empty());
+    let record = scene.state().audit().values().next_back().unwrap();
+    assert_eq!((record.action.as_str(), record.object.as_str()), ("gate.admit", "identity/agent"));
+    assert_eq!(record.detail, "listener orders for task nightly from 10.1.2.3, through gate gate-1");
+    scene.apply(LockIdentity { name: "agent".parse().unwrap(), reason: "odd".into() });
+    for request in [without_lease(&scene.jwt("7")), with_lease(&scene.jwt("7"))] {
+        assert_refused(scene.admit(request).await, "identity_locked", "`agent`");
+    }
+}
+
+#[tokio::test]
+async fn only_a_good_proof_of_an_identity_that_the_listener_takes_counts() {
+    let scene = Scene::start();
+    let chain = |certificates| v1::AdmitRequest { certificates, ..with_lease("") };
+    let only_job = |request| v1::AdmitRequest { identities: vec!["job".into()], ..request };
+    let revoked = scene.issue("robot", Role::Workload);
+    scene.apply(RevokeToken { name: "robot".parse().unwrap(), reason: "lost".into() });
+    let unknown = BearerToken::generate("job".parse().unwrap()).to_text();
+    for (request, says) in [
+        (with_lease(&Scene::start().jwt("7")), "signature"),
+        (with_lease("hunter2"), "not a JWT"),
+        (with_lease(unknown.expose_secret()), "not valid"),
+        (with_lease(&revoked), "was revoked"),
+        (with_lease(&scene.issue("boss", Role::Admin)), "role `workload`"),
+        (without_lease(&scene.issue("orders", Role::Workload)), "does not take identity `orders`"),
+        (only_job(with_lease(&scene.jwt("7"))), "no identity of this listener"),
+        (only_job(chain(vec![scene.certificate()])), "no identity of this listener"),
+        (chain(vec![scene.certificate_under(&workers::RootKey::generate())]), "from its authority"),
+        (chain(vec![b"no certificate".to_vec()]), "refused"),
+        (chain(vec![scene.certificate(); 9]), "more than"),
+        (with_lease(&"a".repeat(70_000)), "more than"),
+        (with_lease(""), "either"),
+        (v1::AdmitRequest { token: scene.token.clone(), ..chain(vec![scene.certificate()]) }, "either"),
+    ] {
+        assert_refused(scene.admit(request).await, "invalid_proof", says);
+    }
+    let good = || without_lease(&scene.token);
+    for (request, field) in [
+        (v1::AdmitRequest { identities: Vec::new(), ..good() }, "identities"),
+        (v1::AdmitRequest { task: "t".repeat(129), ..good() }, "task"),
+        (v1::AdmitRequest { task: "a\nb".into(), ..good() }, "task"),
+        (v1::AdmitRequest { address: "here".into(), ..good() }, "address"),
+        (v1::AdmitRequest { target: "db".into(), ..good() }, "role"),
+    ] {
+        assert_refused(scene.admit(request).await, "invalid_request", field);
+    }
+    assert!(scene.state().grants().is_empty());
+}
+
+#[tokio::test]
+async fn a_certificate_opens_nothing_that_the_gate_is_not_trusted_with() {
+    let scene = Scene::start();
+    scene.apply(template(&["agent", "job"]));
+    let tokens = scene.state().tokens().len();
+    let request = v1::AdmitRequest { certificates: vec![scene.certificate()], ..with_lease("") };
+    assert_refused(scene.admit(request.clone()).await, "invalid_proof", "no identity of this listener");
+    let named = v1::AdmitRequest { identities: vec!["robot".into()], ..request.clone() };
+    assert_refused(scene.admit(named).await, "not_leased", "to an identity of this listener");
+    scene.apply(template(&["robot"]));
+    assert_refused(scene.admit_at("gate-2", request.clone()).await, "not_leased", "`gates: [gate-2]`");
+    assert_refused(scene.admit_at("plain", request.clone()).await, "permission_denied", "`gate: true`");
+    assert_refused(scene.admit_at("admin", request).await, "permission_denied", "gate.run");
+    assert!(scene.state().tokens().len() == tokens && scene.state().grants().is_empty());
+}
+
+#[tokio::test]
+async fn policies_see_the_gate_and_the_caller_at_issue_and_renewal() {
+    let scene = Scene::start();
+    scene.policy(
+        r#"forbid (principal, action, resource) unless {
+            context.gate == "gate-1" && context.address.isInRange(ip("10.0.0.0/8"))
+                && context.proof == "exchanged" && context.by == "agent"
+        };"#,
+    );
+    let elsewhere = v1::AdmitRequest { address: "192.0.2.7".into(), ..with_lease(&scene.jwt("1")) };
+    assert_refused(scene.admit(elsewhere).await, "denied_by_policy", "guard");
+    assert_refused(scene.admit(with_lease(&scene.token)).await, "denied_by_policy", "guard");
+    let admitted = scene.admit(with_lease(&scene.jwt("2"))).await.unwrap();
+    let lease = admitted.session.unwrap().lease;
+    let extend = async |gate| {
+        answer(scene.service().extend(scene.request(gate, v1::ExtendRequest { lease: lease.clone() })).await)
+    };
+    scene.node.cluster.advance(Span::minutes(5));
+    assert_refused(extend("gate-2").await, "unknown_lease", "gate-2");
+    assert!(extend("gate-1").await.unwrap().expires_ms >= admitted.expires_ms + 300_000);
+    let state = scene.state();
+    let row = state.grants().get(&lease.parse().unwrap()).unwrap();
+    assert_eq!(scene.node.context.judge.allows(&state, row, state.now()), Ok(()));
+    scene.policy("forbid (principal, action, resource);");
+    assert_refused(extend("gate-1").await, "denied_by_policy", "guard");
+}
+
+#[tokio::test]
+async fn only_its_gate_leaves_a_lease() {
+    let scene = Scene::start();
+    let session = scene.session(with_lease(&scene.token)).await;
+    let leave = async |gate, reason: &str| {
+        let request = v1::LeaveRequest { lease: session.lease.clone(), reason: reason.into() };
+        answer(scene.service().leave(scene.request(gate, request)).await)
+    };
+    assert_refused(leave("gate-2", "mine").await, "unknown_lease", "gate-2");
+    assert_eq!(scene.end_of(&session).await, None);
+    for reason in ["\0é".repeat(1_000), String::new()] {
+        leave("gate-1", &reason).await.unwrap();
+    }
+    assert!(scene.end_of(&session).await.unwrap().contains("ended by gate-1"));
+}
+
+#[tokio::test]
+async fn a_declared_step_with_a_gated_login_works_and_shows_no_password() {
+    let scene = Scene::start();
+    scene.apply(PutIdentity { declared_tasks: Some(Box::default()), ..scene.identity("agent") });
+    assert_refused(scene.admit(with_lease(&scene.jwt("7"))).await, "outside_task", "nobody has declared");
+    let login = TaskLogin { target: "db".parse().unwrap(), role: "readers".into() };
+    let steps =
+        ["first", "second"].map(|name| TaskStep { name: name.into(), logins: [login.clone()].into() });
+    let declared = DeclareTask {
+        name: "nightly".parse().unwrap(),
+        identity: "agent".parse().unwrap(),
+        steps: steps.into(),
+        on_behalf_of: "ann".into(),
+        ttl: Span(0),
+        claims: [("run_id".into(), "7".into())].into(),
+    };
+    scene.apply(declared.clone());
+    for request in [with_lease(&scene.jwt("8")), without_lease(&scene.jwt("8"))] {
+        assert_refused(scene.admit(request).await, "outside_task", "bound to `run_id`");
+    }
+    let first = scene.admit(with_lease(&scene.jwt("7"))).await.unwrap();
+    assert_eq!((first.step.as_str(), first.on_behalf_of.as_str()), ("first", "ann"));
+
+    scene.end_task("nightly").await.unwrap();
+    scene.apply(DeclareTask { claims: [].into(), ..declared });
+    let first = scene.session(with_lease(&scene.jwt("7"))).await;
+    let direct = v1::IssueLeaseRequest {
+        identity: "agent".into(),
+        target: "db".into(),
+        role: "readers".into(),
+        task: "nightly".into(),
+        step: "second".into(),
+        ..Default::default()
+    };
+    let refused = answer(scene.node.admin().issue_lease(scene.node.request("admin", direct)).await);
+    assert_refused(refused, "not_leased", "only through gate `gate-1`");
+    assert_eq!(scene.end_of(&first).await, None, "the refused request has entered no step");
+    let enter = v1::EnterStepRequest { task: "nightly".into(), step: "second".into() };
+    let entered = answer(scene.node.admin().enter_step(scene.node.request("admin", enter)).await).unwrap();
+    assert!(entered.logins.is_empty() && scene.end_of(&first).await.is_some());
+    assert_eq!(scene.admit(with_lease(&scene.jwt("7"))).await.unwrap().step, "second");
+}
+
+#[tokio::test]
+async fn the_rules_of_misuse_hold_at_a_gate() {
+    let scene = Scene::start();
+    let from = |address: &str| v1::AdmitRequest { address: address.into(), ..without_lease(&scene.jwt("7")) };
+    let is_reused = || scene.state().findings().values().any(|row| row.kind == Kind::CredentialReused);
+    for same_machine in ["127.0.0.1", "::ffff:127.0.0.1", "192.0.2.1"] {
+        scene.admit(from(same_machine)).await.unwrap();
+    }
+    assert!(!is_reused());
+    scene.admit(from("10.9.9.9")).await.unwrap();
+    assert!(is_reused());
+
+    scene.apply(PutLeaseTemplate { per_minute: 1, ..template(&["job"]) });
+    let session = scene.session(with_lease(&scene.token)).await;
+    assert_refused(scene.admit(with_lease(&scene.token)).await, "lease_burst", "in a minute");
+    assert!(scene.end_of(&session).await.unwrap().contains("is locked"));
+}
+
+#[tokio::test]
+async fn a_suspended_gate_gets_no_lease() {
+    let scene = Scene::start();
+    let row = api::document::consumer::to_wire(
+        &scene.state(),
+        scene.state().consumers().get(&"gate-1".parse().unwrap()).unwrap(),
+        scene.state().now(),
+    );
+    let minute = Span::minutes(1);
+    let silence = Silence { revoked_within: minute, suspend_after: minute, ..Silence::default() };
+    scene.apply(PutConsumer { silence, required: true, ..PutConsumer::try_from(row).unwrap() });
+    scene.apply(LockIdentity { name: "orders".parse().unwrap(), reason: "odd".into() });
+    scene.node.cluster.advance(Span::hours(1));
+    scene.apply(model::command::Tick {});
+    assert_refused(scene.admit(with_lease(&scene.token)).await, "consumer_suspended", "no lease");
+}
+
+#[tokio::test]
+async fn only_an_admin_makes_a_gate_and_a_template_names_nothing_else() {
+    let scene = Scene::start();
+    let apply = async |by, resources| {
+        let request = scene.node.request(by, v1::ApplyRequest { resources, ..Default::default() });
+        answer(scene.node.admin().apply(request).await).map(drop)
+    };
+    let gate = |name: &str, owner: &str| {
+        v1::Resource::from(v1::Consumer {
+            name: name.into(),
+            owner: owner.into(),
+            gate: true,
+            ..Default::default()
+        })
+    };
+    let through = |gate: &str| {
+        v1::Resource::from(v1::LeaseTemplate { gates: vec![gate.into()], ..(&template(&["job"])).into() })
+    };
+    for name in ["gate-3", "plain"] {
+        assert_refused(apply("operator", vec![gate(name, "ops")]).await, "permission_denied", "an admin");
+    }
+    assert_refused(apply("admin", vec![through("plain")]).await, "invalid_request", "is no gate");
+    assert_refused(apply("admin", vec![through("gate-3")]).await, "unknown_consumer", "gate-3");
+    apply("admin", vec![through("gate-3"), gate("gate-3", "ops")]).await.unwrap();
+    apply("operator", vec![gate("gate-3", "platform")]).await.unwrap();
+}
