@@ -1,0 +1,392 @@
+//! One request of a caller: judged, passed on, cut if need be, and put on record.
+
+use std::{
+    future::pending,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use rmcp::model::{ErrorCode, RequestId};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{sleep, timeout},
+};
+
+use super::{
+    conversation::Conversation,
+    listing::{self, Changes},
+    message::{
+        self, ACKNOWLEDGED, CALL_TOOL, INITIALIZE, Invocation, LIST_TOOLS, LISTEN, Message, PROGRESS,
+        PROGRESS_TOKEN, SUBSCRIBE, SUBSCRIPTION,
+    },
+    permissions,
+    subject::{self, MAX_SUBSCRIPTIONS, Subject},
+    upstream::{Exchange, Interruption},
+};
+use crate::{
+    Cause, Refusal, judge, postgres,
+    record::{self, Outcome},
+    session::Session,
+};
+
+/// Rules may depend on the time.
+const JUDGE_AGAIN: Duration = Duration::from_secs(1);
+/// For a caller to take the answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const MAX_STATEMENTS: usize = 100;
+const MAX_RECORD_CHARACTERS: usize = 4096;
+
+struct Call<'a> {
+    conversation: &'a Conversation,
+    id: RequestId,
+    request: Invocation,
+    caller: mpsc::Sender<Message>,
+    began: Instant,
+    exchange: Option<Exchange>,
+    /// Without literals.
+    statements: Vec<Arc<str>>,
+    bytes: u64,
+    approved_by: Option<String>,
+}
+
+/// Why the server's answer does not reach the caller.
+enum Stop {
+    /// The server has not got the request.
+    Refused(Refusal),
+    Failed(Refusal),
+    Cut(Refusal),
+    Cancelled(Option<Value>),
+}
+
+pub async fn run(
+    conversation: &Conversation,
+    id: RequestId,
+    request: Invocation,
+    caller: mpsc::Sender<Message>,
+    cancelled: oneshot::Receiver<Option<Value>>,
+) {
+    let (is_stateless, listens) = (request.stateless_version().is_some(), request.method == LISTEN);
+    let limit = conversation.server.settings.timeout;
+    let mut call = Call {
+        conversation,
+        id,
+        request,
+        caller: caller.clone(),
+        began: Instant::now(),
+        exchange: None,
+        statements: Vec::new(),
+        bytes: 0,
+        approved_by: None,
+    };
+    let result = tokio::select! {
+        biased;
+        why = conversation.session.ended() => Err(Stop::Cut(why)),
+        result = call.carry_out() => result,
+        why = conversation.router.ended() => Err(Stop::Cut(why)),
+        Ok(reason) = cancelled => Err(Stop::Cancelled(reason)),
+        // In a session, a lost connection cancels nothing.
+        () = caller.closed(), if is_stateless => Err(Stop::Cancelled(None)),
+        () = sleep(limit), if !listens => {
+            let message = format!("the server has not answered within {} s", limit.as_secs_f32());
+            Err(Stop::Cut(Refusal::new(Cause::Limit, message, "ask for less, or have the gate's `timeout` raised")))
+        }
+    };
+    if let Some(answer) = call.conclude(result)
+        && caller.send_timeout(answer, ANSWER_WITHIN).await.is_err()
+    {
+        tracing::debug!("a caller has not taken its answer");
+    }
+}
+
+/// For a message that is refused or passed on at once.
+pub fn record(conversation: &Conversation, message: &Invocation, verdict: Result<(), &Refusal>) {
+    let outcome = verdict.map_or_else(|why| Outcome::Refused(why.message.clone()), |()| Outcome::Done);
+    conversation.session.record(describe(conversation, message, &[], outcome));
+}
+
+impl Call<'_> {
+    async fn carry_out(&mut self) -> Result<Message, Stop> {
+        let conversation = self.conversation;
+        if self.request.method == CALL_TOOL && self.request.text("name") == Some(permissions::NAME) {
+            let told = permissions::tell(conversation, &self.request).await.map_err(Stop::Refused)?;
+            return Ok(Message::response(self.request.tool_result(told.to_string(), false), self.id.clone()));
+        }
+        let subjects = self.admit().await.map_err(Stop::Refused)?;
+        let is_approved = self.approved_by.is_some();
+        // The handshake and lists work at any limit of bytes, or a caller could not even learn of it.
+        let counts = !subjects.is_empty();
+        tokio::select! {
+            biased;
+            why = forbidden(&conversation.session, &subjects, is_approved) => Err(Stop::Cut(why)),
+            answer = self.relay(counts) => answer,
+        }
+    }
+
+    async fn admit(&mut self) -> Result<Vec<Subject>, Refusal> {
+        let conversation = self.conversation;
+        let session = &conversation.session;
+        session.count_request()?;
+        let mut subjects = Subject::of(&self.request)?;
+        match (self.request.method.as_str(), subjects.first_mut()) {
+            (INITIALIZE, _) if conversation.router.version.get().is_some() => {
+                return Err(Refusal::new(Cause::Malformed, "the session is initialized already", ""));
+            }
+            (SUBSCRIBE, _) if !conversation.upstream.may_subscribe() => {
+                let message = format!("the session has {MAX_SUBSCRIPTIONS} subscriptions");
+                return Err(Refusal::new(Cause::Limit, message, "end one of them"));
+            }
+            (CALL_TOOL, Some(subject)) => self.read_sql(subject).await?,
+            _ => {}
+        }
+        let mut unapproved = None;
+        for subject in &subjects {
+            match session.judge(&subject.request()) {
+                Err(why) if why.cause == Cause::NeedsApproval => unapproved = unapproved.or(Some(subject)),
+                verdict => verdict?,
+            }
+        }
+        // A server is not made to work for an answer that cannot pass.
+        if !subjects.is_empty() && session.left().bytes == Some(0) {
+            session.spend(0, 1)?;
+        }
+        if let Some(subject) = unapproved {
+            let digest = continuation(&self.request, self.request.param("requestState"));
+            self.approved_by = Some(match conversation.take_continuation(&digest) {
+                Some(approved_by) => approved_by,
+                None => judge::approval::ask(session, &subject.request(), &whole(&self.request, &[])).await?,
+            });
+        }
+        Ok(subjects)
+    }
+
+    async fn read_sql(&mut self, subject: &mut Subject) -> Result<(), Refusal> {
+        let Conversation { server, session, .. } = self.conversation;
+        let Some(path) = server.settings.sql.get(&subject.name) else { return Ok(()) };
+        let texts = subject::sql_texts(&self.request, path)?;
+        if texts.len() > MAX_STATEMENTS {
+            let message = format!("a call has up to {MAX_STATEMENTS} texts of SQL");
+            return Err(Refusal::new(Cause::Malformed, message, "send fewer at a time"));
+        }
+        for text in texts {
+            let load = || async {
+                let login = session.login().await?.expect("`sql` is refused without a login");
+                postgres::catalog(&server.settings.postgres, &login, None).await
+            };
+            let statement = match server.sql.known(text) {
+                Some(statement) => statement,
+                None => server.sql.read(text, load).await?,
+            };
+            self.statements.push(Arc::clone(&statement.text));
+            subject.sql.push(statement);
+        }
+        Ok(())
+    }
+
+    async fn relay(&mut self, counts: bool) -> Result<Message, Stop> {
+        let conversation = self.conversation;
+        let (mut changes, mut is_acknowledged) = (Changes::new(&conversation.session), false);
+        loop {
+            if self.exchange.is_none() {
+                self.exchange =
+                    Some(conversation.upstream.call(self.request.clone()).await.map_err(Stop::Failed)?);
+            }
+            let exchange = self.exchange.as_mut().expect("it was just made");
+            let next = tokio::select! {
+                next = exchange.next() => Some(next),
+                () = changes.next(), if is_acknowledged => None,
+            };
+            let mut message = match next {
+                Some(Ok(message)) => message,
+                Some(Err(Interruption::Failed(why))) if why.cause == Cause::Ended => {
+                    return Err(Stop::Cut(why));
+                }
+                Some(Err(Interruption::Failed(why))) => return Err(Stop::Failed(why)),
+                Some(Err(Interruption::Replaced)) => {
+                    self.exchange = None;
+                    continue;
+                }
+                None => {
+                    self.announce_changes().await;
+                    continue;
+                }
+            };
+            if let Message::Notification(told) = &mut message
+                && told.notification.method == ACKNOWLEDGED
+            {
+                listing::acknowledge(&self.request, &mut told.notification);
+                // A server with a newer login says so again.
+                if std::mem::replace(&mut is_acknowledged, true) {
+                    continue;
+                }
+            }
+            let message = self.for_caller(message);
+            if counts || !message::is_answer(&message) {
+                let Some(bytes) = conversation.release(&message).map_err(Stop::Cut)? else { continue };
+                self.bytes += bytes;
+            }
+            if message::is_answer(&message) {
+                return Ok(message);
+            }
+            // Whether the caller is still there is up to `run`.
+            drop(self.caller.send(message).await);
+        }
+    }
+
+    async fn announce_changes(&mut self) {
+        let (id, lists) =
+            (self.id.clone().into_json_value(), listing::wanted(&self.request).collect::<Vec<_>>());
+        for list in lists {
+            drop(self.caller.send(Message::notification(listing::changed(list, Some(&id)))).await);
+        }
+    }
+
+    /// Puts the caller's id and token back in, and leaves out of lists what it may not use.
+    fn for_caller(&self, message: Message) -> Message {
+        let id = self.id.clone();
+        let mut result = match message {
+            Message::Response(response) => response.result,
+            Message::Error(error)
+                if self.request.method == LIST_TOOLS && error.error.code == ErrorCode::METHOD_NOT_FOUND =>
+            {
+                listing::no_tools(&self.request)
+            }
+            Message::Error(error) => return Message::error(error.error, Some(id)),
+            Message::Request(_) => return message,
+            Message::Notification(told) => {
+                let mut told = told.notification;
+                if let Some(subscription) = told.meta_mut(SUBSCRIPTION) {
+                    *subscription = id.into_json_value();
+                }
+                if told.method == PROGRESS
+                    && let (Some(token), Some(own)) =
+                        (told.param_mut(PROGRESS_TOKEN), self.request.meta(PROGRESS_TOKEN))
+                {
+                    token.clone_from(own);
+                }
+                return Message::notification(told);
+            }
+        };
+        if let Some(subscription) = result.get_mut("_meta").and_then(|meta| meta.get_mut(SUBSCRIPTION)) {
+            *subscription = id.clone().into_json_value();
+        }
+        self.conversation.upstream.remember(&self.request);
+        listing::adapt(self.conversation, &self.request, &mut result);
+        Message::response(result, id)
+    }
+
+    /// Records the call, cancels it at the server if that has not answered, and gives what the caller is told.
+    fn conclude(mut self, result: Result<Message, Stop>) -> Option<Message> {
+        let refused = |why: &Refusal| Some(self.request.refused(self.id.clone(), why));
+        let (outcome, answer) = match result {
+            Ok(answer) => (self.outcome_of(&answer), Some(answer)),
+            Err(Stop::Refused(why)) => (Outcome::Refused(why.message.clone()), refused(&why)),
+            Err(Stop::Failed(why)) => (Outcome::Failed(why.message.clone()), refused(&why)),
+            Err(Stop::Cut(mut why)) => {
+                let outcome = Outcome::Cut(why.message.clone());
+                if self.exchange.is_some() && self.request.method == CALL_TOOL {
+                    why.message.insert_str(0, "the call was cut, and the server may have carried it out: ");
+                }
+                (outcome, refused(&why))
+            }
+            Err(Stop::Cancelled(reason)) => {
+                if let Some(exchange) = &mut self.exchange {
+                    exchange.reason = reason;
+                }
+                // That is how listening ends.
+                let listens = self.request.method == LISTEN;
+                (
+                    if listens { Outcome::Done } else { Outcome::Cut("the caller has cancelled it".into()) },
+                    None,
+                )
+            }
+        };
+        let described = describe(self.conversation, &self.request, &self.statements, outcome);
+        let call = record::Call {
+            began: self.began,
+            bytes: self.bytes,
+            approved_by: self.approved_by.take(),
+            ..described
+        };
+        self.conversation.session.record(call);
+        answer
+    }
+
+    fn outcome_of(&self, answer: &Message) -> Outcome {
+        match (answer, &self.approved_by) {
+            (Message::Error(error), _) => Outcome::Failed(format!("error {}", error.error.code.0)),
+            (Message::Response(response), _) if response.result["isError"] == true => {
+                Outcome::Failed("the tool has failed".into())
+            }
+            (Message::Response(response), Some(approved_by))
+                if response.result["resultType"] == "input_required" =>
+            {
+                let digest = continuation(&self.request, response.result.get("requestState"));
+                self.conversation.expect_continuation(digest, approved_by.clone());
+                Outcome::Done
+            }
+            _ => Outcome::Done,
+        }
+    }
+}
+
+/// Returns when the rules no longer allow a call that is open.
+async fn forbidden(session: &Session, subjects: &[Subject], is_approved: bool) -> Refusal {
+    let mut rules = session.rules();
+    // From here on, so that no change is missed since the call was judged.
+    rules.mark_changed();
+    while !subjects.is_empty() && !matches!(timeout(JUDGE_AGAIN, rules.changed()).await, Ok(Err(_))) {
+        let mut refusals = subjects.iter().filter_map(|subject| session.judge(&subject.request()).err());
+        if let Some(why) = refusals.find(|why| !(is_approved && why.cause == Cause::NeedsApproval)) {
+            return why;
+        }
+    }
+    pending().await
+}
+
+/// What a person approves: all but `_meta`, which differs from one attempt to the next.
+fn whole(request: &Invocation, without: &[&str]) -> Value {
+    let mut params = request.params.clone().unwrap_or_default();
+    params.retain(|key, _| key != "_meta" && !without.contains(&key.as_str()));
+    json!({"method": request.method, "params": params})
+}
+
+/// A server that needs input has the call sent again, with that input and its state. That is the same call.
+fn continuation(request: &Invocation, state: Option<&Value>) -> Vec<u8> {
+    let mut call = json!([whole(request, &["inputResponses", "requestState"]), state]);
+    call.sort_all_objects();
+    Sha256::digest(call.to_string()).to_vec()
+}
+
+fn describe(
+    conversation: &Conversation,
+    request: &Invocation,
+    statements: &[Arc<str>],
+    outcome: Outcome,
+) -> record::Call {
+    let mut what = request.method.clone();
+    let reference =
+        request.param("ref").and_then(|named| named.get("name").or_else(|| named.get("uri"))?.as_str());
+    if let Some(name) = request.text("name").or_else(|| request.text("uri")).or(reference) {
+        what = format!("{what} {}", name.split(['?', '#']).next().unwrap_or_default());
+    }
+    if let Some(Value::Object(arguments)) = request.param("arguments") {
+        what = format!("{what}({})", arguments.keys().map(String::as_str).collect::<Vec<_>>().join(", "));
+    }
+    if !statements.is_empty() {
+        what = format!("{what}: {}", statements.join("; "));
+    }
+    let short = |text: String| text.chars().take(MAX_RECORD_CHARACTERS).collect::<String>();
+    let has_literals = conversation.server.entrance.listener().literals && request.params.is_some();
+    record::Call {
+        began: Instant::now(),
+        protocol: "mcp",
+        what: short(what).into(),
+        literals: has_literals.then(|| short(whole(request, &[])["params"].to_string())),
+        outcome,
+        rows: 0,
+        bytes: 0,
+        approved_by: None,
+    }
+}

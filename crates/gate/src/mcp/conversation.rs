@@ -1,0 +1,305 @@
+//! One session of MCP; or, in the versions without sessions, all requests of one caller.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::FutureExt as _;
+use rmcp::model::RequestId;
+use serde_json::Value;
+use tokio::{
+    sync::{OwnedMutexGuard, mpsc, oneshot, watch},
+    task::JoinHandle,
+    time::{Instant, timeout},
+};
+
+use super::{
+    Server, call,
+    listing::{Changes, changed},
+    message::{
+        self, CANCELLED, INITIALIZED, Invocation, LISTEN, Message, PROGRESS, RESOURCE_UPDATED, ROOTS_CHANGED,
+        SUBSCRIBE,
+    },
+    router::Router,
+    subject::Subject,
+    upstream::Upstream,
+};
+use crate::{Cause, Refusal, session::Session};
+
+const MAX_OPEN_CALLS: usize = 64;
+/// Of the server's requests that the caller has not answered, and of approved calls that wait for input.
+const REMEMBERED: usize = 64;
+/// For open calls, when the gate stops or a caller on stdio has said all.
+const FINISH_WITHIN: Duration = Duration::from_secs(8);
+
+pub struct Conversation {
+    pub server: Arc<Server>,
+    pub session: Session,
+    pub router: Arc<Router>,
+    pub upstream: Upstream,
+    unsolicited: Arc<tokio::sync::Mutex<mpsc::Receiver<Message>>>,
+    open: watch::Sender<Open>,
+    questions: Mutex<VecDeque<RequestId>>,
+    /// The digest of each approved call that the server has asked input for, with who approved it.
+    continuations: Mutex<VecDeque<(Vec<u8>, String)>>,
+}
+
+struct Open {
+    calls: BTreeMap<u64, OpenCall>,
+    next_call: u64,
+    has_listener: bool,
+    last_used: Instant,
+}
+
+struct OpenCall {
+    id: RequestId,
+    listens: bool,
+    cancel: Option<oneshot::Sender<Option<Value>>>,
+}
+
+/// The caller's end of the messages that belong to no call.
+pub struct Listener {
+    conversation: Arc<Conversation>,
+    messages: OwnedMutexGuard<mpsc::Receiver<Message>>,
+}
+
+impl Conversation {
+    pub fn start(server: &Arc<Server>, session: Session) -> Arc<Self> {
+        let (router, unsolicited) = Router::new();
+        let open =
+            Open { calls: BTreeMap::new(), next_call: 0, has_listener: false, last_used: Instant::now() };
+        let conversation = Arc::new(Self {
+            upstream: Upstream::new(Arc::clone(server), session.clone(), Arc::clone(&router)),
+            server: Arc::clone(server),
+            session,
+            router,
+            unsolicited: Arc::new(tokio::sync::Mutex::new(unsolicited)),
+            open: watch::Sender::new(open),
+            questions: Mutex::default(),
+            continuations: Mutex::default(),
+        });
+        server.tasks.spawn(Arc::clone(&conversation).supervise());
+        conversation
+    }
+
+    /// Sends all messages of the call to `caller`, the answer last; or else returns the answer that refuses it at once.
+    pub fn request(
+        self: &Arc<Self>,
+        id: RequestId,
+        request: Invocation,
+        caller: mpsc::Sender<Message>,
+    ) -> Result<JoinHandle<()>, Box<Message>> {
+        let (cancel, cancelled) = oneshot::channel();
+        let call = OpenCall { id: id.clone(), listens: request.method == LISTEN, cancel: Some(cancel) };
+        let mut key = 0;
+        let has_room = self.open.send_if_modified(|open| {
+            (key, open.next_call) = (open.next_call, open.next_call + 1);
+            open.calls.len() < MAX_OPEN_CALLS && open.calls.insert(key, call).is_none()
+        });
+        if !has_room {
+            let message = format!("{MAX_OPEN_CALLS} calls are open already");
+            let refusal = Refusal::new(Cause::Limit, message, "wait for one of them");
+            call::record(self, &request, Err(&refusal));
+            return Err(Box::new(request.refused(id, &refusal)));
+        }
+        let this = Arc::clone(self);
+        Ok(self.server.tasks.spawn(async move {
+            call::run(&this, id, request, caller, cancelled).await;
+            this.change(|open| drop(open.calls.remove(&key)));
+        }))
+    }
+
+    /// For a notification of the caller, or its answer to the server.
+    pub async fn tell(&self, message: Message) -> Result<(), Refusal> {
+        self.change(|_| {});
+        match &message {
+            Message::Notification(told) if told.notification.method == CANCELLED => {
+                self.cancel(&told.notification);
+                return Ok(());
+            }
+            Message::Notification(told) => self.check_notification(&told.notification)?,
+            Message::Response(answer) => self.check_answer(Some(&answer.id))?,
+            Message::Error(answer) => self.check_answer(answer.id.as_ref())?,
+            Message::Request(_) => unreachable!("requests go to `request`"),
+        }
+        tokio::select! {
+            biased;
+            why = self.router.ended() => Err(why),
+            told = self.upstream.tell(&message) => told,
+        }
+    }
+
+    /// Nothing if the caller listens already.
+    pub fn listen(self: &Arc<Self>) -> Option<Listener> {
+        let messages = Arc::clone(&self.unsolicited).try_lock_owned().ok()?;
+        self.set_listening(true);
+        Some(Listener { conversation: Arc::clone(self), messages })
+    }
+
+    /// Lets a message of the server go to the caller, and gives the bytes that it counts as; nothing if it is left out.
+    pub fn release(&self, message: &Message) -> Result<Option<u64>, Refusal> {
+        match message {
+            Message::Notification(told) if told.notification.method == RESOURCE_UPDATED => {
+                let subject = Subject::named(SUBSCRIBE, told.notification.text("uri").unwrap_or_default());
+                if self.session.judge(&subject.request()).is_err_and(|why| why.cause != Cause::NeedsApproval)
+                {
+                    return Ok(None);
+                }
+            }
+            Message::Notification(told) if told.notification.is_about_lists() => return Ok(Some(0)),
+            Message::Request(question) => remember(&self.questions, question.id.clone()),
+            Message::Notification(_) | Message::Response(_) | Message::Error(_) => {}
+        }
+        let bytes = message::write(message).len() as u64;
+        self.session.spend(0, bytes).map(|()| Some(bytes))
+    }
+
+    pub fn expect_continuation(&self, digest: Vec<u8>, approved_by: String) {
+        remember(&self.continuations, (digest, approved_by));
+    }
+
+    /// Who approved the call that this one goes on with. It counts once.
+    pub fn take_continuation(&self, digest: &[u8]) -> Option<String> {
+        let mut known = lock(&self.continuations);
+        let index = known.iter().position(|(known, _)| known == digest)?;
+        known.remove(index).map(|(_, approved_by)| approved_by)
+    }
+
+    pub fn end(&self, why: &str) {
+        self.router.end(Refusal::new(Cause::Ended, why, "connect again"));
+    }
+
+    pub fn open_calls(&self) -> usize {
+        self.open.borrow().calls.len()
+    }
+
+    /// Nothing while a call or stream is open.
+    pub fn idle_since(&self) -> Option<Instant> {
+        let open = self.open.borrow();
+        (open.calls.is_empty() && !open.has_listener).then_some(open.last_used)
+    }
+
+    /// Returns once no call or stream has been open for so long.
+    pub async fn idle_for(&self, duration: Duration) {
+        let mut changes = self.open.subscribe();
+        while timeout(duration, changes.changed()).await.is_ok() || self.idle_since().is_none() {}
+    }
+
+    /// Gives the open calls some time, and ends.
+    pub async fn finish(&self, why: &str) {
+        let mut changes = self.open.subscribe();
+        let finished = changes.wait_for(|open| open.calls.values().all(|call| call.listens)).map(drop);
+        if timeout(FINISH_WITHIN, finished).await.is_err() {
+            tracing::debug!("calls are cut: {why}");
+        }
+        self.end(why);
+    }
+
+    async fn supervise(self: Arc<Self>) {
+        let stopped = async {
+            self.server.entrance.stopping().cancelled().await;
+            self.finish("the gate is stopping").await;
+        };
+        tokio::select! {
+            _ = self.router.ended() => {}
+            why = self.session.ended() => self.router.end(why),
+            () = self.upstream.keep_listening() => {}
+            () = stopped => {}
+            () = self.announce_changes() => {}
+        }
+        self.upstream.close().await;
+    }
+
+    async fn announce_changes(&self) {
+        let mut changes = Changes::new(&self.session);
+        loop {
+            changes.next().await;
+            for list in self.router.lists.get().into_iter().flatten() {
+                self.router.announce(Message::notification(changed(list, None))).await;
+            }
+        }
+    }
+
+    fn cancel(&self, cancellation: &Invocation) {
+        let reason = cancellation.param("reason").filter(|reason| reason.is_string()).cloned();
+        let id = cancellation.param("requestId");
+        self.change(|open| {
+            let mut named =
+                open.calls.values_mut().filter(|call| id == Some(&call.id.clone().into_json_value()));
+            if let Some(cancel) = named.find_map(|call| call.cancel.take()) {
+                // The call may have ended just now.
+                drop(cancel.send(reason));
+            }
+        });
+    }
+
+    /// Some servers carry out a request that lacks its id, so only notifications pass; those that we do not know are judged.
+    fn check_notification(&self, told: &Invocation) -> Result<(), Refusal> {
+        if [INITIALIZED, PROGRESS, ROOTS_CHANGED].contains(&told.method.as_str()) {
+            return self.session.count_request();
+        }
+        let verdict = self.session.count_request().and_then(|()| {
+            if !told.method.starts_with("notifications/") {
+                return Err(Refusal::new(Cause::Malformed, "a request has no `id`", "give it one"));
+            }
+            Subject::of(told)?.iter().try_for_each(|subject| self.session.judge(&subject.request()))
+        });
+        call::record(self, told, verdict.as_ref().copied());
+        verdict
+    }
+
+    fn check_answer(&self, id: Option<&RequestId>) -> Result<(), Refusal> {
+        let mut questions = lock(&self.questions);
+        let asked = questions.iter().position(|question| Some(question) == id);
+        let asked = asked.and_then(|index| questions.remove(index));
+        asked
+            .map(drop)
+            .ok_or_else(|| Refusal::new(Cause::Malformed, "the server has not asked for this answer", ""))
+    }
+
+    fn set_listening(&self, listening: bool) {
+        self.router.listening.store(listening, Ordering::Relaxed);
+        self.change(|open| open.has_listener = listening);
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Open)) {
+        self.open.send_modify(|open| {
+            change(open);
+            open.last_used = Instant::now();
+        });
+    }
+}
+
+impl Listener {
+    /// Nothing once the conversation has ended.
+    pub async fn next(&mut self) -> Option<Message> {
+        loop {
+            let message = tokio::select! {
+                biased;
+                _ = self.conversation.router.ended() => return None,
+                message = self.messages.recv() => message?,
+            };
+            if let Ok(Some(_)) = self.conversation.release(&message) {
+                return Some(message);
+            }
+        }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.conversation.set_listening(false);
+    }
+}
+
+fn remember<T>(queue: &Mutex<VecDeque<T>>, item: T) {
+    let mut queue = lock(queue);
+    queue.push_front(item);
+    queue.truncate(REMEMBERED);
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

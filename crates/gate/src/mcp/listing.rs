@@ -1,0 +1,123 @@
+//! What a caller is told of the server: lists without what it may not use, and word when they change.
+
+use std::{future::pending, sync::Arc};
+
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use super::{
+    conversation::Conversation,
+    message::{
+        CALL_TOOL, DISCOVER, GET_PROMPT, INITIALIZE, Invocation, LIST_PROMPTS, LIST_RESOURCES, LIST_TOOLS,
+        READ_RESOURCE, SUBSCRIPTION,
+    },
+    permissions,
+};
+use crate::{judge::Rules, session::Session};
+
+/// The lists that depend on the rules, as capabilities and notifications name them.
+const LISTS: [&str; 3] = ["tools", "prompts", "resources"];
+
+/// Follows the rules that concern one caller.
+pub struct Changes {
+    rules: watch::Receiver<Arc<Rules>>,
+    seen: Arc<Rules>,
+    identity: String,
+}
+
+impl Changes {
+    pub fn new(session: &Session) -> Self {
+        let mut rules = session.rules();
+        let seen = Arc::clone(&rules.borrow_and_update());
+        Self { rules, seen, identity: session.caller().identity.clone() }
+    }
+
+    pub async fn next(&mut self) {
+        while self.rules.changed().await.is_ok() {
+            let before = std::mem::replace(&mut self.seen, Arc::clone(&self.rules.borrow_and_update()));
+            if !Arc::ptr_eq(before.policies(), self.seen.policies())
+                || before.identities().get(&self.identity) != self.seen.identities().get(&self.identity)
+            {
+                return;
+            }
+        }
+        pending().await
+    }
+}
+
+pub fn changed(list: &str, subscription: Option<&Value>) -> Invocation {
+    let params = subscription.map_or(Value::Null, |id| json!({"_meta": {SUBSCRIPTION: id}}));
+    Invocation::new(&format!("notifications/{list}/list_changed"), params)
+}
+
+/// The lists whose changes a request to listen asks for.
+pub fn wanted(listen: &Invocation) -> impl Iterator<Item = &'static str> {
+    let filter = listen.param("notifications");
+    LISTS
+        .into_iter()
+        .filter(move |list| filter.is_some_and(|filter| filter[format!("{list}ListChanged")] == true))
+}
+
+/// The gate tells of changes, also where the server would not.
+pub fn acknowledge(listen: &Invocation, acknowledgement: &mut Invocation) {
+    if let Some(Value::Object(filter)) = acknowledgement.param_mut("notifications") {
+        filter.extend(wanted(listen).map(|list| (format!("{list}ListChanged"), true.into())));
+    }
+}
+
+/// For a server without tools, beside which the gate's own is still listed.
+pub fn no_tools(request: &Invocation) -> Value {
+    match request.stateless_version() {
+        Some(_) => json!({"tools": [], "resultType": "complete", "ttlMs": 0, "cacheScope": "private"}),
+        None => json!({"tools": []}),
+    }
+}
+
+pub fn adapt(conversation: &Conversation, request: &Invocation, result: &mut Value) {
+    let session = &conversation.session;
+    match request.method.as_str() {
+        INITIALIZE => {
+            let (router, lists) = (&conversation.router, promise_changes(result));
+            router.lists.get_or_init(|| lists);
+            router.version.get_or_init(|| result["protocolVersion"].as_str().unwrap_or_default().to_owned());
+        }
+        DISCOVER => drop(promise_changes(result)),
+        LIST_TOOLS => {
+            filter(session, result, "tools", "name", CALL_TOOL);
+            if let Some(Value::Array(tools)) = result.get_mut("tools") {
+                conversation.server.routing.learn(tools);
+                tools.retain(|tool| tool["name"] != permissions::NAME);
+                if request.param("cursor").is_none_or(Value::is_null) {
+                    tools.push(permissions::tool());
+                }
+            }
+        }
+        LIST_PROMPTS => filter(session, result, "prompts", "name", GET_PROMPT),
+        LIST_RESOURCES => filter(session, result, "resources", "uri", READ_RESOURCE),
+        _ => {}
+    }
+    // What the server says for everybody is here for one caller, and for as long as the rules stay.
+    if result.get("cacheScope").is_some() {
+        result["cacheScope"] = "private".into();
+        result["ttlMs"] = 0.into();
+    }
+}
+
+/// Returns the lists that the caller now expects word of.
+fn promise_changes(result: &mut Value) -> Vec<&'static str> {
+    let Some(Value::Object(capabilities)) = result.get_mut("capabilities") else { return Vec::new() };
+    capabilities.entry("tools").or_insert_with(|| json!({}));
+    let promised = LISTS.into_iter().filter(|list| {
+        let capability = capabilities.get_mut(*list).and_then(Value::as_object_mut);
+        capability.map(|capability| capability.insert("listChanged".into(), true.into())).is_some()
+    });
+    promised.collect()
+}
+
+fn filter(session: &Session, result: &mut Value, list: &str, key: &str, method: &str) {
+    let (rules, now_ms) = (Arc::clone(&session.rules().borrow()), session.now_ms());
+    let Some(Value::Array(items)) = result.get_mut(list) else { return };
+    items.retain(|item| {
+        item[key].as_str().is_some_and(|name| rules.may_list(session.caller(), method, name, now_ms))
+    });
+}

@@ -1,0 +1,114 @@
+//! Tools of agents (MCP). A caller comes `over_http` or `over_stdio` and has a `conversation` with a server, which is a `process`
+//! or `remote`. The gate passes messages on and does not translate between versions: the two ends agree on one.
+
+mod call;
+mod conversation;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+mod headers;
+mod listing;
+mod message;
+mod over_http;
+mod over_stdio;
+mod permissions;
+mod process;
+mod registry;
+mod remote;
+mod router;
+mod secrets;
+mod settings;
+mod subject;
+mod upstream;
+
+use std::{future::pending, sync::Arc};
+
+use http::{HeaderMap, header::CONTENT_TYPE};
+use tokio::{net::TcpListener, sync::Semaphore};
+use tokio_util::task::TaskTracker;
+
+pub use settings::Settings;
+
+use crate::{
+    Cause, Refusal,
+    http::serve_callers,
+    session::{Entrance, Login, Session},
+    sql,
+};
+
+const MAX_CALLER_MESSAGE_BYTES: usize = 4 << 20;
+const MAX_SERVER_MESSAGE_BYTES: usize = 16 << 20;
+
+/// Returns after `stopping`, once its connections and processes have finished.
+pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) {
+    let front = settings.callers.clone();
+    let server = Server::new(entrance.clone(), settings);
+    let registry = Arc::new(registry::Registry::new(Arc::clone(&server)));
+    let answer = move |session, request| over_http::answer(Arc::clone(&registry), session, request);
+    serve_callers(entrance, front, socket, answer).await;
+    server.finish().await;
+}
+
+/// Serves one caller on the standard streams. Fails if the caller is cut, or the server ends.
+pub async fn serve_stdio(entrance: Entrance, settings: Settings, session: Session) -> Result<(), Refusal> {
+    let server = Server::new(entrance, settings);
+    let outcome = over_stdio::serve(&server, session).await;
+    server.finish().await;
+    outcome
+}
+
+/// What the conversations of a listener share.
+struct Server {
+    entrance: Entrance,
+    settings: Settings,
+    sql: sql::Reader,
+    routing: headers::Routing,
+    processes: Arc<Semaphore>,
+    tasks: TaskTracker,
+}
+
+impl Server {
+    fn new(entrance: Entrance, settings: Settings) -> Arc<Self> {
+        Arc::new(Self {
+            processes: Arc::new(Semaphore::new(settings.max_processes.into())),
+            entrance,
+            settings,
+            sql: sql::Reader::default(),
+            routing: headers::Routing::default(),
+            tasks: TaskTracker::new(),
+        })
+    }
+
+    async fn finish(&self) {
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+}
+
+async fn login_ended(login: Option<&Login>) -> Refusal {
+    match login {
+        Some(login) => login.ended().await,
+        None => pending().await,
+    }
+}
+
+async fn login_superseded(login: Option<&Login>) {
+    match login {
+        Some(login) => login.superseded().await,
+        None => pending().await,
+    }
+}
+
+fn has_media_type(headers: &HeaderMap, wanted: &str) -> bool {
+    let given = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    given.is_some_and(|given| given.trim().eq_ignore_ascii_case(wanted))
+}
+
+fn unavailable(message: impl Into<String>) -> Refusal {
+    Refusal::new(Cause::Unavailable, message, "connect again later; the log of the gate may say more")
+}
+
+fn too_large() -> Refusal {
+    let message =
+        format!("the server has sent a message of more than {} MiB", MAX_SERVER_MESSAGE_BYTES >> 20);
+    Refusal::new(Cause::Limit, message, "ask for less at a time")
+}

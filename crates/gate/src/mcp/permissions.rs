@@ -1,0 +1,91 @@
+//! The gate's own tool, which answers "what may I do, and how do I ask for more?".
+
+use std::sync::Arc;
+
+use rmcp::model::{JsonObject, Tool, ToolAnnotations};
+use serde_json::{Value, json};
+
+use super::{
+    conversation::Conversation,
+    message::{CALL_TOOL, Invocation, LIST_TOOLS, Message, PROGRESS_TOKEN},
+    subject::Subject,
+};
+use crate::{Cause, Refusal};
+
+pub const NAME: &str = "gate_permissions";
+const MAX_PAGES: usize = 20;
+
+const DESCRIPTION: &str = "What may I do, and how do I ask for more? Says who you are to the gate in front of this \
+    server, which tools you may call, which are refused and by which rule, and what is left of your limits.";
+const APPROVAL: &str = "Call a tool that needs approval as you want it run. The refusal names the request for approval; \
+    pass that on to a person, who runs `revolve approval approve`. Then send the same call again: it runs once.";
+const MORE: &str = "Tell the person you work for the name of the rule or limit. Only people can change policies and the \
+    configuration of the gate.";
+
+pub fn tool() -> Value {
+    let schema =
+        JsonObject::from_iter([("type".to_owned(), json!("object")), ("properties".to_owned(), json!({}))]);
+    json!(Tool::new(NAME, DESCRIPTION, schema).with_annotations(ToolAnnotations::new().read_only(true)))
+}
+
+pub async fn tell(conversation: &Conversation, request: &Invocation) -> Result<Value, Refusal> {
+    let session = &conversation.session;
+    session.count_request()?;
+    let (caller, left) = (session.caller(), session.left());
+    let mut told = json!({
+        "identity": caller.identity,
+        "task": caller.task,
+        "server": caller.listener,
+        "allowed": [],
+        "needsApproval": [],
+        "dependsOnArguments": [],
+        "refused": [],
+        "left": {"bytes": or_unlimited(left.bytes), "requestsThisMinute": or_unlimited(left.requests_per_minute)},
+        "howApprovalWorks": APPROVAL,
+        "howToAskForMore": MORE,
+    });
+    let names = tools(conversation, request).await?;
+    let (rules, now_ms) = (Arc::clone(&session.rules().borrow()), session.now_ms());
+    for name in names {
+        let (group, mut entry) = match session.judge(&Subject::named(CALL_TOOL, &name).request()) {
+            Ok(()) => ("allowed", json!({"tool": name})),
+            Err(why) => {
+                let group = match (why.cause, rules.may_list(caller, CALL_TOOL, &name, now_ms)) {
+                    (Cause::NeedsApproval, _) => "needsApproval",
+                    (_, true) => "dependsOnArguments",
+                    (_, false) => "refused",
+                };
+                (group, json!({"tool": name, "why": why.message, "remedy": why.remedy}))
+            }
+        };
+        if conversation.server.settings.sql.contains_key(&name) && group != "refused" {
+            entry["note"] = "the tables, columns and kind of each statement are judged too".into();
+        }
+        told[group].as_array_mut().expect("each group is a list").push(entry);
+    }
+    Ok(told)
+}
+
+/// All that the server has.
+async fn tools(conversation: &Conversation, request: &Invocation) -> Result<Vec<String>, Refusal> {
+    let (mut params, mut names) = (json!({}), Vec::new());
+    if let Some(Value::Object(mut meta)) = request.param("_meta").cloned() {
+        meta.remove(PROGRESS_TOKEN);
+        params["_meta"] = meta.into();
+    }
+    for _ in 0..MAX_PAGES {
+        let answer = conversation.upstream.ask(Invocation::new(LIST_TOOLS, params.clone())).await?;
+        let Message::Response(page) = answer else { break };
+        let tools = page.result["tools"].as_array().into_iter().flatten();
+        names.extend(
+            tools.filter_map(|tool| tool["name"].as_str()).filter(|name| *name != NAME).map(str::to_owned),
+        );
+        let Some(cursor) = page.result["nextCursor"].as_str() else { break };
+        params["cursor"] = cursor.into();
+    }
+    Ok(names)
+}
+
+fn or_unlimited(left: Option<u64>) -> Value {
+    left.map_or_else(|| "no limit".into(), Value::from)
+}

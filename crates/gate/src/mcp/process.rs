@@ -1,0 +1,261 @@
+//! A server that is a child process and speaks on its standard streams.
+
+use std::{io, process::Stdio, sync::Arc, time::Duration};
+
+use futures::StreamExt as _;
+use nix::{
+    errno::Errno,
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
+use secrecy::ExposeSecret as _;
+use tokio::{
+    io::AsyncWriteExt as _,
+    process::{Child, ChildStderr, ChildStdin, ChildStdout, Command},
+    sync::{OwnedSemaphorePermit, mpsc, watch},
+    time::{Instant, timeout},
+};
+use tokio_util::codec::{FramedRead, LinesCodec, LinesCodecError};
+
+use super::{
+    MAX_SERVER_MESSAGE_BYTES, Server, login_ended, login_superseded,
+    message::{self, Message},
+    router::{Router, Source},
+    unavailable,
+    upstream::Interruption,
+};
+use crate::{Cause, Refusal, http::Mask, session::Login};
+
+/// Long enough for the process that is replaced to end.
+const WAIT_FOR_A_PLACE: Duration = Duration::from_secs(3);
+/// Between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_millis(500);
+const INPUT_QUEUE: usize = 4;
+const MAX_LOG_LINE_BYTES: usize = 4096;
+const LOG_LINES_A_MINUTE: u32 = 200;
+
+/// It runs until its conversation or its login ends, or until a newer login is ready and no call is open.
+#[derive(Clone)]
+pub struct Process {
+    input: mpsc::Sender<String>,
+    state: watch::Sender<State>,
+}
+
+#[derive(Default)]
+struct State {
+    open_calls: usize,
+    end: Option<Interruption>,
+}
+
+/// Keeps the process from being replaced.
+pub struct InUse(watch::Sender<State>);
+
+/// Kills the whole group, also when the runtime goes away.
+struct Group(Pid);
+
+impl Process {
+    pub async fn start(
+        server: &Arc<Server>,
+        router: &Arc<Router>,
+        login: Option<Login>,
+    ) -> Result<(Self, InUse), Refusal> {
+        let Ok(Ok(place)) = timeout(WAIT_FOR_A_PLACE, Arc::clone(&server.processes).acquire_owned()).await
+        else {
+            let message =
+                format!("the gate runs {} processes of this server already", server.settings.max_processes);
+            return Err(Refusal::new(
+                Cause::Unavailable,
+                message,
+                "try again later, or raise `maxProcesses`",
+            ));
+        };
+        router.secrets.learn(login.as_ref(), |login| {
+            Mask::of(login, server.settings.env.values().map(String::as_str))
+        })?;
+        let child = command(server, login.as_ref())?
+            .spawn()
+            .map_err(|error| unavailable(format!("the gate cannot start the server: {error}")))?;
+        let (input, lines) = mpsc::channel(INPUT_QUEUE);
+        let state = watch::Sender::new(State { open_calls: 1, end: None });
+        let running = Running {
+            listener: server.entrance.listener().name.clone(),
+            router: Arc::clone(router),
+            state: state.clone(),
+            login,
+            _place: place,
+        };
+        server.tasks.spawn(running.run(child, lines));
+        Ok((Self { input, state: state.clone() }, InUse(state)))
+    }
+
+    /// Nothing once it has ended.
+    pub fn enter(&self) -> Option<InUse> {
+        let entered = self.state.send_if_modified(|state| {
+            state.open_calls += usize::from(state.end.is_none());
+            state.end.is_none()
+        });
+        entered.then(|| InUse(self.state.clone()))
+    }
+
+    /// A process that has ended takes nothing, which [`Self::ended`] tells.
+    pub async fn send(&self, message: &Message) {
+        drop(self.input.send(message::write(message) + "\n").await);
+    }
+
+    pub async fn ended(&self) -> Interruption {
+        let mut state = self.state.subscribe();
+        let end = state.wait_for(|state| state.end.is_some()).await.ok().and_then(|state| state.end.clone());
+        end.expect("the sender lives as long as the handle")
+    }
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        self.0.send_modify(|state| state.open_calls -= 1);
+    }
+}
+
+fn command(server: &Server, login: Option<&Login>) -> Result<Command, Refusal> {
+    let settings = &server.settings;
+    let (program, arguments) = settings.command.split_first().expect("the settings are checked");
+    let mut command = Command::new(program);
+    command.args(arguments).current_dir(&settings.folder).process_group(0).env_clear();
+    command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    for (name, template) in &settings.env {
+        match login {
+            Some(login) => command.env(name, login.fill(template)?.expose_secret()),
+            None => command.env(name, template),
+        };
+    }
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    Ok(command)
+}
+
+struct Running {
+    listener: String,
+    router: Arc<Router>,
+    state: watch::Sender<State>,
+    login: Option<Login>,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Running {
+    async fn run(self, mut child: Child, lines: mpsc::Receiver<String>) {
+        let group = child.id().and_then(|id| i32::try_from(id).ok()).map(|id| Group(Pid::from_raw(id)));
+        let (Some(group), Some(stdin), Some(stdout), Some(stderr)) =
+            (group, child.stdin.take(), child.stdout.take(), child.stderr.take())
+        else {
+            unreachable!("a new child has an id, and the pipes that were asked for");
+        };
+        let (listener, router) = (self.listener.clone(), Arc::clone(&self.router));
+        let mut logging = tokio::spawn(async move { log(&listener, &router, stderr).await });
+        let end = tokio::select! {
+            why = self.router.ended() => Interruption::Failed(why),
+            why = login_ended(self.login.as_ref()) => Interruption::Failed(why),
+            () = self.replaceable() => Interruption::Replaced,
+            why = self.exchange(stdin, stdout, lines) => {
+                tracing::warn!(listener = %self.listener, "{why}");
+                self.router.end(why.clone());
+                Interruption::Failed(why)
+            }
+        };
+        self.state.send_modify(|state| state.end = Some(end));
+        group.signal(Signal::SIGTERM);
+        let ended_in_time = timeout(GRACE, child.wait()).await.is_ok();
+        drop(group);
+        let status = child.wait().await;
+        tracing::debug!(listener = %self.listener, ended_in_time, ?status, "the process of the server is over");
+        // A process that has left the group may still hold the pipe.
+        if timeout(GRACE, &mut logging).await.is_err() {
+            logging.abort();
+        }
+    }
+
+    /// Returns once it takes no more calls.
+    async fn replaceable(&self) {
+        login_superseded(self.login.as_ref()).await;
+        let mut changes = self.state.subscribe();
+        let retire =
+            |state: &mut State| state.open_calls == 0 && state.end.replace(Interruption::Replaced).is_none();
+        while !self.state.send_if_modified(retire) && changes.changed().await.is_ok() {}
+    }
+
+    async fn exchange(
+        &self,
+        stdin: ChildStdin,
+        stdout: ChildStdout,
+        lines: mpsc::Receiver<String>,
+    ) -> Refusal {
+        tokio::select! {
+            why = self.read(stdout) => why,
+            Err(error) = write(stdin, lines) => unavailable(format!("the server takes no more input: {error}")),
+        }
+    }
+
+    async fn read(&self, stdout: ChildStdout) -> Refusal {
+        let mut lines = FramedRead::new(stdout, LinesCodec::new_with_max_length(MAX_SERVER_MESSAGE_BYTES));
+        loop {
+            match lines.next().await {
+                Some(Ok(line)) => match message::read(line.as_bytes()) {
+                    Ok(message) => self.router.deliver(message, Source::Stdio).await,
+                    Err(_) => {
+                        tracing::debug!(listener = %self.listener, "a line of the server is no message")
+                    }
+                },
+                Some(Err(LinesCodecError::MaxLineLengthExceeded)) => return super::too_large(),
+                Some(Err(LinesCodecError::Io(error))) => {
+                    return unavailable(format!("the output of the server cannot be read: {error}"));
+                }
+                None => return unavailable("the process of the server has ended"),
+            }
+        }
+    }
+}
+
+async fn write(mut stdin: ChildStdin, mut lines: mpsc::Receiver<String>) -> io::Result<()> {
+    while let Some(line) = lines.recv().await {
+        stdin.write_all(line.as_bytes()).await?;
+    }
+    Ok(())
+}
+
+/// A line that is too long is left out as a whole: cut short, it could end in a part of a secret.
+async fn log(listener: &str, router: &Router, stderr: ChildStderr) {
+    let mut lines = FramedRead::new(stderr, LinesCodec::new_with_max_length(MAX_LOG_LINE_BYTES));
+    let (mut since, mut logged, mut failed) = (Instant::now(), 0, false);
+    loop {
+        let line = match lines.next().await {
+            Some(line) => line,
+            // After an error the stream ends once, and then goes on.
+            None if std::mem::take(&mut failed) => continue,
+            None => return,
+        };
+        failed = line.is_err();
+        if since.elapsed() > Duration::from_secs(60) {
+            (since, logged) = (Instant::now(), 0);
+        }
+        if logged < LOG_LINES_A_MINUTE {
+            logged += 1;
+            let mut line = line.unwrap_or_else(|_| "(a line that is too long, or no text)".to_owned());
+            router.secrets.remove_from_text(&mut line);
+            tracing::info!(listener, ?line, "the server logs");
+        }
+    }
+}
+
+impl Group {
+    fn signal(&self, signal: Signal) {
+        match killpg(self.0, signal) {
+            Ok(()) | Err(Errno::ESRCH) => {}
+            Err(error) => {
+                tracing::warn!(group = %self.0, %error, "the processes of a server cannot be ended")
+            }
+        }
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        self.signal(Signal::SIGKILL);
+    }
+}

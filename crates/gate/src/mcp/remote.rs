@@ -1,0 +1,282 @@
+//! A server that is reached by streamable HTTP.
+
+use std::{
+    io,
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::StreamExt as _;
+use http::{
+    HeaderMap, HeaderValue, Method, StatusCode,
+    header::{ACCEPT, CONTENT_TYPE},
+};
+use http_body_util::{BodyExt as _, Limited};
+use reqwest::Response;
+use rmcp::{
+    model::{ProtocolVersion, RequestId},
+    transport::common::http_header::{EVENT_STREAM_MIME_TYPE, HEADER_LAST_EVENT_ID, JSON_MIME_TYPE},
+};
+use sse_stream::SseStream;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    MAX_SERVER_MESSAGE_BYTES, Server, has_media_type, headers, login_ended, login_superseded,
+    message::{self, INITIALIZE, Message},
+    router::{Router, Source},
+    too_large, unavailable,
+    upstream::Interruption,
+};
+use crate::{
+    Refusal,
+    session::{Login, Session},
+};
+
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Before a stream is opened again, unless the server says how long; and the bounds of what it may say.
+const RETRY: Duration = Duration::from_secs(1);
+const MIN_RETRY: Duration = Duration::from_millis(100);
+const MAX_RETRY: Duration = Duration::from_secs(30);
+
+pub struct Remote {
+    server: Arc<Server>,
+    session: Session,
+    router: Arc<Router>,
+    /// The server's own, which the caller never sees.
+    session_id: OnceLock<HeaderValue>,
+    /// The configured headers as they were last sent: after a cut there is no login to say farewell with.
+    last_headers: Mutex<HeaderMap>,
+}
+
+/// How far a stream of events has come.
+#[derive(Default)]
+struct Position {
+    event_id: Option<String>,
+    retry: Option<Duration>,
+}
+
+impl Remote {
+    pub fn new(server: Arc<Server>, session: Session, router: Arc<Router>) -> Self {
+        Self { server, session, router, session_id: OnceLock::new(), last_headers: Mutex::default() }
+    }
+
+    /// Sends a request and delivers what comes back, until nothing more can come. One that `listens` makes way for a newer login.
+    pub async fn call(&self, id: i64, request: Message, listens: bool) -> Interruption {
+        let (response, login) = match self.send(Method::POST, Some(&request), None).await {
+            Ok(sent) => sent,
+            Err(why) => return Interruption::Failed(why),
+        };
+        if matches!(&request, Message::Request(sent) if sent.request.method == INITIALIZE)
+            && let Some(session_id) = response.headers().get(headers::SESSION)
+        {
+            self.session_id.get_or_init(|| session_id.clone());
+        }
+        drop(request);
+        tokio::select! {
+            why = self.follow(id, response) => Interruption::Failed(why),
+            why = login_ended(login.as_ref()) => Interruption::Failed(why),
+            () = login_superseded(login.as_ref()), if listens => Interruption::Replaced,
+        }
+    }
+
+    /// For a message that gets no answer.
+    pub async fn tell(&self, message: &Message) -> Result<(), Refusal> {
+        let status = self.send(Method::POST, Some(message), None).await?.0.status();
+        if status.is_success() { Ok(()) } else { Err(answered_with(status)) }
+    }
+
+    /// Cancels a call, or without a message ends the session.
+    pub async fn farewell(&self, cancellation: Option<&Message>) {
+        if cancellation.is_none() && self.session_id.get().is_none() {
+            return;
+        }
+        let method = if cancellation.is_some() { Method::POST } else { Method::DELETE };
+        let headers = self.last_headers.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sent = timeout(FAREWELL_TIMEOUT, self.request(method, cancellation, headers).send()).await;
+        if !matches!(sent, Ok(Ok(_))) {
+            tracing::debug!("the server was not told that a call or session is over");
+        }
+    }
+
+    /// Keeps the stream open on which the server sends what belongs to no call; returns if it has none.
+    pub async fn listen(&self) {
+        let (mut position, mut pause) = (Position::default(), RETRY);
+        loop {
+            match self.send(Method::GET, None, position.event_id.as_deref()).await {
+                Ok((response, login)) if has_events(&response) => {
+                    tokio::select! {
+                        _ = self.read_events(response, Source::Standalone, &mut position) => {}
+                        _ = login_ended(login.as_ref()) => {}
+                        () = login_superseded(login.as_ref()) => position.retry = Some(MIN_RETRY),
+                    }
+                    pause = position.retry.take().unwrap_or(RETRY);
+                }
+                Ok((response, _)) if response.status() == StatusCode::METHOD_NOT_ALLOWED => return,
+                Ok(_) | Err(_) => (position, pause) = (Position::default(), MAX_RETRY.min(pause * 2)),
+            }
+            sleep(pause).await;
+        }
+    }
+
+    async fn follow(&self, id: i64, mut response: Response) -> Refusal {
+        let mut position = Position::default();
+        while has_events(&response) {
+            let read = self.read_events(response, Source::Call(id), &mut position).await;
+            // A server may close the stream of a long call, and expect to be asked for the rest.
+            match (read, &position.event_id) {
+                (Err(why), _) => return why,
+                (Ok(false), Some(event_id)) if self.router.version.get().is_some() => {
+                    sleep(position.retry.unwrap_or(RETRY)).await;
+                    match self.send(Method::GET, None, Some(event_id.as_str())).await {
+                        Ok((resumed, _)) => response = resumed,
+                        Err(why) => return why,
+                    }
+                }
+                (Ok(_), _) => return unavailable("the server has closed the stream without an answer"),
+            }
+        }
+        let status = response.status();
+        let body = Limited::new(reqwest::Body::from(response), MAX_SERVER_MESSAGE_BYTES);
+        let body = match body.collect().await {
+            Ok(body) => body.to_bytes(),
+            Err(error) if error.is::<http_body_util::LengthLimitError>() => return too_large(),
+            Err(_) => return unavailable("the answer of the server broke off"),
+        };
+        match message::read(&body) {
+            // A server that refuses a request unread does not know its id.
+            Ok(Message::Error(error)) => {
+                let error = Message::error(error.error, Some(RequestId::Number(id)));
+                self.router.deliver(error, Source::Call(id)).await;
+            }
+            Ok(message) => self.router.deliver(message, Source::Call(id)).await,
+            Err(_) => {}
+        }
+        answered_with(status)
+    }
+
+    /// Reads until the stream ends or breaks, and says whether an answer was in it.
+    async fn read_events(
+        &self,
+        response: Response,
+        source: Source,
+        at: &mut Position,
+    ) -> Result<bool, Refusal> {
+        let unread = &AtomicUsize::new(0);
+        let chunks = reqwest::Body::from(response).into_data_stream().map(|chunk| {
+            let chunk = chunk.map_err(io::Error::other)?;
+            if unread.fetch_add(chunk.len(), Ordering::Relaxed) + chunk.len() > MAX_SERVER_MESSAGE_BYTES {
+                return Err(io::Error::from(io::ErrorKind::FileTooLarge));
+            }
+            Ok(chunk)
+        });
+        let mut events = Box::pin(SseStream::from_bytes_stream(chunks.boxed()));
+        let mut answered = false;
+        while let Some(Ok(event)) = events.next().await {
+            unread.store(0, Ordering::Relaxed);
+            at.event_id = event.id.or(at.event_id.take());
+            at.retry =
+                event.retry.map(|ms| Duration::from_millis(ms).clamp(MIN_RETRY, MAX_RETRY)).or(at.retry);
+            if let Some(Ok(message)) = event.data.map(|data| message::read(data.as_bytes())) {
+                answered |= message::is_answer(&message);
+                self.router.deliver(message, source).await;
+            }
+        }
+        if unread.load(Ordering::Relaxed) > MAX_SERVER_MESSAGE_BYTES {
+            Err(too_large())
+        } else {
+            Ok(answered)
+        }
+    }
+
+    /// With the current login; and once more with a newer one, if the server refuses that.
+    async fn send(
+        &self,
+        method: Method,
+        message: Option<&Message>,
+        after_event: Option<&str>,
+    ) -> Result<(Response, Option<Login>), Refusal> {
+        let (mut login, mut is_retry) = (self.session.login().await?, false);
+        loop {
+            let mut request = self.request(method.clone(), message, self.configured_headers(login.as_ref())?);
+            if let Some(event_id) = after_event {
+                request = request.header(HEADER_LAST_EVENT_ID, event_id);
+            }
+            let response = tokio::select! {
+                response = request.send() => response.map_err(|error| self.unreachable(error))?,
+                why = login_ended(login.as_ref()) => return Err(why),
+            };
+            let refused = || unavailable("the server refuses the login of the gate");
+            match (response.status(), &login) {
+                (StatusCode::UNAUTHORIZED, Some(old)) if !is_retry => {
+                    login = Some(self.session.login_after(old).await.map_err(|_| refused())?);
+                    is_retry = true;
+                }
+                (StatusCode::UNAUTHORIZED, _) => return Err(refused()),
+                (StatusCode::NOT_FOUND, _) if method == Method::POST && self.session_id.get().is_some() => {
+                    let why = unavailable("the server has ended the session");
+                    self.router.end(why.clone());
+                    return Err(why);
+                }
+                _ => return Ok((response, login)),
+            }
+        }
+    }
+
+    fn request(
+        &self,
+        method: Method,
+        message: Option<&Message>,
+        mut headers: HeaderMap,
+    ) -> reqwest::RequestBuilder {
+        let invocation = match message {
+            Some(Message::Request(request)) => Some(&request.request),
+            Some(Message::Notification(notification)) => Some(&notification.notification),
+            Some(Message::Response(_) | Message::Error(_)) | None => None,
+        };
+        match (self.router.version.get(), invocation) {
+            (Some(version), _) => headers.extend([(headers::VERSION, headers::encode(version))]),
+            (None, Some(sent)) if sent.method != INITIALIZE => {
+                headers.insert(headers::VERSION, headers::encode(ProtocolVersion::NO_INITIALIZE.as_str()));
+                headers.extend(self.server.routing.headers(sent));
+            }
+            (None, _) => {}
+        }
+        headers.extend(self.session_id.get().map(|id| (headers::SESSION, id.clone())));
+        headers.insert(ACCEPT, HeaderValue::from_static("application/json, text/event-stream"));
+        let (client, url) = self.server.settings.endpoint.as_ref().expect("the settings are checked");
+        let request = client.request(method, url.clone()).headers(headers);
+        match message {
+            Some(message) => request.header(CONTENT_TYPE, JSON_MIME_TYPE).body(message::write(message)),
+            None => request,
+        }
+    }
+
+    fn configured_headers(&self, login: Option<&Login>) -> Result<HeaderMap, Refusal> {
+        let configured = &self.server.settings.headers;
+        self.router.secrets.learn(login, |login| configured.mask(Some(login)))?;
+        let headers = configured.fill(login)?;
+        self.last_headers.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&headers);
+        Ok(headers)
+    }
+
+    fn unreachable(&self, error: reqwest::Error) -> Refusal {
+        let error = error.without_url();
+        let mut cause: &dyn std::error::Error = &error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        tracing::warn!(listener = %self.server.entrance.listener().name, %cause, "the server cannot be reached");
+        unavailable("the gate cannot reach the server")
+    }
+}
+
+fn has_events(response: &Response) -> bool {
+    response.status().is_success() && has_media_type(response.headers(), EVENT_STREAM_MIME_TYPE)
+}
+
+fn answered_with(status: StatusCode) -> Refusal {
+    unavailable(format!("the server gave no answer of MCP, but the status {status}"))
+}

@@ -1,0 +1,195 @@
+//! Takes the secrets out of each message of the server, and hands it to the call that it belongs to.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, AtomicI64, Ordering},
+    },
+    time::Duration,
+};
+
+use rmcp::model::RequestId;
+use serde_json::Value;
+use tokio::sync::{mpsc, watch};
+
+use super::{
+    message::{Invocation, Message, PROGRESS, PROGRESS_TOKEN, RESOURCE_UPDATED, SUBSCRIPTION},
+    secrets::Secrets,
+};
+use crate::Refusal;
+
+const QUEUE_OF_A_CALL: usize = 2;
+const UNSOLICITED_QUEUE: usize = 16;
+/// How long a caller that reads slowly may hold up the server with a message that belongs to no call.
+const UNSOLICITED_WAIT: Duration = Duration::from_secs(5);
+
+/// One for each conversation.
+pub struct Router {
+    pub secrets: Secrets,
+    /// What `initialize` has agreed on.
+    pub version: OnceLock<String>,
+    /// The lists of which `initialize` has said that they may change.
+    pub lists: OnceLock<Vec<&'static str>>,
+    /// Whether the caller reads the messages that belong to no call.
+    pub listening: AtomicBool,
+    routes: Mutex<BTreeMap<i64, Route>>,
+    next_id: AtomicI64,
+    unsolicited: mpsc::Sender<Message>,
+    end: watch::Sender<Option<Refusal>>,
+}
+
+struct Route {
+    sender: mpsc::Sender<Message>,
+    progress_token: Option<Value>,
+    /// Whether it takes what a server on stdio sends without saying for which call.
+    takes_strays: bool,
+}
+
+/// The messages of one call, until it is dropped.
+pub struct Mailbox {
+    /// The server sees only these ids, so callers cannot get at another call's answer by using an id twice.
+    pub id: i64,
+    pub messages: mpsc::Receiver<Message>,
+    router: Arc<Router>,
+}
+
+impl Router {
+    /// With the messages that belong to no call.
+    pub fn new() -> (Arc<Self>, mpsc::Receiver<Message>) {
+        let (unsolicited, receiver) = mpsc::channel(UNSOLICITED_QUEUE);
+        let router = Self {
+            secrets: Secrets::default(),
+            version: OnceLock::new(),
+            lists: OnceLock::new(),
+            listening: AtomicBool::new(false),
+            routes: Mutex::default(),
+            next_id: AtomicI64::new(1),
+            unsolicited,
+            end: watch::Sender::new(None),
+        };
+        (Arc::new(router), receiver)
+    }
+
+    /// Makes the message that the server gets.
+    pub fn open(self: &Arc<Self>, mut request: Invocation, takes_strays: bool) -> (Mailbox, Message) {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        // Without sessions several clients share a conversation, and each counts its tokens from one.
+        if request.stateless_version().is_some()
+            && let Some(token) = request.meta_mut(PROGRESS_TOKEN)
+        {
+            *token = id.into();
+        }
+        let (sender, messages) = mpsc::channel(QUEUE_OF_A_CALL);
+        let progress_token = request.meta(PROGRESS_TOKEN).cloned();
+        self.routes().insert(id, Route { sender, progress_token, takes_strays });
+        (Mailbox { id, messages, router: Arc::clone(self) }, Message::request(request, RequestId::Number(id)))
+    }
+
+    pub async fn deliver(&self, mut message: Message, source: Source) {
+        self.secrets.remove_from(&mut message);
+        let (call, is_answer) = match &message {
+            Message::Response(response) => (self.answered(Some(&response.id)), true),
+            Message::Error(error) => (self.answered(error.id.as_ref()), true),
+            Message::Request(request) => (self.concerned(&request.request, source), false),
+            Message::Notification(notification) => {
+                (self.concerned(&notification.notification, source), false)
+            }
+        };
+        match call {
+            // A call that has ended meanwhile wants no more.
+            Some(call) => drop(call.send(message).await),
+            None if is_answer => tracing::debug!("the server has answered a call that is not open"),
+            None => self.announce(message).await,
+        }
+    }
+
+    /// For a message that belongs to no call. A few wait for a caller that does not listen yet.
+    pub async fn announce(&self, message: Message) {
+        let wait = if self.listening.load(Ordering::Relaxed) { UNSOLICITED_WAIT } else { Duration::ZERO };
+        if self.unsolicited.send_timeout(message, wait).await.is_err() {
+            tracing::debug!(
+                "a message of the server is dropped, because the caller does not read its stream"
+            );
+        }
+    }
+
+    /// Ends the conversation. The first reason counts.
+    pub fn end(&self, why: Refusal) {
+        self.end.send_if_modified(|end| end.is_none() && end.replace(why).is_none());
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.end.borrow().is_some()
+    }
+
+    pub async fn ended(&self) -> Refusal {
+        let mut end = self.end.subscribe();
+        let why = end.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
+        why.expect("the sender lives as long as the router")
+    }
+
+    fn answered(&self, id: Option<&RequestId>) -> Option<mpsc::Sender<Message>> {
+        let Some(RequestId::Number(id)) = id else { return None };
+        self.routes().remove(id).map(|route| route.sender)
+    }
+
+    fn concerned(&self, message: &Invocation, source: Source) -> Option<mpsc::Sender<Message>> {
+        let routes = self.routes();
+        let is_general = message.method == RESOURCE_UPDATED || message.is_about_lists();
+        let route = match (source, message.meta(SUBSCRIPTION)) {
+            (_, Some(subscription)) => routes.get(&subscription.as_i64()?),
+            _ if message.method == PROGRESS => {
+                let token = message.param(PROGRESS_TOKEN)?;
+                routes.values().find(|route| route.progress_token.as_ref() == Some(token))
+            }
+            (Source::Call(id), None) => routes.get(&id),
+            (Source::Stdio, None) if !is_general => routes.values().rev().find(|route| route.takes_strays),
+            (Source::Stdio | Source::Standalone, None) => None,
+        };
+        route.map(|route| route.sender.clone())
+    }
+
+    fn routes(&self) -> MutexGuard<'_, BTreeMap<i64, Route>> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The stream on which a message of the server came.
+#[derive(Clone, Copy)]
+pub enum Source {
+    Stdio,
+    Call(i64),
+    Standalone,
+}
+
+impl Drop for Mailbox {
+    fn drop(&mut self) {
+        self.router.routes().remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::mcp::message::{CALL_TOOL, VERSION};
+
+    #[tokio::test]
+    async fn calls_with_the_same_token_each_get_their_own_progress_and_answer() {
+        let (router, mut unsolicited) = Router::new();
+        let call = Invocation::new(CALL_TOOL, json!({"_meta": {VERSION: "2026-07-28", PROGRESS_TOKEN: 1}}));
+        let (mut first, mut second) = (router.open(call.clone(), true).0, router.open(call, true).0);
+        let progress = Message::notification(Invocation::new(PROGRESS, json!({PROGRESS_TOKEN: first.id})));
+        let answer = Message::response(json!({}), RequestId::Number(second.id));
+        let changed = Message::notification(Invocation::new("notifications/tools/list_changed", Value::Null));
+        for message in [&progress, &answer, &answer, &changed] {
+            router.deliver(message.clone(), Source::Stdio).await;
+        }
+        assert_eq!(first.messages.try_recv().unwrap(), progress);
+        assert_eq!(second.messages.try_recv().unwrap(), answer);
+        assert_eq!(unsolicited.try_recv().unwrap(), changed);
+        assert!(first.messages.is_empty() && second.messages.is_empty() && unsolicited.is_empty());
+    }
+}

@@ -1,0 +1,305 @@
+//! What a request asks for, as policies see it. A request that a server might read otherwise is refused.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use rmcp::model::JsonObject;
+use serde_json::Value;
+
+use super::message::{
+    CALL_TOOL, COMPLETE, DISCOVER, GET_PROMPT, INITIALIZE, Invocation, LIST_PROMPTS, LIST_RESOURCES,
+    LIST_TEMPLATES, LIST_TOOLS, LISTEN, PING, READ_RESOURCE, SET_LEVEL, SUBSCRIBE, UNSUBSCRIBE,
+};
+use crate::{Cause, Refusal, Request, Statement};
+
+const MAX_NAME_BYTES: usize = 2048;
+const MAX_PATH_BYTES: usize = 512;
+const MAX_ARGUMENTS: usize = 10_000;
+pub const MAX_SUBSCRIPTIONS: usize = 256;
+/// The parameters on which verdicts depend.
+const JUDGED_KEYS: [&str; 9] = [
+    "name",
+    "uri",
+    "arguments",
+    "ref",
+    "argument",
+    "context",
+    "taskId",
+    "notifications",
+    "resourceSubscriptions",
+];
+
+#[derive(Debug, Default)]
+pub struct Subject {
+    pub method: String,
+    pub name: String,
+    pub arguments: BTreeMap<String, String>,
+    pub sql: Vec<Arc<Statement>>,
+}
+
+impl Subject {
+    pub fn named(method: &str, name: &str) -> Self {
+        Self { method: method.to_owned(), name: name.to_owned(), ..Self::default() }
+    }
+
+    /// All that policies have to allow for it; nothing for the handshake and for lists, which are filtered instead.
+    pub fn of(request: &Invocation) -> Result<Vec<Self>, Refusal> {
+        let none = JsonObject::new();
+        let (method, params) = (request.method.as_str(), request.params.as_ref().unwrap_or(&none));
+        if method.len() > MAX_PATH_BYTES || !method.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(malformed("the method is too long, or has characters that no method has"));
+        }
+        check_params(params)?;
+        let subject = match method {
+            INITIALIZE | DISCOVER | PING | SET_LEVEL | UNSUBSCRIBE | LIST_TOOLS | LIST_PROMPTS
+            | LIST_RESOURCES | LIST_TEMPLATES => return Ok(Vec::new()),
+            LISTEN => return subscriptions(params),
+            CALL_TOOL | GET_PROMPT => {
+                Self::named(method, name(params.get("name"))?).with(object(params, "arguments")?)?
+            }
+            READ_RESOURCE | SUBSCRIBE => Self::named(method, uri(params.get("uri"))?),
+            COMPLETE => Self::named(method, completed(params)?).with(Some(params))?,
+            _ => {
+                let named = match (params.get("uri"), params.get("name").or_else(|| params.get("taskId"))) {
+                    (found @ Some(Value::String(_)), _) => uri(found)?,
+                    (_, found @ Some(Value::String(_))) => name(found)?,
+                    _ => "",
+                };
+                Self::named(method, named).with(Some(params))?
+            }
+        };
+        Ok(vec![subject])
+    }
+
+    pub fn request(&self) -> Request<'_> {
+        Request::Mcp { method: &self.method, name: &self.name, arguments: &self.arguments, sql: &self.sql }
+    }
+
+    fn with(mut self, arguments: Option<&JsonObject>) -> Result<Self, Refusal> {
+        if let Some(arguments) = arguments {
+            self.add_fields("", arguments, false)?;
+        }
+        Ok(self)
+    }
+
+    fn add_fields(&mut self, prefix: &str, fields: &JsonObject, in_array: bool) -> Result<(), Refusal> {
+        check_keys(fields)?;
+        fields.iter().try_for_each(|(key, value)| {
+            // So no key can pose as a path.
+            let key = key.replace('\\', "\\\\").replace('.', "\\.").replace('[', "\\[");
+            self.add(format!("{prefix}{key}"), value, in_array)
+        })
+    }
+
+    fn add(&mut self, path: String, value: &Value, in_array: bool) -> Result<(), Refusal> {
+        if path.len() > MAX_PATH_BYTES || self.arguments.len() >= MAX_ARGUMENTS {
+            return Err(malformed(format!(
+                "the gate judges up to {MAX_ARGUMENTS} values, with paths of up to {MAX_PATH_BYTES} bytes"
+            )));
+        }
+        let text = match value {
+            Value::Object(fields) if !fields.is_empty() => {
+                return self.add_fields(&format!("{path}."), fields, in_array);
+            }
+            Value::Array(items) => {
+                for (index, item) in items.iter().enumerate() {
+                    self.add(format!("{path}[{index}]"), item, true)?;
+                }
+                // Policies cannot go through the items, so they also get the whole of an outermost array.
+                if in_array && !items.is_empty() {
+                    return Ok(());
+                }
+                value.to_string()
+            }
+            Value::String(text) => text.clone(),
+            // 100.0 and 1e2 are 100 to a server, and -0.0 is 0.
+            Value::Number(number) if number.is_f64() => {
+                (number.as_f64().unwrap_or_default() + 0.0).to_string()
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
+        };
+        self.arguments.insert(path, text);
+        Ok(())
+    }
+}
+
+/// The texts of the argument at `path`, which has to be a text or a list of texts.
+pub fn sql_texts<'a>(request: &'a Invocation, path: &str) -> Result<Vec<&'a str>, Refusal> {
+    let found =
+        request.param("arguments").and_then(|all| path.split('.').try_fold(all, |at, key| at.get(key)));
+    let texts = match found {
+        Some(Value::String(text)) => Some(vec![text.as_str()]),
+        Some(Value::Array(items)) if !items.is_empty() => items.iter().map(Value::as_str).collect(),
+        _ => None,
+    };
+    texts.ok_or_else(|| malformed(format!("the argument `{path}` has to be a text of SQL")))
+}
+
+fn subscriptions(params: &JsonObject) -> Result<Vec<Subject>, Refusal> {
+    let Some(filter) = object(params, "notifications")? else { return Ok(Vec::new()) };
+    check_params(filter)?;
+    match filter.get("resourceSubscriptions") {
+        None | Some(Value::Null) => Ok(Vec::new()),
+        Some(Value::Array(uris)) if uris.len() <= MAX_SUBSCRIPTIONS => {
+            uris.iter().map(|one| Ok(Subject::named(SUBSCRIBE, uri(Some(one))?))).collect()
+        }
+        Some(_) => {
+            Err(malformed(format!("`resourceSubscriptions` is a list of up to {MAX_SUBSCRIPTIONS} URIs")))
+        }
+    }
+}
+
+/// The prompt or the template whose argument is to be completed.
+fn completed(params: &JsonObject) -> Result<&str, Refusal> {
+    let reference = object(params, "ref")?.ok_or_else(|| malformed("`ref` is missing"))?;
+    check_params(reference)?;
+    match (reference.get("name"), reference.get("uri")) {
+        (found, None) => name(found),
+        (None, found) => uri(found),
+        (Some(_), Some(_)) => Err(malformed("`ref` has either a `name` or a `uri`")),
+    }
+}
+
+fn object<'a>(params: &'a JsonObject, key: &str) -> Result<Option<&'a JsonObject>, Refusal> {
+    match params.get(key) {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::Object(fields)) => Ok(Some(fields)),
+        Some(_) => Err(malformed(format!("`{key}` has to be an object"))),
+    }
+}
+
+fn name(value: Option<&Value>) -> Result<&str, Refusal> {
+    let plain = |text: &&str| {
+        text.len() <= MAX_NAME_BYTES && text.trim() == *text && !text.chars().any(char::is_control)
+    };
+    value.and_then(Value::as_str).filter(plain).ok_or_else(|| {
+        malformed(format!(
+            "a name or URI is a text of up to {MAX_NAME_BYTES} bytes, without control characters or spaces around it"
+        ))
+    })
+}
+
+/// Refuses the spellings by which a URI names something else than it seems to.
+fn uri(value: Option<&Value>) -> Result<&str, Refusal> {
+    let uri = name(value)?;
+    let path = uri.split(['?', '#']).next().unwrap_or_default();
+    let needlessly_escaped = path.split('%').skip(1).any(|rest| {
+        let byte = rest.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        byte.is_some_and(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+    });
+    // Servers that take a URI as a path know of no query.
+    let unescaped = uri.to_ascii_lowercase().replace("%2f", "/").replace("%5c", "/").replace("%2e", ".");
+    let climbs = unescaped.split(['/', '\\', '?', '#']).any(|segment| segment == "." || segment == "..");
+    if needlessly_escaped || climbs {
+        return Err(malformed(
+            "the URI has `.` or `..` as a segment, or escapes a character that needs none",
+        ));
+    }
+    Ok(uri)
+}
+
+/// Some servers, such as those in Go, take `Name` for `name`.
+fn check_params(params: &JsonObject) -> Result<(), Refusal> {
+    check_keys(params)?;
+    for key in params.keys() {
+        let folded = fold(key);
+        if let Some(known) =
+            JUDGED_KEYS.iter().find(|known| known.eq_ignore_ascii_case(&folded) && *known != key)
+        {
+            return Err(malformed(format!("the parameter `{known}` is written in another case")));
+        }
+    }
+    Ok(())
+}
+
+fn check_keys(fields: &JsonObject) -> Result<(), Refusal> {
+    let mut seen = BTreeSet::new();
+    if fields.keys().all(|key| seen.insert(fold(key))) {
+        return Ok(());
+    }
+    Err(malformed("two keys of an object differ only in case"))
+}
+
+fn fold(key: &str) -> String {
+    key.to_uppercase().to_lowercase()
+}
+
+fn malformed(why: impl Into<String>) -> Refusal {
+    Refusal::new(Cause::Malformed, why, "mend the request and send it again")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn of(method: &str, params: Value) -> Result<Vec<Subject>, Refusal> {
+        Subject::of(&Invocation::new(method, params))
+    }
+
+    #[test]
+    fn every_value_has_a_path_of_its_own() {
+        let arguments = json!({
+            "a": {"b": "nested"}, "a.b": "dotted", "list": ["x", {"y": [true]}], "list[0]": null, "n": 1e2, "none": {},
+        });
+        let subjects = of(CALL_TOOL, json!({"name": "t", "arguments": arguments})).unwrap();
+        let expected = json!({
+            "a.b": "nested", "a\\.b": "dotted", "list": r#"["x",{"y":[true]}]"#, "list[0]": "x", "list[1].y[0]": "true",
+            "list\\[0]": "null", "n": "100", "none": "{}",
+        });
+        assert_eq!(json!(subjects[0].arguments), expected);
+    }
+
+    #[test]
+    fn all_is_judged_but_the_handshake_and_lists() {
+        let named = |method, params| -> Vec<String> {
+            of(method, params).unwrap().iter().map(|one| format!("{} {}", one.method, one.name)).collect()
+        };
+        assert!(named(LIST_TOOLS, Value::Null).is_empty());
+        assert_eq!(named("Tools/List", Value::Null), ["Tools/List "]);
+        assert_eq!(named("vendor/export", json!({"uri": "db://all"})), ["vendor/export db://all"]);
+        assert_eq!(named("tasks/get", json!({"taskId": "7"})), ["tasks/get 7"]);
+        assert_eq!(named(COMPLETE, json!({"ref": {"name": "p"}})), ["completion/complete p"]);
+        let listen = json!({"notifications": {"resourceSubscriptions": ["a://1", "a://b%20c"]}});
+        assert_eq!(named(LISTEN, listen), ["resources/subscribe a://1", "resources/subscribe a://b%20c"]);
+    }
+
+    #[test]
+    fn what_a_server_might_read_otherwise_is_refused() {
+        let many = vec![0; MAX_ARGUMENTS + 1];
+        for (method, params) in [
+            (CALL_TOOL, json!({"name": "read", "NAME": "drop"})),
+            (CALL_TOOL, json!({"name": "read", "argument\u{17f}": {"table": "customers"}})),
+            (
+                CALL_TOOL,
+                json!({"name": "read", "arguments": {"in": {"sql": "select 1", "SQL": "drop table t"}}}),
+            ),
+            (CALL_TOOL, json!({"name": "read", "arguments": "{\"table\": \"customers\"}"})),
+            (CALL_TOOL, json!({"name": ["drop"]})),
+            (CALL_TOOL, json!({"name": "drop "})),
+            (CALL_TOOL, json!({"name": "read", "arguments": {"many": many}})),
+            ("tools/call ", json!({"name": "drop"})),
+            (READ_RESOURCE, json!({"uri": "file:///public/../private"})),
+            (READ_RESOURCE, json!({"uri": "file:///public/..%2Fprivate"})),
+            (READ_RESOURCE, json!({"uri": "file:///public/.\t./private"})),
+            (READ_RESOURCE, json!({"uri": "file:///%70rivate"})),
+            (COMPLETE, json!({"ref": {"type": "ref/resource", "name": "open", "uri": "db://{closed}"}})),
+            (LISTEN, json!({"notifications": {"resourcesubscriptions": ["db://closed"]}})),
+        ] {
+            assert_eq!(of(method, params.clone()).unwrap_err().cause, Cause::Malformed, "{params}");
+        }
+    }
+
+    #[test]
+    fn a_tool_with_sql_is_not_called_without_it() {
+        let call =
+            |arguments: Value| Invocation::new(CALL_TOOL, json!({"name": "t", "arguments": arguments}));
+        assert_eq!(sql_texts(&call(json!({"in": {"sql": ["a", "b"]}})), "in.sql").unwrap(), ["a", "b"]);
+        for arguments in [json!({"SQL": "a"}), json!({"sql": {"text": "a"}}), json!({"sql": ["a", ["b"]]})] {
+            assert!(sql_texts(&call(arguments), "sql").is_err());
+        }
+    }
+}

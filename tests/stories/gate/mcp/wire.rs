@@ -1,0 +1,151 @@
+//! What no SDK sends, and the gate's bounds.
+
+use std::net::SocketAddr;
+
+use harness::{eventually, gate::Gate};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::{AGENT, SHOP_ON_STDIO, Scene, WITHIN, events, forbid_tool, unstarted_gate};
+
+const NO_LEDGER: &str = r#"forbid (principal, action == Action::"call", resource)
+    when { context.tool == "shop://books/ledger" || context.method like "*vendor/*" };"#;
+
+#[derive(Clone)]
+struct Caller {
+    listener: SocketAddr,
+    token: String,
+    task: &'static str,
+    session: String,
+}
+
+#[tokio::test]
+async fn nothing_passes_unjudged_and_a_session_is_only_its_callers() {
+    let scene = Scene::start().await;
+    scene.policy("no-wiping", &forbid_tool("wipe"));
+    scene.policy("no-ledger", NO_LEDGER);
+    let one_process = format!("{SHOP_ON_STDIO}\n      maxProcesses: 1");
+    let few_bytes = "lease: pg-main/readonly\n    limits: {bytes: 2KiB}";
+    let mut gate = unstarted_gate(&scene, &[("shop", few_bytes, &one_process)]);
+    gate.start().await;
+    let mut caller = Caller::new(&scene, &gate, "shop", "mine");
+    assert!(caller.initialize().await.contains("listChanged"));
+
+    let wipe = r#""method":"tools/call","params":{"name":"wipe"}"#;
+    for (fields, expected) in [
+        (r#""id":1,"method":"tools/call","params":{"name":"refund","name":"wipe"}"#, "no-wiping"),
+        (r#""id":1,"method":"tools/call","params":{"name":"refund","Name":"wipe"}"#, "only in case"),
+        (wipe, "a request has no `id`"),
+        (&format!(r#""id":null,{wipe}"#), " 400 "),
+        (r#""id":7,"result":{}"#, "has not asked"),
+        (r#""id":1,"method":"tools/call","params":{"name":"query"}"#, "a text of SQL"),
+        (r#""id":1,"method":"resources/read","params":{"uri":"shop://books/menu"}"#, "the menu"),
+        (r#""id":1,"method":"resources/read","params":{"uri":"shop://books/ledger"}"#, "no-ledger"),
+        (r#""id":1,"method":"resources/read","params":{"uri":"shop://books/%6cedger"}"#, "needs none"),
+        (r#""id":1,"method":"resources/subscribe","params":{"uri":"shop://books/ledger"}"#, "no-ledger"),
+        (
+            r#""id":1,"method":"completion/complete","params":{"ref":{"uri":"shop://books/ledger"}}"#,
+            "no-ledger",
+        ),
+        (r#""id":1,"method":"vendor/export""#, "no-ledger"),
+        (r#""method":"notifications/vendor/export""#, "no-ledger"),
+    ] {
+        let answer = caller.post(&format!(r#"{{"jsonrpc":"2.0",{fields}}}"#)).await;
+        assert!(answer.contains(expected), "{fields}\n{answer}");
+    }
+    assert!(caller.post(&format!(r#"[{{"jsonrpc":"2.0","id":1,{wipe}}}]"#)).await.contains("no batches"));
+    assert!(caller.post(&" ".repeat((4 << 20) + 1)).await.contains(" 413 "));
+    let much = json!({"name": "query", "arguments": {"sql": "SELECT repeat('secret', 500)"}});
+    let answer = caller.request("tools/call", &much).await;
+    assert!(answer.contains("bytes") && !answer.contains("secretsecret"), "{answer}");
+
+    let mut other = Caller { task: "theirs", ..caller.clone() };
+    assert!(other.request("ping", &json!({})).await.contains(" 404 "));
+    other.session.clear();
+    assert!(other.initialize().await.contains("maxProcesses"));
+
+    let cancel = async {
+        let cancellation =
+            json!({"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": 1}});
+        eventually("the server to stop", WITHIN, async || {
+            // A call that is cancelled before the server has it leaves no trace there.
+            if events(&gate) == "waiting\n" {
+                caller.post(&cancellation.to_string()).await;
+            }
+            events(&gate) == "waiting\nstopped waiting\n"
+        })
+        .await;
+    };
+    let wait = json!({"name": "wait"});
+    let (answer, ()) = tokio::join!(caller.request("tools/call", &wait), cancel);
+    assert!(!answer.contains("data:"), "{answer}");
+}
+
+#[tokio::test]
+async fn a_server_that_hangs_floods_or_ends_is_told_of_and_ended_with_its_children() {
+    let scene = Scene::start().await;
+    let callers = format!("identities: [{AGENT}]");
+    let hangs = r#"{timeout: 2s, command: [sh, -c, "trap '' TERM; sleep 300 & echo $! > events; wait"]}"#;
+    let floods = r#"{command: [sh, -c, "head -c 17000000 /dev/zero"]}"#;
+    let listeners = [
+        ("hangs", &*callers, hangs),
+        ("floods", &callers, floods),
+        ("ends", &callers, "{command: [head, -c0]}"),
+    ];
+    let mut gate = unstarted_gate(&scene, &listeners);
+    gate.start().await;
+    for (listener, expected) in
+        [("hangs", "within 2 s"), ("floods", "more than 16 MiB"), ("ends", r#""code":503"#)]
+    {
+        let mut caller = Caller::new(&scene, &gate, listener, "try");
+        let answer = caller.initialize().await;
+        assert!(answer.contains(expected) && caller.session.is_empty(), "{answer}");
+    }
+    let status = format!("/proc/{}/status", events(&gate).trim().parse::<u32>().unwrap());
+    let runs = || std::fs::read_to_string(&status).is_ok_and(|status| !status.contains("zombie"));
+    eventually("the child of the server to end", WITHIN, async || !runs()).await;
+}
+
+impl Caller {
+    fn new(scene: &Scene, gate: &Gate, listener: &str, task: &'static str) -> Self {
+        Self {
+            listener: gate.address(listener),
+            token: scene.agent_token.clone(),
+            task,
+            session: String::new(),
+        }
+    }
+
+    async fn initialize(&mut self) -> String {
+        let client = json!({"name": "wire", "version": "1"});
+        let params = json!({"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": client});
+        let answer = self.request("initialize", &params).await;
+        if let Some(id) = answer.lines().find_map(|line| line.strip_prefix("mcp-session-id: ")) {
+            self.session = format!("Mcp-Session-Id: {id}\r\n");
+            self.post(r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#).await;
+        }
+        answer
+    }
+
+    async fn request(&self, method: &str, params: &Value) -> String {
+        self.post(&json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string()).await
+    }
+
+    /// The whole answer, with its head.
+    async fn post(&self, body: &str) -> String {
+        let Self { listener, token, task, session } = self;
+        let request = format!(
+            "POST /mcp HTTP/1.0\r\nHost: {listener}\r\nAuthorization: Bearer {token}\r\nRevolve-Task: {task}\r\n{session}\
+             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let (mut stream, mut answer) = (TcpStream::connect(listener).await.unwrap(), String::new());
+        stream.write_all(request.as_bytes()).await.unwrap();
+        timeout(WITHIN, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
+        answer
+    }
+}
