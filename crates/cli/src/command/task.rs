@@ -1,5 +1,7 @@
 //! `revolve task`: multi-step work with leases for each step.
 
+mod calls;
+
 use std::{collections::BTreeMap, path::PathBuf};
 
 use api::{
@@ -48,6 +50,8 @@ pub enum Verb {
     },
     /// Print the signed receipt of a task; exit 2 unless the end of each login is proven
     Receipt(super::task_receipt::Get),
+    /// Show what a task has asked at gates
+    Calls(calls::Calls),
     /// List tasks by name
     List {
         /// Only open tasks
@@ -170,6 +174,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
             app.output.note("its logins are ending; see `revolve lease list`");
         }
         Verb::Receipt(args) => return super::task_receipt::get(app, args).await,
+        Verb::Calls(args) => return calls::run(app, args).await,
         Verb::List { open } => {
             let client = app.client()?;
             let (mut tasks, mut page_token) = (Vec::new(), String::new());

@@ -3,6 +3,7 @@
 pub mod evidence;
 mod legacy;
 pub mod measures;
+pub mod task_calls;
 mod task_receipt;
 
 use std::collections::BTreeMap;

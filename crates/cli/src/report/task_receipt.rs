@@ -30,10 +30,11 @@ impl Screen for TaskReceipt {
         text.field("started", &Time(self.started.0).to_string());
         text.field("ended", &self.ended.map_or_else(|| "not yet".to_owned(), instant));
         text.field("as of", &instant(self.made));
+        let namers = if self.logins.is_empty() { "calls" } else { "leases" };
         match (self.declared, &self.origin) {
             (true, Some(origin)) => text.origin("declared by", origin),
             (true, None) => text.field("declared by", "not on record"),
-            (false, _) => text.field("declared", "no: leases only name it, and more may follow"),
+            (false, _) => text.field("declared", &format!("no: {namers} only name it, and more may follow")),
         }
         text.field("for", self.on_behalf_of.as_deref().unwrap_or_default());
         text.field("steps", &self.steps.join(", "));
@@ -45,6 +46,10 @@ impl Screen for TaskReceipt {
             text.field("records", &format!("those of its identity are whole after {}", instant(until)));
         }
         self.logins.iter().for_each(|login| text.login(login, output));
+        if let Some(calls) = &self.calls {
+            text.line("");
+            text.0.push_str(&calls.screen(output));
+        }
         text.0
     }
 }

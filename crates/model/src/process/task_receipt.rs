@@ -131,6 +131,24 @@ impl State {
         self.retentions.get(identity)?.forgotten_until
     }
 
+    /// When the run of a declared task started that was under way `at`, or had ended shortly before.
+    pub(crate) fn declared_run(&self, identity: &IdentityName, task: &str, at: Time) -> Option<Time> {
+        let name: TaskName = task.parse().ok()?;
+        let present = self.tasks.get(&name).filter(|row| row.identity == *identity && row.started <= at);
+        let kept = || {
+            let earliest = Time(at.0.saturating_sub(caps::TASK_MAX.0 + caps::RUN_PAUSE.0));
+            let keys =
+                (identity.clone(), earliest, String::new())..=(identity.clone(), at, format!("task/{name}"));
+            self.kept_records.range(keys).rev().find_map(|(_, row)| match row {
+                KeptRecord::Task(it) => (it.name == name).then_some((it.started, it.ends)),
+                KeptRecord::Login(_) => None,
+            })
+        };
+        let (started, ends) =
+            present.map(|row| (row.started, row.ended.unwrap_or(row.ends))).or_else(kept)?;
+        (at.since(ends) <= caps::RUN_PAUSE).then_some(started)
+    }
+
     /// Finishes a step of a grant, and notes where a lease's login was tried.
     pub(super) fn finish_grant_with_places(&mut self, id: GrantId, outcome: &StepOutcome) -> Outcome {
         let is_proof = id.is_lease() && self.known_grant(id)?.stage == GrantStage::ProveRefused;

@@ -1,6 +1,7 @@
 //! All that is on record of one identity, in one document for an auditor. The command line and the dashboard both make it from here.
 
 pub mod legacy;
+pub mod task_calls;
 pub mod task_receipt;
 
 use std::collections::BTreeSet;

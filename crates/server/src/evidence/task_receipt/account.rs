@@ -17,21 +17,25 @@ use model::{
 
 use super::{
     ReceiptCount, ReceiptCoverage, ReceiptLogin, ReceiptOrigin, ReceiptPlace, ReceiptResult, ReceiptRight,
-    ReceiptUsage, TaskReceipt,
+    ReceiptUsage, TaskReceipt, calls,
     run::{LOGINS, Run},
 };
+use crate::evidence::task_calls::TaskCalls;
 
 pub(super) fn of(state: &State, run: &Run<'_>, now: Time) -> TaskReceipt {
     let now = now.max(state.now());
     let declared = run.declared.as_deref();
     let logins = || run.logins.iter().take(LOGINS);
     let mut gaps = Vec::new();
-    if declared.is_some() && now < run.ends {
+    if run.has_fixed_end() && now < run.ends {
         gaps.push(format!("the task goes on, until {} at the latest", run.ends));
     }
     gaps.extend(logins().flat_map(|login| gaps_of_login(login)));
     gaps.extend(gaps_in_records(state, run));
-    let result = if now < run.ends || run.logins.iter().any(|login| !login.is_over) {
+    let of_calls = calls::gaps(state, run);
+    let awaits_calls = of_calls.iter().any(|gap| now < gap.awaited_until);
+    gaps.extend(of_calls.into_iter().map(|gap| gap.text));
+    let result = if now < run.ends || awaits_calls || run.logins.iter().any(|login| !login.is_over) {
         ReceiptResult::Open
     } else if gaps.is_empty() {
         ReceiptResult::Ended
@@ -53,6 +57,7 @@ pub(super) fn of(state: &State, run: &Run<'_>, now: Time) -> TaskReceipt {
         parent: declared.and_then(|task| task.parent.as_ref()).map(ToString::to_string),
         subtasks: run.subtasks.clone(),
         logins: logins().map(|it| login(it)).collect(),
+        calls: (!run.calls.is_empty()).then(|| TaskCalls::from(calls::calls_of(state, run)).calls),
         forgotten_until: state.receipts_forgotten_until(&run.identity).map(date),
     }
 }

@@ -1,6 +1,7 @@
 //! The receipt of a task: a signed account of who asked for it, what its logins might do and did, and their end.
 
 mod account;
+mod calls;
 mod run;
 #[cfg(test)]
 mod tests;
@@ -14,8 +15,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(crate) use self::run::{Run, runs};
 pub use self::verify::{FILE_BYTES, ReceiptError, TrustedKeys, Verified, verify};
+pub(crate) use self::{
+    calls::calls_of,
+    run::{Run, runs},
+};
+use super::task_calls::GateCalls;
 use crate::keys::{KeyError, Keyring};
 
 /// The same key signs checkpoints and lists; this tells a receipt from them.
@@ -46,7 +51,7 @@ pub struct TaskReceipt {
     pub result: ReceiptResult,
     /// What has not ended, or was not seen to
     pub gaps: Vec<String>,
-    /// False if leases only name it
+    /// False if leases or calls only name it
     pub declared: bool,
     /// Who declared it
     pub origin: Option<ReceiptOrigin>,
@@ -56,6 +61,9 @@ pub struct TaskReceipt {
     /// Each has a receipt of its own
     pub subtasks: Vec<String>,
     pub logins: Vec<ReceiptLogin>,
+    /// What it has asked at gates; absent if it has used none
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub calls: Option<GateCalls>,
     /// Tasks and logins of the identity that began up to then may be forgotten
     pub forgotten_until: Option<Date>,
 }

@@ -1,3 +1,5 @@
+mod calls;
+
 use api::v1::{self, admin_service_server::AdminService as _};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
@@ -182,6 +184,7 @@ fn node() -> Node {
         autonomy: Autonomy::Autonomous,
         exception: None,
         may: None,
+        gates: [].into(),
     };
     apply(&node, template);
     node
@@ -213,6 +216,7 @@ fn lease(node: &Node, task: &str) -> GrantId {
         step: String::new(),
         ttl: Span(0),
         from: String::new(),
+        gate: None,
     };
     let CommandEffect::Requested(id) = apply(node, wanted) else { panic!("no lease") };
     let sealed = node.context.keys.seal(&node.cluster.local(), &"secret".into(), &associated::grant(id));

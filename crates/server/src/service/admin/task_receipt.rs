@@ -1,4 +1,4 @@
-//! Signed receipts of tasks. A workload gets only those of its own identity.
+//! Signed receipts of tasks, and their calls at gates. A workload gets only those of its own identity.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use model::{State, name::IdentityName, refusal::Code, time::Time};
 use super::{lease::own_identity, page};
 use crate::{
     error::CallError,
-    evidence::task_receipt::{Run, runs, sign},
+    evidence::task_receipt::{Run, calls_of, runs, sign},
     service::call::Call,
 };
 
@@ -22,20 +22,20 @@ pub(super) async fn get(
     call.note_object("task", &request.task);
     own_identity(call, &mut request.identity)?;
     let state = call.current_state().await?;
-    let is_meant = |identity: &IdentityName, task: &str| {
-        task == request.task && (request.identity.is_empty() || identity.as_str() == request.identity)
-    };
-    let all = runs(&state, is_meant);
-    let identities: BTreeSet<&str> = all.iter().map(|run| run.identity.as_str()).collect();
-    if identities.len() > 1 {
-        let names = identities.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
-        let message =
-            format!("several identities had a task of this name ({names}): say whose (`--identity`)");
-        return Err(FieldError::new("identity", message).into());
-    }
-    let is_run = |run: &&Run<'_>| request.started_ms == 0 || run.started == Time(request.started_ms);
-    let run = all.iter().find(is_run).ok_or_else(|| unknown(&state, &request, &all))?;
-    Ok(v1::GetTaskReceiptResponse { receipt: Some(signed(call, &state, run)?), runs: all.len() as u64 })
+    let (run, runs) = find(&state, &request)?;
+    Ok(v1::GetTaskReceiptResponse { receipt: Some(signed(call, &state, &run)?), runs })
+}
+
+pub(super) async fn calls(
+    call: &Call,
+    request: v1::GetTaskCallsRequest,
+) -> Result<v1::GetTaskCallsResponse, CallError> {
+    let v1::GetTaskCallsRequest { task, mut identity, started_ms } = request;
+    call.note_object("task", &task);
+    own_identity(call, &mut identity)?;
+    let state = call.current_state().await?;
+    let (run, runs) = find(&state, &v1::GetTaskReceiptRequest { task, identity, started_ms })?;
+    Ok(v1::GetTaskCallsResponse { runs, ..calls_of(&state, &run) })
 }
 
 pub(super) async fn list(
@@ -79,6 +79,25 @@ impl page::WireMessage for v1::TaskReceipt {
     fn wire_size(&self) -> usize {
         api::wire_size(self)
     }
+}
+
+/// The run that is asked for, and how many there are of its name.
+fn find<'a>(state: &'a State, request: &v1::GetTaskReceiptRequest) -> Result<(Run<'a>, u64), CallError> {
+    let is_meant = |identity: &IdentityName, task: &str| {
+        task == request.task && (request.identity.is_empty() || identity.as_str() == request.identity)
+    };
+    let mut all = runs(state, is_meant);
+    let identities: BTreeSet<&str> = all.iter().map(|run| run.identity.as_str()).collect();
+    if identities.len() > 1 {
+        let names = identities.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
+        let message =
+            format!("several identities had a task of this name ({names}): say whose (`--identity`)");
+        return Err(FieldError::new("identity", message).into());
+    }
+    let is_run = |run: &Run<'_>| request.started_ms == 0 || run.has_started_at(Time(request.started_ms));
+    let place = all.iter().position(is_run).ok_or_else(|| unknown(state, request, &all))?;
+    let count = all.len() as u64;
+    Ok((all.swap_remove(place), count))
 }
 
 fn signed(call: &Call, state: &State, run: &Run<'_>) -> Result<v1::TaskReceipt, CallError> {

@@ -1,0 +1,172 @@
+//! `revolve task calls`.
+
+use std::path::PathBuf;
+
+use api::{
+    document::{Date, Timestamp},
+    v1::GetTaskCallsRequest,
+};
+use gate::record::{self, ListedCall, ListingError, Wanted};
+use model::time::Time;
+use serde::Serialize;
+use server::evidence::task_calls::TaskCalls;
+
+use crate::{
+    app::App,
+    command::text,
+    exit::{CommandError, Exit, Outcome},
+    output::{Cell, Show, in_line},
+};
+
+#[derive(Debug, clap::Args)]
+pub struct Calls {
+    /// The task; for callers with a fixed password, the listener
+    #[arg(value_parser = text())]
+    name: String,
+    /// Whose task it is, if several identities use the name
+    #[arg(long, value_parser = text())]
+    identity: Option<String>,
+    /// The run that started at this instant; for a fixed password, the day [default: the newest]
+    #[arg(long, value_name = "INSTANT")]
+    started: Option<Date>,
+    /// Check the records in a gate's `state` folder, and list every call; may be repeated
+    #[arg(long, value_name = "DIR")]
+    records: Vec<PathBuf>,
+}
+
+/// One call, from a segment.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Call<'a> {
+    at: Timestamp,
+    took_us: u64,
+    protocol: &'a str,
+    what: &'a str,
+    literals: Option<&'a str>,
+    outcome: &'static str,
+    reason: Option<&'a str>,
+    approved_by: Option<&'a str>,
+    count: u64,
+    rows: u64,
+    bytes: u64,
+    segment: u64,
+    caller: &'a record::RecordedCaller,
+}
+
+enum Stop {
+    Records(ListingError),
+    Output(std::io::Error),
+}
+
+pub async fn run(app: &App, args: Calls) -> Outcome {
+    let request = GetTaskCallsRequest {
+        task: args.name,
+        identity: args.identity.unwrap_or_default(),
+        started_ms: args.started.map_or(0, |at| at.0.max(1)),
+    };
+    let answer = app.client()?.get_task_calls(request).await?;
+    if answer.runs > 1 && args.started.is_none() {
+        app.output.note(&format!("this is the newest of {} runs; `--started` selects another", answer.runs));
+    }
+    let calls = TaskCalls::from(answer);
+    if args.records.is_empty() {
+        app.output.screen(&calls)?;
+        return Ok(Exit::Done);
+    }
+    list(app, &calls, &args.records)
+}
+
+fn list(app: &App, of: &TaskCalls, folders: &[PathBuf]) -> Outcome {
+    let (mut faults, mut count) = (Vec::new(), 0_u64);
+    for head in &of.calls.heads {
+        let wanted = Wanted {
+            identity: &of.identity,
+            task: &of.task,
+            chain: &head.chain,
+            segments: head.first..=head.last,
+            hash: &head.hash,
+            began_ms: head.from.0..=head.until.0,
+        };
+        let listed = record::list(folders, &wanted, |listed| {
+            count = count.saturating_add(listed.call.count);
+            app.output.next(&Call::from(&listed)).map_err(Stop::Output)
+        });
+        match listed {
+            Ok(()) => {}
+            Err(Stop::Records(fault)) => {
+                faults.push(format!("{} (gate {})", in_line(&fault.to_string()), head.gate))
+            }
+            Err(Stop::Output(error)) => return Err(error.into()),
+        }
+    }
+    let all = of.calls.totals.calls();
+    app.output.note(&format!("{count} of {all} calls are listed; their segments agree with the cluster"));
+    of.gaps.iter().for_each(|gap| app.output.note(&format!("- {}", in_line(gap))));
+    if faults.is_empty() {
+        return Ok(if count < all { Exit::Attention } else { Exit::Done });
+    }
+    Err(CommandError::failed(
+        faults.join("; "),
+        "give the `state` folder of each gate, or a copy from before the change; gates remove segments after `keep`",
+    ))
+}
+
+impl From<ListingError> for Stop {
+    fn from(error: ListingError) -> Self {
+        Self::Records(error)
+    }
+}
+
+impl<'a> From<&'a ListedCall<'_>> for Call<'a> {
+    fn from(ListedCall { segment, caller, call }: &'a ListedCall<'_>) -> Self {
+        let said = |text: &'a str| Some(text).filter(|text| !text.is_empty());
+        Self {
+            at: Timestamp(call.at_ms),
+            took_us: call.took_us,
+            protocol: &call.protocol,
+            what: &call.what,
+            literals: call.literals.as_deref(),
+            outcome: call.outcome.as_str(),
+            reason: said(&call.reason),
+            approved_by: said(&call.approved_by),
+            count: call.count,
+            rows: call.rows,
+            bytes: call.bytes,
+            segment: *segment,
+            caller,
+        }
+    }
+}
+
+impl Show for Call<'_> {
+    const HEADS: &'static [&'static str] = &["at", "listener", "outcome", "rows", "request"];
+    const WIDE: &'static [&'static str] = &["bytes", "took", "from", "lease"];
+
+    fn name(&self) -> String {
+        in_line(self.what).into_owned()
+    }
+
+    fn cells(&self, _: Time) -> Vec<Cell> {
+        let times = if self.count == 1 { String::new() } else { format!(" {} times", self.count) };
+        let outcome = crate::report::task_calls::outcome(self.outcome, self.reason, self.approved_by);
+        let mut cells = vec![
+            Time(self.at.0).to_string().into(),
+            self.caller.listener.as_str().into(),
+            format!("{outcome}{times}").into(),
+            format!("{} rows", self.rows).into(),
+            self.what.into(),
+        ];
+        cells.extend(self.literals.map(|literals| format!("with {literals}").into()));
+        cells
+    }
+
+    fn wide(&self, _: Time) -> Vec<Cell> {
+        let (bytes, took) = (format!("{} bytes", self.bytes), format!("{}µs", self.took_us));
+        vec![
+            bytes.into(),
+            took.into(),
+            self.caller.address.to_string().into(),
+            self.caller.lease.as_str().into(),
+        ]
+    }
+}

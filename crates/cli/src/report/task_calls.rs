@@ -1,0 +1,102 @@
+//! What a task has asked at gates, for people.
+
+use model::time::Time;
+use server::evidence::task_calls::{CallGroup, GateCalls, TaskCalls};
+
+use crate::output::{Cell, Output, Screen, Show, in_line};
+
+impl Screen for TaskCalls {
+    fn screen(&self, output: &Output) -> String {
+        let title = format!("Task {} of {}, started {}", self.task, self.identity, Time(self.started.0));
+        let lines = [title].into_iter().chain(self.gaps.iter().map(|gap| format!("  - {gap}")));
+        let head: String = lines.map(|line| in_line(&line).into_owned() + "\n").collect();
+        format!("{head}\n{}", self.calls.screen(output))
+    }
+}
+
+impl Screen for GateCalls {
+    fn screen(&self, output: &Output) -> String {
+        let all = &self.totals;
+        if all.calls() == 0 {
+            return "No call at a gate is on record.\n".to_owned();
+        }
+        let counts = [
+            (all.done, "done"),
+            (all.failed, "failed"),
+            (all.refused, "refused"),
+            (all.cut, "cut"),
+            (all.passed, "passed unjudged"),
+            (all.approved, "approved by a person"),
+        ];
+        let counts: Vec<String> = counts
+            .iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, word)| format!("{count} {word}"))
+            .collect();
+        let mut text =
+            format!("Calls at gates: {}; {} rows, {} bytes\n", counts.join(", "), all.rows, all.bytes);
+        output.table(&self.requests).lines().for_each(|line| text.push_str(&format!("  {line}\n")));
+        if self.unlisted > 0 {
+            text.push_str(&format!(
+                "  and {} more; `revolve task calls --records` lists all\n",
+                self.unlisted
+            ));
+        }
+        for head in &self.heads {
+            let (gate, first, last) = (&head.gate, head.first, head.last);
+            let line = format!(
+                "gate {gate}, chain {:.16}, segments {first} to {last}, head {}",
+                head.chain, head.hash
+            );
+            text.push_str(&format!("  {:<13}{}\n", "records", in_line(&line)));
+        }
+        text
+    }
+}
+
+impl Show for CallGroup {
+    const HEADS: &'static [&'static str] = &["calls", "rows", "bytes", "listener", "request", "outcome"];
+
+    fn name(&self) -> String {
+        self.what.clone()
+    }
+
+    fn cells(&self, _: Time) -> Vec<Cell> {
+        let outcome = outcome(&self.outcome, self.reason.as_deref(), self.approved_by.as_deref());
+        let numbers = [self.count, self.rows, self.bytes].map(|number| number.to_string());
+        numbers
+            .into_iter()
+            .chain([self.listener.clone(), self.what.clone(), outcome])
+            .map(Cell::from)
+            .collect()
+    }
+}
+
+pub fn outcome(word: &str, reason: Option<&str>, approved_by: Option<&str>) -> String {
+    let approved = approved_by.map(|person| format!(", approved by {person}")).unwrap_or_default();
+    let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+    format!("{word}{approved}{reason}")
+}
+
+#[cfg(test)]
+mod tests {
+    use api::v1;
+
+    use super::*;
+    use crate::output::Format;
+
+    #[test]
+    fn what_a_caller_wrote_stays_text() {
+        let text = || "a\nb\u{1b}[2K\u{202e}".to_owned();
+        let group = v1::CallGroup { what: text(), reason: text(), count: 1, ..Default::default() };
+        let calls = TaskCalls::from(v1::GetTaskCallsResponse {
+            task: text(),
+            totals: Some(v1::CallTotals { refused: 3, ..Default::default() }),
+            requests: vec![group],
+            ..Default::default()
+        });
+        let screen = calls.screen(&Output::new(Format::Table, Time(0)));
+        assert_eq!(screen.matches("a\\nb\\u{1b}[2K\\u{202e}").count(), 3, "{screen}");
+        assert!(screen.contains("3 refused") && screen.contains("and 2 more"), "{screen}");
+    }
+}

@@ -1,0 +1,105 @@
+//! The calls that wait for the writer.
+
+use std::{
+    collections::HashMap,
+    mem,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Instant,
+};
+
+use super::{Call, Outcome, lock};
+use crate::Caller;
+
+/// From here on requests are refused …
+const FULL_BYTES: usize = 32 << 20;
+/// … and from here on those that were under way are only counted.
+const MOST_BYTES: usize = 2 * FULL_BYTES;
+const COUNTED: &str = "(only counted: the disk did not keep up)";
+
+#[derive(Default)]
+pub(super) struct Queue {
+    batch: Mutex<Batch>,
+    is_full: AtomicBool,
+}
+
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) calls: Vec<Finished>,
+    pub(super) ended: Vec<Arc<Caller>>,
+    bytes: usize,
+    /// Where in `calls` those are summed that found no room, by caller and outcome.
+    sums: HashMap<(usize, mem::Discriminant<Outcome>), usize>,
+}
+
+pub(super) struct Finished {
+    pub(super) caller: Arc<Caller>,
+    pub(super) call: Call,
+    pub(super) at: Instant,
+    pub(super) count: u64,
+}
+
+impl Queue {
+    pub(super) fn push(&self, caller: &Arc<Caller>, call: Call) {
+        let (count, reason) = match &call.outcome {
+            Outcome::Done => (1, 0),
+            Outcome::Failed(why) | Outcome::Refused(why) | Outcome::Cut(why) => (1, why.len()),
+            Outcome::Passed(count) => (*count, 0),
+        };
+        let bytes =
+            size_of::<Finished>() + call.what.len() + call.literals.as_ref().map_or(0, String::len) + reason;
+        let finished = Finished { caller: Arc::clone(caller), call, at: Instant::now(), count };
+        let mut batch = lock(&self.batch);
+        if batch.bytes >= MOST_BYTES {
+            return batch.count(finished);
+        }
+        batch.calls.push(finished);
+        self.grow(&mut batch, bytes);
+    }
+
+    pub(super) fn push_end(&self, caller: &Arc<Caller>) {
+        let mut batch = lock(&self.batch);
+        // Without its end, a receipt says that calls may be outstanding.
+        if batch.bytes < MOST_BYTES {
+            batch.ended.push(Arc::clone(caller));
+            self.grow(&mut batch, size_of::<Caller>());
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn take(&self) -> Batch {
+        let mut batch = lock(&self.batch);
+        self.is_full.store(false, Ordering::Relaxed);
+        mem::take(&mut *batch)
+    }
+
+    fn grow(&self, batch: &mut Batch, bytes: usize) {
+        batch.bytes += bytes;
+        if batch.bytes >= FULL_BYTES {
+            self.is_full.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Batch {
+    fn count(&mut self, mut more: Finished) {
+        let key = (Arc::as_ptr(&more.caller).addr(), mem::discriminant(&more.call.outcome));
+        let place = *self.sums.entry(key).or_insert(self.calls.len());
+        if let Some(sum) = self.calls.get_mut(place) {
+            sum.count = sum.count.saturating_add(more.count);
+            sum.call.rows = sum.call.rows.saturating_add(more.call.rows);
+            sum.call.bytes = sum.call.bytes.saturating_add(more.call.bytes);
+            return;
+        }
+        if let Outcome::Failed(why) | Outcome::Refused(why) | Outcome::Cut(why) = &mut more.call.outcome {
+            why.clear();
+        }
+        more.call = Call { what: COUNTED.into(), literals: None, approved_by: None, ..more.call };
+        self.calls.push(more);
+    }
+}

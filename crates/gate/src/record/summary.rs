@@ -1,0 +1,188 @@
+//! Sums up a segment for the cluster. Literals stay behind.
+
+use std::collections::HashMap;
+
+use api::{
+    records::{NAME_BYTES, TEXT_BYTES},
+    v1,
+};
+
+use super::{
+    clip,
+    segment::{CallOutcome, Damage, Entries, Entry, RecordedCall, RecordedCaller},
+};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// What the distinct requests may take of a commit, and what each takes beside its texts.
+const REQUESTS_BYTES: usize = 384 << 10;
+const REQUEST_BYTES: usize = 64;
+/// The cluster lists no more than this of one sort.
+const OF_A_SORT: usize = 32;
+
+/// What, outcome, reason and approver.
+type Key = (String, CallOutcome, String, String);
+
+#[derive(Default)]
+struct Sums {
+    all: Vec<Sum>,
+    /// By caller and day.
+    places: HashMap<(usize, u64), usize>,
+    /// Reused, so that a request that is known costs no allocation.
+    key: Option<Key>,
+}
+
+struct Sum {
+    wire: v1::CallSummary,
+    listener: String,
+    requests: Vec<v1::CallGroup>,
+    places: HashMap<Key, usize>,
+    /// The place in the segment of its last entry.
+    latest: usize,
+}
+
+pub(super) fn summaries(body: &[u8]) -> Result<Vec<v1::CallSummary>, Damage> {
+    let (mut entries, mut sums) = (Entries::of(body), Sums::default());
+    for place in 0.. {
+        match entries.next()? {
+            Some(Entry::Call(call)) => {
+                let at = sums.place_of(&entries.callers, call.caller, call.at_ms);
+                sums.all[at].add(&call, &mut sums.key);
+                (sums.all[at].latest, sums.all[at].wire.open) = (place, true);
+            }
+            Some(Entry::End(end)) => {
+                let at = sums.place_of(&entries.callers, end.caller, end.at_ms);
+                let sum = &mut sums.all[at];
+                (sum.latest, sum.wire.open, sum.wire.ended) = (place, end.others, true);
+                sum.wire.last_ms = sum.wire.last_ms.max(end.at_ms);
+            }
+            None => break,
+        }
+    }
+    Ok(sums.finish())
+}
+
+impl Sums {
+    /// Callers with a fixed password share a sum for each day.
+    fn place_of(&mut self, callers: &[RecordedCaller], number: usize, at_ms: u64) -> usize {
+        let caller = &callers[number];
+        let day = if caller.has_fixed_password() { at_ms / DAY_MS } else { 0 };
+        *self.places.entry((number, day)).or_insert_with(|| {
+            let is_shared = |it: &Sum| {
+                let v1::CallSummary { daily, identity, task, first_ms, .. } = &it.wire;
+                *daily && first_ms / DAY_MS == day && *identity == caller.identity && *task == caller.task
+            };
+            let shared = self.all.iter().position(|it| caller.has_fixed_password() && is_shared(it));
+            shared.unwrap_or_else(|| {
+                self.all.push(Sum::new(caller, at_ms));
+                self.all.len() - 1
+            })
+        })
+    }
+
+    /// Every sum lists its first request before any lists its second, as long as there is room.
+    fn finish(mut self) -> Vec<v1::CallSummary> {
+        // The last entry of a task says whether a session of it is open.
+        let mut latest = HashMap::new();
+        for Sum { wire, latest: place, .. } in &self.all {
+            let last =
+                latest.entry((wire.identity.clone(), wire.task.clone())).or_insert((*place, wire.open));
+            *last = (*last).max((*place, wire.open));
+        }
+        let mut ranked = Vec::new();
+        for (at, sum) in self.all.iter_mut().enumerate() {
+            sum.wire.open = latest[&(sum.wire.identity.clone(), sum.wire.task.clone())].1;
+            ranked.extend(ranks(std::mem::take(&mut sum.requests)).map(|(rank, group)| (rank, at, group)));
+        }
+        ranked.sort_by_key(|(rank, ..)| *rank);
+        let mut room = REQUESTS_BYTES;
+        for (_, at, group) in ranked {
+            let Some(left) = room.checked_sub(REQUEST_BYTES + api::wire_size(&group)) else { break };
+            room = left;
+            self.all[at].wire.requests.push(group);
+        }
+        self.all.into_iter().map(|sum| sum.wire).collect()
+    }
+}
+
+impl Sum {
+    fn new(caller: &RecordedCaller, at_ms: u64) -> Self {
+        let wire = v1::CallSummary {
+            identity: caller.identity.clone(),
+            task: caller.task.clone(),
+            lease: caller.lease.clone(),
+            daily: caller.has_fixed_password(),
+            first_ms: at_ms,
+            last_ms: at_ms,
+            ..Default::default()
+        };
+        let listener = clip(&caller.listener, NAME_BYTES).to_owned();
+        Self { wire, listener, requests: Vec::new(), places: HashMap::new(), latest: 0 }
+    }
+
+    fn add(&mut self, call: &RecordedCall<'_>, key: &mut Option<Key>) {
+        let add = |sum: &mut u64, more: u64| *sum = sum.saturating_add(more);
+        (self.wire.first_ms, self.wire.last_ms) =
+            (self.wire.first_ms.min(call.at_ms), self.wire.last_ms.max(call.at_ms));
+        let totals = self.wire.totals.get_or_insert_default();
+        let of_outcome = match call.outcome {
+            CallOutcome::Done => &mut totals.done,
+            CallOutcome::Failed => &mut totals.failed,
+            CallOutcome::Refused => &mut totals.refused,
+            CallOutcome::Cut => &mut totals.cut,
+            CallOutcome::Passed => &mut totals.passed,
+        };
+        add(of_outcome, call.count);
+        add(&mut totals.approved, if call.approved_by.is_empty() { 0 } else { call.count });
+        add(&mut totals.rows, call.rows);
+        add(&mut totals.bytes, call.bytes);
+
+        let key = key.get_or_insert_with(|| (String::new(), call.outcome, String::new(), String::new()));
+        key.1 = call.outcome;
+        for (part, text) in
+            [(&mut key.0, &call.what), (&mut key.2, &call.reason), (&mut key.3, &call.approved_by)]
+        {
+            clip(text, TEXT_BYTES).clone_into(part);
+        }
+        let place = self.places.get(key).copied().unwrap_or_else(|| {
+            self.places.insert(key.clone(), self.requests.len());
+            self.requests.push(v1::CallGroup {
+                listener: self.listener.clone(),
+                protocol: clip(&call.protocol, NAME_BYTES).to_owned(),
+                what: key.0.clone(),
+                outcome: call.outcome.as_str().to_owned(),
+                reason: key.2.clone(),
+                approved_by: key.3.clone(),
+                ..Default::default()
+            });
+            self.requests.len() - 1
+        });
+        let group = &mut self.requests[place];
+        add(&mut group.count, call.count);
+        add(&mut group.rows, call.rows);
+        add(&mut group.bytes, call.bytes);
+    }
+}
+
+/// Ranks approved, stopped and other requests each among their own, and within those takes turns by reason; so a flood of
+/// one sort, or against one rule, hides no other.
+fn ranks(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = ((usize, usize), v1::CallGroup)> {
+    let stopped = [CallOutcome::Refused, CallOutcome::Cut].map(CallOutcome::as_str);
+    let mut turns = HashMap::new();
+    let mut all = Vec::new();
+    for group in requests {
+        let sort = match (group.approved_by.is_empty(), stopped.contains(&group.outcome.as_str())) {
+            (true, true) => 0,
+            (false, _) => 1,
+            (true, false) => 2,
+        };
+        let turn = turns.entry((sort, group.reason.clone())).or_insert(0_usize);
+        *turn += 1;
+        all.push((*turn, sort, group));
+    }
+    all.sort_by_key(|(turn, ..)| *turn);
+    let mut counts = [0; 3];
+    all.into_iter().filter_map(move |(_, sort, group)| {
+        counts[sort] += 1;
+        (counts[sort] <= OF_A_SORT).then_some(((counts[sort], sort), group))
+    })
+}

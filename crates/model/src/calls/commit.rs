@@ -1,0 +1,229 @@
+//! A gate commits the segments of a chain in their order, each once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{CallGroup, CallTotals, Chain, ChainKey, Head, RunKey, RunKind, TaskCalls, runs_of};
+use crate::{
+    State,
+    apply::{Apply, clip, refuse},
+    caps,
+    level::Level,
+    name::{ConsumerName, GrantId, IdentityName},
+    outcome::{CommandEffect, Outcome},
+    refusal::{Code, Refusal},
+    time::{Span, Time},
+    usage::listed,
+};
+
+/// The node has checked the chain's signature. All times are by the gate's clock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitSegment {
+    pub gate: ConsumerName,
+    pub chain: ChainKey,
+    pub number: u64,
+    pub previous: [u8; 32],
+    pub hash: [u8; 32],
+    /// The gate no longer has the segments between the last committed one and this.
+    pub after_loss: bool,
+    pub sealed: Time,
+    pub sent: Time,
+    pub summaries: Vec<CallSummary>,
+}
+
+/// What one session did in a segment; for a fixed password, all sessions of a listener.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallSummary {
+    pub identity: IdentityName,
+    pub task: String,
+    pub lease: Option<GrantId>,
+    pub is_daily: bool,
+    /// When its first call began, and when its last began or it ended.
+    pub first: Time,
+    pub last: Time,
+    pub totals: CallTotals,
+    pub requests: Vec<CallGroup>,
+    /// This session has ended.
+    pub has_ended: bool,
+    /// A session of the task was open when the segment was sealed.
+    pub is_open: bool,
+}
+
+impl Apply for CommitSegment {
+    const SINCE: Level = Level::THIRD;
+
+    fn object(&self) -> String {
+        format!("consumer/{}", self.gate)
+    }
+
+    /// Losses and foreign calls are audited.
+    fn is_audited(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        state.known_consumer(&self.gate)?;
+        let key = (self.gate.clone(), self.chain);
+        let (number, hash) = state.chains.get(&key).map_or((0, [0; 32]), |row| (row.number, row.hash));
+        if number > 0 && (number, hash) == (self.number, self.hash) {
+            return Ok(CommandEffect::Unchanged);
+        }
+        self.check_follows(number, hash)?;
+        let (before, foreign) = (state.content_digest(), state.foreign_identities(self));
+        if number == 0 {
+            state.forget_chains(&self.gate);
+        }
+        let committed = state.now();
+        state.chains.put(key, Chain { number: self.number, hash: self.hash, sealed: self.sealed, committed });
+        self.add_summaries(state);
+        let mut notes = Vec::new();
+        if self.number - number > 1 {
+            notes.push(format!("segments {} to {} are lost at the gate", number + 1, self.number - 1));
+        }
+        if !foreign.is_empty() {
+            notes.push(format!("left out calls of {}, whom it has not let in", listed(&foreign)));
+        }
+        if !notes.is_empty() {
+            let chain: String = self.chain.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+            let detail = format!("chain {chain}, segment {}: {}", self.number, notes.join("; "));
+            state.record(before, actor, "gate.record", self.object(), detail, None);
+        }
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl CommitSegment {
+    fn check_follows(&self, number: u64, hash: [u8; 32]) -> Result<(), Refusal> {
+        let problem = match self.number.checked_sub(number) {
+            Some(1) if self.previous == hash => return Ok(()),
+            Some(2..) if self.after_loss => return Ok(()),
+            Some(2..) => "leaves a gap in",
+            None | Some(0 | 1) => "forks",
+        };
+        let message =
+            format!("segment {} {problem} its chain, which is committed up to {number}", self.number);
+        refuse(Code::Conflict, message)
+    }
+
+    fn add_summaries(&self, state: &mut State) {
+        let mut changed = BTreeMap::new();
+        for summary in self.summaries.iter().filter(|it| state.serves(&self.gate, it)) {
+            let (key, run) = self.run_of(state, &changed, summary);
+            let known = state.task_calls.get(&key);
+            // A chain that was forgotten is committed again from its start.
+            let is_counted = |head: &Head| head.chain == self.chain && head.last >= self.number;
+            let is_idle = summary.is_daily && summary.totals.calls() == 0;
+            if known.map_or(is_idle && !changed.contains_key(&key), |row| row.heads.iter().any(is_counted)) {
+                continue;
+            }
+            let last = self.shifted(state, summary.last);
+            let row = changed.entry(key).or_insert_with(|| known.cloned().unwrap_or_else(|| empty(run)));
+            row.last = row.last.max(last);
+            self.add(summary, row);
+        }
+        changed.into_iter().for_each(|(key, row)| state.put_calls(key, row));
+        state.forget_calls(caps::CALL_BYTES);
+    }
+
+    /// The run of its lease, or else the run that was under way at its first call.
+    fn run_of(
+        &self,
+        state: &State,
+        changed: &BTreeMap<RunKey, TaskCalls>,
+        summary: &CallSummary,
+    ) -> (RunKey, RunKind) {
+        let (identity, task) = (&summary.identity, clip(&summary.task, caps::TEXT_BYTES));
+        let key = |started| (identity.clone(), task.to_owned(), started);
+        if summary.is_daily {
+            return (key(Time(summary.first.0 - summary.first.0 % Span::days(1).0)), RunKind::Daily);
+        }
+        let grant = summary.lease.and_then(|id| state.grants.get(&id));
+        let grant = grant
+            .filter(|it| it.lease.as_ref().is_some_and(|it| it.identity == *identity && it.task == task));
+        let at = grant.map_or_else(|| self.shifted(state, summary.first), |grant| grant.requested);
+        if let Some(started) = state.declared_run(identity, task, at) {
+            return (key(started), RunKind::Declared);
+        }
+        let stored = state.task_calls.range(runs_of(identity, task));
+        let stored = stored.rev().find(|(key, row)| row.takes(key.2, at));
+        let new = changed.range(runs_of(identity, task)).rev().find(|(key, row)| row.takes(key.2, at));
+        (key(new.or(stored).map_or(at, |(key, _)| key.2)), RunKind::Named)
+    }
+
+    fn add(&self, summary: &CallSummary, row: &mut TaskCalls) {
+        row.totals.add(&summary.totals);
+        summary.requests.iter().for_each(|group| group.add_to(&mut row.requests));
+        if summary.has_ended && row.closed.len() < caps::CALL_LEASES {
+            row.closed.extend(summary.lease);
+        }
+        if row.heads.len() < caps::CALL_HEADS && row.heads.iter().all(|head| head.chain != self.chain) {
+            row.heads.push(Head {
+                gate: self.gate.clone(),
+                chain: self.chain,
+                first: self.number,
+                last: self.number,
+                hash: self.hash,
+                from: summary.first,
+                until: summary.first,
+                calls: 0,
+                is_open: false,
+            });
+        }
+        let Some(head) = row.heads.iter_mut().find(|head| head.chain == self.chain) else { return };
+        (head.last, head.hash, head.is_open) = (self.number, self.hash, summary.is_open);
+        if summary.totals.calls() > 0 {
+            (head.from, head.until) = (head.from.min(summary.first), head.until.max(summary.last));
+            head.calls = head.calls.saturating_add(summary.totals.calls());
+        }
+    }
+
+    /// An instant of the gate's clock, by the cluster's.
+    fn shifted(&self, state: &State, at: Time) -> Time {
+        Time(state.now().0.saturating_sub(self.sent.since(at).0))
+    }
+}
+
+impl State {
+    /// Those whose calls the segment's gate may not record.
+    #[must_use]
+    pub fn foreign_identities(&self, segment: &CommitSegment) -> BTreeSet<IdentityName> {
+        let foreign = segment.summaries.iter().filter(|summary| !self.serves(&segment.gate, summary));
+        foreign.map(|summary| summary.identity.clone()).collect()
+    }
+
+    /// Whether the gate has let the identity in, lends it logins, or uses its credential for a fixed password. What it has
+    /// begun to record it may finish.
+    fn serves(&self, gate: &ConsumerName, summary: &CallSummary) -> bool {
+        let (identity, task) = (&summary.identity, &summary.task);
+        let Some(consumer) = self.consumers.get(gate) else { return false };
+        let newest = self.task_calls.range(runs_of(identity, task)).next_back();
+        let lease = summary.lease.filter(|id| self.gate_of(*id) == Some(gate));
+        let lease = lease.and_then(|id| self.grants.get(&id)?.lease.as_ref());
+        let mut credentials = self.credentials.values().filter(|row| row.identity == *identity);
+        newest.is_some_and(|(_, row)| row.heads.iter().any(|head| head.gate == *gate && head.is_open))
+            || lease.is_some_and(|lease| lease.identity == *identity)
+            || self.gate_callers.contains(&(identity.clone(), task.clone(), gate.clone()))
+            || self
+                .templates
+                .values()
+                .any(|row| row.gates.contains(gate) && row.identities.contains(identity))
+            || summary.is_daily
+                && credentials.any(|row| consumer.subscription.covers_credential(&row.name, &row.target))
+    }
+
+    /// Makes room for a new chain of `gate`, and forgets those of consumers that are gone.
+    fn forget_chains(&mut self, gate: &ConsumerName) {
+        let own = || self.chains.iter().filter(|(key, _)| key.0 == *gate);
+        let oldest = own().min_by_key(|(_, row)| row.committed).filter(|_| own().count() >= caps::CHAINS);
+        let gone = self.chains.keys().filter(|key| !self.consumers.contains(&key.0));
+        for key in gone.chain(oldest.map(|(key, _)| key)).cloned().collect::<Vec<_>>() {
+            self.chains.remove(&key);
+        }
+    }
+}
+
+fn empty(run: RunKind) -> TaskCalls {
+    let (totals, closed) = (CallTotals::default(), BTreeSet::new());
+    TaskCalls { run, last: Time(0), totals, requests: Vec::new(), heads: Vec::new(), closed }
+}

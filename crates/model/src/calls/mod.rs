@@ -1,0 +1,178 @@
+//! What the cluster keeps of the requests that passed gates: a bounded summary for each run of a task, and the heads of the
+//! chained segments in which the gates have every single one.
+
+mod commit;
+mod summary;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    commit::{CallSummary, CommitSegment},
+    summary::{CallGroup, CallOutcome, CallTotals},
+};
+use crate::{
+    State, caps,
+    name::{ConsumerName, GrantId, IdentityName},
+    process::task_receipt::Retention,
+    table::Row,
+    time::{Span, Time},
+};
+
+/// The public key that signs the segments of a chain.
+pub type ChainKey = [u8; 32];
+
+/// Whose task, its name, and when the run started.
+pub type RunKey = (IdentityName, String, Time);
+
+/// The last committed segment of a chain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chain {
+    pub number: u64,
+    pub hash: [u8; 32],
+    /// By the gate's clock.
+    pub sealed: Time,
+    pub committed: Time,
+}
+
+impl Row for Chain {
+    type Key = (ConsumerName, ChainKey);
+    const TAG: u8 = 165;
+}
+
+/// The calls of one run of a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskCalls {
+    pub run: RunKind,
+    /// When the last call began, or the last session ended.
+    pub last: Time,
+    pub totals: CallTotals,
+    pub requests: Vec<CallGroup>,
+    pub heads: Vec<Head>,
+    /// The leases whose sessions have ended, with all their calls counted here.
+    pub closed: BTreeSet<GrantId>,
+}
+
+impl Row for TaskCalls {
+    type Key = RunKey;
+    const TAG: u8 = 166;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunKind {
+    /// It lasts until its name was not in use for [`caps::RUN_PAUSE`].
+    Named,
+    Declared,
+    /// One day (UTC) of the callers with a listener's fixed password.
+    Daily,
+}
+
+/// The segments of one chain that hold calls of a run. The hash of the last covers those before it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Head {
+    pub gate: ConsumerName,
+    pub chain: ChainKey,
+    pub first: u64,
+    pub last: u64,
+    pub hash: [u8; 32],
+    /// By the gate's clock; they tell its calls from those of other runs in the same segments.
+    pub from: Time,
+    pub until: Time,
+    pub calls: u64,
+    /// Whether a session of the task was open when the last was sealed.
+    pub is_open: bool,
+}
+
+/// How much is kept of the calls of one identity. It has room of its own, so that calls push out no login.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallRetention(pub Retention);
+
+impl Row for CallRetention {
+    type Key = IdentityName;
+    const TAG: u8 = 167;
+}
+
+impl State {
+    /// The rows and bytes that gates have committed of the present run of a task.
+    #[must_use]
+    pub fn gate_use(&self, identity: &IdentityName, task: &str, now: Time) -> (u64, u64) {
+        let now = now.max(self.now());
+        let row = match self.declared_run(identity, task, now) {
+            Some(started) => self.task_calls.get(&(identity.clone(), task.to_owned(), started)),
+            None => {
+                let newest = self.task_calls.range(runs_of(identity, task)).next_back();
+                newest.filter(|(key, row)| row.takes(key.2, now)).map(|(_, row)| row)
+            }
+        };
+        row.map_or((0, 0), |row| (row.totals.rows, row.totals.bytes))
+    }
+
+    /// Who was let in without a lease: identity, task and gate, with the first and the last time.
+    pub fn admissions(&self) -> impl Iterator<Item = (&(IdentityName, String, ConsumerName), Time, Time)> {
+        self.gate_callers.iter().map(|(key, row)| (key, row.since, row.last))
+    }
+
+    /// The calls of runs of `identity` that began up to this instant may be forgotten.
+    #[must_use]
+    pub fn calls_forgotten_until(&self, identity: &IdentityName) -> Option<Time> {
+        self.call_retentions.get(identity)?.0.forgotten_until
+    }
+
+    fn put_calls(&mut self, key: RunKey, row: TaskCalls) {
+        let mut retention = self.call_retentions.get(&key.0).cloned().unwrap_or_default();
+        let before = self.task_calls.get(&key).map_or(0, |old| bytes(&key, old));
+        retention.0.bytes = retention.0.bytes.saturating_sub(before) + bytes(&key, &row);
+        self.call_retentions.put(key.0.clone(), retention);
+        self.task_calls.put(key, row);
+    }
+
+    /// The identity that takes the most room loses the tenth of its runs that were silent for longest.
+    pub(crate) fn forget_calls(&mut self, most_bytes: u64) {
+        while self.call_retentions.values().map(|row| row.0.bytes).sum::<u64>() > most_bytes {
+            let Some((identity, row)) = self.call_retentions.iter().max_by_key(|(_, row)| row.0.bytes) else {
+                return;
+            };
+            let (identity, mut retention) = (identity.clone(), row.0.clone());
+            let all = self.task_calls.range((identity.clone(), String::new(), Time(0))..);
+            let own = all.take_while(|(key, _)| key.0 == identity);
+            let mut runs: Vec<(Time, RunKey)> = own.map(|(key, row)| (row.last, key.clone())).collect();
+            if runs.is_empty() {
+                return;
+            }
+            runs.sort();
+            runs.truncate(runs.len().div_ceil(10));
+            for (_, key) in runs {
+                let freed = self.task_calls.remove(&key).map_or(0, |row| bytes(&key, &row));
+                retention.bytes = retention.bytes.saturating_sub(freed);
+                retention.forgotten_until = retention.forgotten_until.max(Some(key.2));
+            }
+            if retention.bytes == 0 && !self.identities.contains(&identity) {
+                self.call_retentions.remove(&identity);
+            } else {
+                self.call_retentions.put(identity, CallRetention(retention));
+            }
+        }
+    }
+}
+
+impl TaskCalls {
+    /// When the day ends that began at `started`.
+    #[must_use]
+    pub const fn end_of_day(started: Time) -> Time {
+        started.plus(Span::days(1))
+    }
+
+    /// Whether what began `at` belongs to this run of an undeclared task.
+    fn takes(&self, started: Time, at: Time) -> bool {
+        self.run == RunKind::Named && started.since(at).max(at.since(self.last)) <= caps::RUN_PAUSE
+    }
+}
+
+fn runs_of(identity: &IdentityName, task: &str) -> std::ops::RangeInclusive<RunKey> {
+    (identity.clone(), task.to_owned(), Time(0))..=(identity.clone(), task.to_owned(), Time::MAX)
+}
+
+fn bytes(key: &RunKey, row: &TaskCalls) -> u64 {
+    postcard::to_stdvec(&(key, row)).expect("plain data always encodes into memory").len() as u64
+}

@@ -1,0 +1,133 @@
+//! Counts calls, and lists a bounded number of distinct requests.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{apply::clip, caps};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CallOutcome {
+    Done,
+    /// The upstream answered with an error.
+    Failed,
+    Refused,
+    /// It was stopped while it was under way.
+    Cut,
+    /// It was passed on without being judged.
+    Passed,
+}
+
+/// All calls, listed or not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallTotals {
+    pub done: u64,
+    pub failed: u64,
+    pub refused: u64,
+    pub cut: u64,
+    pub passed: u64,
+    /// How many of all these a person had approved.
+    pub approved: u64,
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+/// Calls that asked the same and ended alike.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallGroup {
+    pub listener: String,
+    pub protocol: String,
+    /// Without literals.
+    pub what: String,
+    pub outcome: CallOutcome,
+    /// The rule, or the upstream's code; may be empty.
+    pub reason: String,
+    /// May be empty.
+    pub approved_by: String,
+    pub count: u64,
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+impl CallOutcome {
+    pub const ALL: [Self; 5] = [Self::Done, Self::Failed, Self::Refused, Self::Cut, Self::Passed];
+
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Failed => "failed",
+            Self::Refused => "refused",
+            Self::Cut => "cut",
+            Self::Passed => "passed",
+        }
+    }
+}
+
+impl CallTotals {
+    #[must_use]
+    pub fn calls(&self) -> u64 {
+        [self.done, self.failed, self.refused, self.cut, self.passed].into_iter().fold(0, u64::saturating_add)
+    }
+
+    pub fn add(&mut self, more: &Self) {
+        let pairs = [
+            (&mut self.done, more.done),
+            (&mut self.failed, more.failed),
+            (&mut self.refused, more.refused),
+            (&mut self.cut, more.cut),
+            (&mut self.passed, more.passed),
+            (&mut self.approved, more.approved),
+            (&mut self.rows, more.rows),
+            (&mut self.bytes, more.bytes),
+        ];
+        for (sum, more) in pairs {
+            *sum = sum.saturating_add(more);
+        }
+    }
+}
+
+impl CallGroup {
+    /// Adds it to its like, or lists it if there is room. Approved, stopped and other calls each have room of their own, and
+    /// no rule takes all of that for refusals; so a flood of one sort hides no other.
+    pub fn add_to(&self, groups: &mut Vec<Self>) {
+        let new = self.clipped();
+        if let Some(known) = groups.iter_mut().find(|it| it.key() == new.key()) {
+            known.count = known.count.saturating_add(new.count);
+            known.rows = known.rows.saturating_add(new.rows);
+            known.bytes = known.bytes.saturating_add(new.bytes);
+            return;
+        }
+        let of_its_sort = || groups.iter().filter(|it| it.sort() == new.sort());
+        let of_its_rule = of_its_sort().filter(|it| it.is_stopped() && it.reason == new.reason).count();
+        if of_its_sort().count() < caps::CALL_GROUPS && of_its_rule < caps::CALL_GROUPS_OF_RULE {
+            groups.push(new);
+        }
+    }
+
+    fn clipped(&self) -> Self {
+        let text = |text: &str| clip(text, caps::CALL_TEXT_BYTES).to_owned();
+        Self {
+            listener: clip(&self.listener, caps::NAME_BYTES).to_owned(),
+            protocol: clip(&self.protocol, caps::NAME_BYTES).to_owned(),
+            what: text(&self.what),
+            reason: text(&self.reason),
+            approved_by: text(&self.approved_by),
+            ..*self
+        }
+    }
+
+    fn key(&self) -> (CallOutcome, [&str; 5]) {
+        (
+            self.outcome,
+            [&self.what, &self.reason, &self.approved_by, &self.listener, &self.protocol].map(String::as_str),
+        )
+    }
+
+    fn sort(&self) -> (bool, bool) {
+        let is_approved = !self.approved_by.is_empty();
+        (is_approved, !is_approved && self.is_stopped())
+    }
+
+    const fn is_stopped(&self) -> bool {
+        matches!(self.outcome, CallOutcome::Refused | CallOutcome::Cut)
+    }
+}
