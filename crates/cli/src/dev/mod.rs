@@ -2,8 +2,10 @@
 //! demo consumer that must move before the old credential dies. For looking and trying, not for production.
 
 mod consumer;
+mod gate;
 mod lease;
 mod nodes;
+mod orders;
 mod story;
 mod target;
 mod waiting;
@@ -32,6 +34,9 @@ pub struct Args {
     /// The client port of the first node; each node takes two ports in a row
     #[arg(long, default_value_t = 7800)]
     port: u16,
+    /// Also run a gate in front of a demo HTTP service
+    #[arg(long)]
+    gate: bool,
     /// Print the nodes' logs to stderr
     #[arg(long)]
     log: bool,
@@ -56,7 +61,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let target = DemoTarget::start().await?;
     let mut story = Story::new(nodes, target, kept);
     let result = tokio::select! {
-        result = story.tell() => result,
+        result = story.tell(args.gate) => result,
         signal = tokio::signal::ctrl_c() => signal.context("cannot wait for Ctrl-C"),
         () = terminated() => Ok(()),
     };

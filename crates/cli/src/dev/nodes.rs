@@ -85,6 +85,10 @@ impl Nodes {
         self.addresses.len()
     }
 
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
     pub fn token_file(&self) -> PathBuf {
         self.folder.join(ADMIN_TOKEN_FILE)
     }
@@ -106,8 +110,11 @@ impl Nodes {
     }
 
     pub fn client(&self, token: SecretString) -> anyhow::Result<Client> {
-        let addresses = self.addresses.iter().map(|node| format!("http://{}", node.client));
-        Ok(Client::connect(Options::new(addresses).token(token))?)
+        Ok(Client::connect(self.options(token))?)
+    }
+
+    pub fn options(&self, token: SecretString) -> Options {
+        Options::new(self.addresses.iter().map(|node| format!("http://{}", node.client))).token(token)
     }
 
     /// Waits until the cluster has a leader and answers the admin token, and says which node leads.

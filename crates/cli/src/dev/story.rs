@@ -10,6 +10,7 @@ use workers::http::Http;
 
 use super::{
     consumer::{self, ConsumerAction},
+    gate::{self, DemoGate},
     lease,
     nodes::Nodes,
     say,
@@ -18,7 +19,7 @@ use super::{
 };
 use crate::{app, command::ui};
 
-const CREDENTIAL: &str = "demo";
+pub const CREDENTIAL: &str = "demo";
 const CONSUMER: &str = "demo-app";
 const USERNAME: &str = "app";
 /// Polling interval during a rotation.
@@ -31,6 +32,7 @@ const DAY_MS: u64 = 86_400_000;
 pub struct Story {
     nodes: Option<Nodes>,
     target: DemoTarget,
+    gate: Option<DemoGate>,
     kept: bool,
     printed: BTreeSet<String>,
     /// The consumer's actions, buffered so that they print in order.
@@ -41,11 +43,19 @@ pub struct Story {
 impl Story {
     /// A story of these nodes and this target; `kept` says whether their state outlives the run.
     pub const fn new(nodes: Nodes, target: DemoTarget, kept: bool) -> Self {
-        Self { nodes: Some(nodes), target, kept, printed: BTreeSet::new(), heard: BTreeSet::new(), leader: 0 }
+        Self {
+            nodes: Some(nodes),
+            target,
+            gate: None,
+            kept,
+            printed: BTreeSet::new(),
+            heard: BTreeSet::new(),
+            leader: 0,
+        }
     }
 
     /// Runs the demo forever.
-    pub async fn tell(&mut self) -> anyhow::Result<()> {
+    pub async fn tell(&mut self, with_gate: bool) -> anyhow::Result<()> {
         let admin = self.nodes().admin()?;
         self.title()?;
         self.leader =
@@ -55,10 +65,13 @@ impl Story {
             nodes_text(self.nodes().count()),
             self.leader
         ))?;
+        if self.kept {
+            gate::forget(&admin).await?;
+        }
         self.declare(&admin).await?;
 
         let (sender, mut deeds) = mpsc::channel(64);
-        let token = self.consumer_token(&admin).await?;
+        let token = consumer_token(&admin, CONSUMER).await?;
         let follower = tokio::spawn(consumer::run(self.nodes().client(token)?, self.target.port(), sender));
         let first = self.first_version(&admin, &mut deeds).await?;
         self.rotate(&admin, &mut deeds, first).await?;
@@ -66,6 +79,10 @@ impl Story {
         lease::live_and_die(&admin, self.target.port(), CONSUMER, CREDENTIAL, line).await?;
         waiting::begin(self.nodes(), &admin).await?;
         self.line("waits for you     demo-reports sleeps while its login rotates, and sam asks for access")?;
+        if with_gate {
+            self.gate = Some(DemoGate::start(self.nodes(), &admin, self.target.port()).await?);
+            self.line("gate opened       takes a fixed password, and puts in the one that rotates")?;
+        }
         self.next_commands(&self.link().await?)?;
         let result = self.follow(&admin, &mut deeds).await;
         follower.abort();
@@ -73,6 +90,9 @@ impl Story {
     }
 
     pub async fn end(&mut self) {
+        if let Some(gate) = self.gate.take() {
+            gate.stop().await;
+        }
         if let Some(nodes) = self.nodes.take() {
             nodes.stop().await;
         }
@@ -107,19 +127,6 @@ impl Story {
             "declared          target demo, credential demo (rotates every minute), consumer demo-app",
         )?;
         Ok(())
-    }
-
-    async fn consumer_token(&self, admin: &Client) -> anyhow::Result<secrecy::SecretString> {
-        let held = admin.tokens(v1::ListTokensRequest::default()).await?.tokens;
-        let name = format!("{CONSUMER}-{}", held.len() + 1);
-        let request = v1::IssueTokenRequest {
-            name,
-            role: "consumer".into(),
-            consumer: CONSUMER.into(),
-            ttl_ms: DAY_MS,
-            ..Default::default()
-        };
-        Ok(admin.create_token(request).await.context("cannot issue the consumer's token")?.token.into())
     }
 
     /// Makes sure that there is a version in use, as there would be in any real system.
@@ -277,6 +284,12 @@ impl Story {
         say(
             "  revolve revocation create credential demo --reason-code key-compromise --reason test --yes --wait=acked",
         )?;
+        match &self.gate {
+            Some(gate) => say(&gate.commands())?,
+            None => {
+                say("Start with --gate to try a gate, which lets a caller use the login without having it.")?
+            }
+        }
         // With one killed already, the next one would take the majority.
         let alive = (1..).take(self.nodes().count()).filter(|id| self.nodes().pid(*id).is_some()).count();
         if alive > 1 && alive == self.nodes().count() {
@@ -303,6 +316,9 @@ impl Story {
         loop {
             while let Ok(deed) = deeds.try_recv() {
                 self.line(&format!("{CONSUMER:<17} {deed}"))?;
+            }
+            if let Some(gate) = &mut self.gate {
+                gate.check().await?;
             }
             let recent = v1::ListRotationsRequest {
                 credential: CREDENTIAL.into(),
@@ -333,6 +349,19 @@ impl Story {
     fn line(&self, text: &str) -> anyhow::Result<()> {
         say(&format!("{}  {text}", clock_time()))
     }
+}
+
+pub async fn consumer_token(admin: &Client, consumer: &str) -> anyhow::Result<secrecy::SecretString> {
+    let held = admin.tokens(v1::ListTokensRequest::default()).await?.tokens;
+    let name = format!("{consumer}-{}", held.len() + 1);
+    let request = v1::IssueTokenRequest {
+        name,
+        role: "consumer".into(),
+        consumer: consumer.into(),
+        ttl_ms: DAY_MS,
+        ..Default::default()
+    };
+    Ok(admin.create_token(request).await.context("cannot issue the consumer's token")?.token.into())
 }
 
 /// The time of day in UTC, to tenths of a second.

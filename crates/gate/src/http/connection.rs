@@ -48,10 +48,12 @@ where
     F: Future<Output = Response<Body>> + Send + 'static,
 {
     let (front, connections) = (Arc::new(front), TaskTracker::new());
+    let logged = Arc::new(tls::Throttle::default());
     while let Some((stream, from, permit)) = entrance.accept(&socket).await {
         let connection = Connection {
             entrance: entrance.clone(),
             front: Arc::clone(&front),
+            logged: Arc::clone(&logged),
             from: from.ip(),
             over_tls: false,
             chain: Vec::new(),
@@ -73,6 +75,7 @@ where
 struct Connection {
     entrance: Entrance,
     front: Arc<Front>,
+    logged: Arc<tls::Throttle>,
     from: IpAddr,
     over_tls: bool,
     chain: Vec<CertificateDer<'static>>,
@@ -135,25 +138,30 @@ impl Connection {
 
     /// The caller's session, or else the answer.
     async fn admit(&self, request: &mut Request<Incoming>) -> Result<Session, Box<Response<Body>>> {
-        let callers = &self.entrance.listener().callers;
-        self.front.check_names(request, self.over_tls).map_err(|refusal| self.turn_away(&refusal, false))?;
+        let listener = self.entrance.listener();
+        // The entrance logs its own refusals.
+        let refuse = |refusal: Refusal| {
+            if self.logged.is_news(Some(self.from), "refused") {
+                tracing::warn!(listener = listener.name, from = %self.from, why = refusal.line(), "a caller is refused");
+            }
+            self.turn_away(&refusal, false)
+        };
+        self.front.check_names(request, self.over_tls).map_err(refuse)?;
         if let Some(metadata) = self.front.metadata(request) {
             return Err(Box::new(metadata));
         }
-        let (proof, task) =
-            proof::take(request.headers_mut(), self.front.password_header(), callers, &self.chain)
-                .map_err(|refusal| self.turn_away(&refusal, false))?;
+        let taken =
+            proof::take(request.headers_mut(), self.front.password_header(), &listener.callers, &self.chain);
+        let (proof, task) = taken.map_err(refuse)?;
         let had_token = matches!(proof, Proof::Token(_));
         let admitted = self.entrance.admit(proof, &task, self.from, LINGER).await;
         admitted.map_err(|refusal| self.turn_away(&refusal, had_token))
     }
 
     fn turn_away(&self, refusal: &Refusal, had_token: bool) -> Box<Response<Body>> {
-        let listener = self.entrance.listener();
-        tracing::debug!(listener = listener.name, from = %self.from, %refusal, "a caller was not let in");
         let mut response = refused(refusal);
         if refusal.cause == Cause::Unproven {
-            let challenge = self.front.challenge(&listener.callers, had_token);
+            let challenge = self.front.challenge(&self.entrance.listener().callers, had_token);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         Box::new(response)

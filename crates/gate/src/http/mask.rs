@@ -1,7 +1,6 @@
 //! Hides a login in what an upstream sends back. Each byte of a secret becomes a star, so lengths stay right.
 
-use std::collections::BTreeSet;
-
+use api::placeholder::quoted_for_url;
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
 use memchr::memmem;
@@ -27,22 +26,28 @@ impl Mask {
     /// Hides the password and every other secret that the templates name: plain, and as in URLs, JSON, base64 and Basic.
     pub fn of<'a>(login: &Login, templates: impl IntoIterator<Item = &'a str>) -> Result<Self, Refusal> {
         let named = templates.into_iter().flat_map(|text| template::fields(text).unwrap_or_default());
-        let is_secret =
-            |field: &&str| login.secrets().any(|it| Some(it.expose_secret()) == login.field(field));
+        let secret = |field: &str| {
+            login.field(field).filter(|value| login.secrets().any(|it| it.expose_secret() == *value))
+        };
         let mut mask = Self::default();
-        for field in named.chain(["password"]).filter(is_secret).collect::<BTreeSet<_>>() {
-            for filter in ["", "|url", "|json"] {
-                mask.add(login.fill(&format!("{{{{{field}{filter}}}}}"))?.expose_secret());
-            }
-            mask.add(&STANDARD_NO_PAD.encode(login.field(field).unwrap_or_default()));
-        }
-        if is_secret(&"password") {
+        named.filter_map(|field| secret(&field)).for_each(|value| mask.add_encoded(value));
+        if let Some(password) = secret("password") {
+            mask.add_encoded(password);
             let basic = login.fill("{{basic}}")?;
             let basic = basic.expose_secret().trim_end_matches('=');
             mask.add(basic);
-            mask.add(&basic.replace('+', "%2B").replace('/', "%2F"));
+            mask.add(&quoted_for_url(basic));
         }
         Ok(mask)
+    }
+
+    fn add_encoded(&mut self, secret: &str) {
+        let json = serde_json::Value::from(secret).to_string();
+        for form in
+            [secret, &json[1..json.len() - 1], &quoted_for_url(secret), &STANDARD_NO_PAD.encode(secret)]
+        {
+            self.add(form);
+        }
     }
 
     pub(super) fn add(&mut self, secret: &str) {
@@ -133,6 +138,14 @@ mod tests {
         let left = |chunk: &'static str| mask("secret").stream().push(chunk.into(), false);
         assert_eq!(left("data: 1\n\n"), "data: 1\n\n");
         assert_eq!(left("a guess: sec").len(), left("a guess: xyz").len());
+    }
+
+    #[test]
+    fn an_encoded_secret_is_hidden_and_the_text_around_it_stays() {
+        let mut mask = Mask::default();
+        mask.add_encoded("a\"b c");
+        let hidden = mask.hide(br#"{"json":"a\"b c","url":"?a%22b%20c","base64":"YSJiIGM="}"#);
+        assert_eq!(hidden, br#"{"json":"******","url":"?*********","base64":"*******="}"#);
     }
 
     fn mask(secret: &str) -> Mask {

@@ -54,7 +54,9 @@ pub struct Settings {
 impl Settings {
     pub fn check(&mut self, listener: &Listener, folder: &Path) -> Result<(), String> {
         self.cacert = self.cacert.take().map(|file| folder.join(file));
-        upstream::Upstream::new(self)?;
+        if upstream::Upstream::new(self)?.is(listener) {
+            return Err("`http.upstream` is the listener itself; name the service behind it".into());
+        }
         self.headers.check(listener).map_err(|problem| format!("`http.headers`: {problem}"))?;
         if self.headers.is_empty() && template::has_login(listener) {
             return Err("`http.headers` is missing, so the upstream would not get the secret; \

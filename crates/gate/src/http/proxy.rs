@@ -107,7 +107,7 @@ impl Proxy {
             Err(Failure::Cut(refusal)) => (Outcome::Cut(refusal.message.clone()), refused(&refusal)),
             Err(Failure::Upstream(refusal)) => (Outcome::Failed("502".into()), bad_gateway(&refusal)),
         };
-        exchange.outcome = Some(outcome);
+        exchange.end(outcome, 0);
         response
     }
 

@@ -35,7 +35,7 @@ pub(super) struct Exchange {
     pub method: String,
     pub path: String,
     pub query: Option<String>,
-    pub outcome: Option<Outcome>,
+    outcome: Option<Outcome>,
     began: Instant,
     rules: watch::Receiver<Arc<Rules>>,
     bytes: u64,
@@ -47,6 +47,10 @@ impl Exchange {
     pub(super) fn begin(session: Session, method: String, path: String, query: Option<String>) -> Self {
         let (began, rules, over) = (Instant::now(), session.rules(), CancellationToken::new());
         Self { session, method, path, query, outcome: None, began, rules, bytes: 0, over }
+    }
+
+    pub(super) fn end(mut self, outcome: Outcome, bytes: u64) {
+        (self.outcome, self.bytes) = (Some(outcome), bytes);
     }
 
     pub(super) fn request(&self) -> Request<'_> {
@@ -96,7 +100,7 @@ impl Exchange {
 
     /// The upstream's body for the caller. A task of its own moves it, so a caller that stops reading is cut all the same.
     pub(super) fn download(
-        mut self,
+        self,
         status: StatusCode,
         body: Incoming,
         login: Option<Login>,
@@ -105,7 +109,7 @@ impl Exchange {
         let whole =
             if status.as_u16() < 400 { Outcome::Done } else { Outcome::Failed(status.as_str().to_owned()) };
         if body.is_end_stream() {
-            self.outcome = Some(whole);
+            self.end(whole, 0);
             return full(Bytes::new());
         }
         let (sender, receiver) = mpsc::channel(1);
@@ -113,11 +117,7 @@ impl Exchange {
             let mut bytes = 0;
             let moved =
                 self.unless_cut(login.as_ref(), pump(&self.session, body, mask, &sender, &mut bytes)).await;
-            self.bytes = bytes;
-            self.outcome = Some(match moved.flatten() {
-                Ok(()) => whole,
-                Err(refusal) => Outcome::Cut(refusal.message),
-            });
+            self.end(moved.flatten().map_or_else(|cut| Outcome::Cut(cut.message), |()| whole), bytes);
         });
         let chunks = stream::try_unfold(Some(receiver), |receiver| async move {
             let Some(mut receiver) = receiver else { return Ok::<_, BodyError>(None) };

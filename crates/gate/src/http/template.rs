@@ -1,6 +1,6 @@
 //! Headers for the upstream, written with placeholders such as `{{password}}`.
 
-use std::{collections::BTreeMap, fmt};
+use std::{cell::RefCell, collections::BTreeMap, fmt};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use secrecy::ExposeSecret as _;
@@ -103,23 +103,17 @@ pub(super) const fn has_login(listener: &Listener) -> bool {
 }
 
 /// The fields that a template names.
-pub(super) fn fields(template: &str) -> Result<Vec<&str>, String> {
-    let mut fields = Vec::new();
-    let mut rest = template;
-    while let Some((_, opened)) = rest.split_once("{{") {
-        let (inner, after) = opened.split_once("}}").ok_or("has `{{` without `}}`")?;
-        let (field, filter) =
-            inner.split_once('|').map_or((inner, None), |(field, filter)| (field, Some(filter)));
-        if field.trim().is_empty() || field.contains('{') {
-            return Err("has a placeholder without a field; write one such as `{{password}}`".into());
+pub(super) fn fields(template: &str) -> Result<Vec<String>, String> {
+    let fields = RefCell::new(Vec::new());
+    let note = |field: &str| {
+        if field.is_empty() || field.contains('{') {
+            return Err("a placeholder is without a field; write one such as `{{password}}`".to_owned());
         }
-        if !matches!(filter.map(str::trim), None | Some("url" | "json")) {
-            return Err("has an unknown filter; there are `url` and `json`".into());
-        }
-        fields.push(field.trim());
-        rest = after;
-    }
-    Ok(fields)
+        fields.borrow_mut().push(field.to_owned());
+        Ok(String::new())
+    };
+    api::placeholder::fill(template, note).map_err(|problem| format!("is wrong: {problem}"))?;
+    Ok(fields.into_inner())
 }
 
 #[cfg(test)]
@@ -132,7 +126,7 @@ mod tests {
         for (template, problem) in [
             ("{{password", "without `}}`"),
             ("{{}}", "without a field"),
-            ("{{password|hex}}", "unknown filter"),
+            ("{{password|hex}}", "`hex` is not known"),
         ] {
             assert!(fields(template).unwrap_err().contains(problem), "{template}");
         }

@@ -11,7 +11,7 @@ use hyper_util::{
 };
 
 use super::{Body, Settings, front::address_of};
-use crate::{Cause, Refusal, session::upstream_tls};
+use crate::{Cause, Refusal, config::Listener, session::upstream_tls};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// Shorter than common servers keep an idle connection, so that a request seldom meets one that is closing.
@@ -76,6 +76,11 @@ impl Upstream {
             Pool::Plain(builder.build(connector))
         };
         Ok(Self { url, pool })
+    }
+
+    pub(super) fn is(&self, listener: &Listener) -> bool {
+        let usual = if matches!(self.pool, Pool::Tls(_)) { 443 } else { 80 };
+        listener.is_at(self.url.host().unwrap_or_default(), self.url.port_u16().unwrap_or(usual))
     }
 
     pub(super) fn url(&self, target: PathAndQuery) -> Uri {

@@ -1,0 +1,153 @@
+//! The gate of `revolve dev --gate`. It runs in this process, as a consumer of the demo's credential.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context as _, anyhow, bail};
+use api::v1;
+use client::Client;
+use gate::{
+    Gate, GateError,
+    config::{Callers, Config, KEEP, Listener, LoginSource, Protocol},
+};
+use serde_json::json;
+use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    nodes::Nodes,
+    orders,
+    story::{CREDENTIAL, consumer_token},
+};
+
+const CONSUMER: &str = "demo-gate";
+/// Also the task of its callers.
+const LISTENER: &str = "demo-orders";
+const USERNAME: &str = "app";
+const PASSWORD: &str = "never-changes";
+const POLICY: &str = "demo-keep-orders";
+const READY_WITHIN: Duration = Duration::from_secs(30);
+
+pub struct DemoGate {
+    address: SocketAddr,
+    state: PathBuf,
+    stop: CancellationToken,
+    /// None once it has ended.
+    running: Option<JoinHandle<Result<(), GateError>>>,
+}
+
+impl DemoGate {
+    pub async fn start(nodes: &Nodes, admin: &Client, target_port: u16) -> anyhow::Result<Self> {
+        let service = TcpListener::bind("127.0.0.1:0").await.context("cannot open a port for the demo")?;
+        let state = nodes.folder().join("gate");
+        let config = config(service.local_addr()?, &state)?;
+        tokio::spawn(orders::serve(service, target_port));
+
+        let declared =
+            v1::ApplyRequest { resources: vec![consumer().into(), policy().into()], ..Default::default() };
+        admin.apply_resources(declared).await.context("cannot declare the gate")?;
+        let options = nodes.options(consumer_token(admin, CONSUMER).await?);
+        let gate = Gate::bind(config, move || Ok(options.clone())).await?;
+        let address = gate.address(LISTENER).context("the gate has no listener")?;
+        let stop = CancellationToken::new();
+        let mut running = tokio::spawn({
+            let (gate, stop) = (gate.clone(), stop.clone());
+            async move { gate.run(stop).await }
+        });
+        tokio::select! {
+            ended = &mut running => return Err(failure(ended?)),
+            ready = timeout(READY_WITHIN, gate.ready()) => ready.context("the gate is not ready; run with --log to see why")?,
+        }
+        Ok(Self { address, state, stop, running: Some(running) })
+    }
+
+    pub fn commands(&self) -> String {
+        let (curl, url) =
+            (format!("curl -u {USERNAME}:{PASSWORD}"), format!("http://{}/orders", self.address));
+        [
+            "Through the gate: a call that works before and after each rotation, one that a policy forbids, and their record:",
+            &format!("  {curl} {url}"),
+            &format!("  {curl} -X DELETE {url}"),
+            &format!("  revolve task calls {LISTENER} --records {}", self.state.display()),
+        ]
+        .join("\n")
+    }
+
+    /// Fails if the gate has stopped by itself.
+    pub async fn check(&mut self) -> anyhow::Result<()> {
+        match self.running.take_if(|running| running.is_finished()) {
+            Some(running) => Err(failure(running.await?)),
+            None => Ok(()),
+        }
+    }
+
+    pub async fn stop(self) {
+        self.stop.cancel();
+        let Some(running) = self.running else { return };
+        if let Err(error) = running.await.map_err(anyhow::Error::from).and_then(|ended| Ok(ended?)) {
+            tracing::warn!("the gate did not stop in order: {error:#}");
+        }
+    }
+}
+
+/// Removes the gate of an earlier run from saved state: rotations would wait for it.
+pub async fn forget(admin: &Client) -> anyhow::Result<()> {
+    let kind = v1::ResourceKind::Consumer.into();
+    match admin.resource(v1::GetResourceRequest { kind, name: CONSUMER.into() }).await {
+        Ok(_) => {}
+        Err(client::Error::Refused(refused)) if refused.code == "unknown_consumer" => return Ok(()),
+        Err(error) => bail!("cannot look for the gate of the last run: {error}"),
+    }
+    let tokens = admin.tokens(v1::ListTokensRequest::default()).await?.tokens;
+    for token in tokens.into_iter().filter(|token| token.consumer == CONSUMER && token.revoked_ms == 0) {
+        let request = v1::RevokeTokenRequest { name: token.name, reason: "its run has ended".into() };
+        admin.revoke_token(request).await.context("cannot revoke the token of the last run's gate")?;
+    }
+    let request = v1::RemoveResourceRequest { kind, name: CONSUMER.into() };
+    admin.remove_resource(request).await.map(drop).context("cannot remove the gate of the last run")
+}
+
+fn failure(ended: Result<(), GateError>) -> anyhow::Error {
+    ended.map_or_else(
+        |error| anyhow!(error).context("the gate has stopped"),
+        |()| anyhow!("the gate has stopped"),
+    )
+}
+
+fn config(service: SocketAddr, state: &Path) -> anyhow::Result<Config> {
+    let callers = Callers::Password { username: USERNAME.into(), password: PASSWORD.into() };
+    let listener = Listener {
+        listen: Some(([127, 0, 0, 1], 0).into()),
+        ..Listener::new(LISTENER, LoginSource::Credential(CREDENTIAL.into()), callers)
+    };
+    let mut http: gate::http::Settings = serde_json::from_value(json!({
+        "upstream": format!("http://{service}"),
+        "headers": {"X-User": "{{username}}", "X-Password": "{{password}}"},
+    }))?;
+    http.check(&listener, state).map_err(|problem| anyhow!(problem))?;
+    let listeners = vec![(listener, Protocol::Http(Box::new(http)))];
+    Ok(Config { instance: "dev".into(), state: state.to_owned(), keep: KEEP, listeners })
+}
+
+fn consumer() -> v1::Consumer {
+    v1::Consumer {
+        name: CONSUMER.into(),
+        owner: "you".into(),
+        subscription: Some(v1::Subscription { credentials: vec![CREDENTIAL.into()], ..Default::default() }),
+        required: true,
+        gate: true,
+        ..Default::default()
+    }
+}
+
+fn policy() -> v1::Policy {
+    let policy = format!(
+        "@remedy(\"cancel the order instead\")\n\
+         forbid (principal, action == Action::\"request\", resource)\n\
+         when {{ context.listener == \"{LISTENER}\" && context.method == \"DELETE\" }};\n"
+    );
+    v1::Policy { name: POLICY.into(), policy }
+}

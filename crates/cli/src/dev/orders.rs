@@ -1,0 +1,52 @@
+//! The HTTP service behind the demo's gate. It tries each request's login at the demo target.
+
+use std::time::Duration;
+
+use sha2::{Digest as _, Sha256};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+
+use super::target::Session;
+
+const REQUEST_BYTES: u64 = 1 << 20;
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+pub async fn serve(listener: TcpListener, target_port: u16) {
+    while let Ok((stream, _)) = listener.accept().await {
+        tokio::spawn(async move {
+            if !matches!(timeout(ANSWER_WITHIN, answer(stream, target_port)).await, Ok(Ok(()))) {
+                tracing::debug!("a request to the demo service was not answered");
+            }
+        });
+    }
+}
+
+async fn answer(mut stream: TcpStream, target_port: u16) -> std::io::Result<()> {
+    let (reading, mut writing) = stream.split();
+    let mut reading = BufReader::new(reading.take(REQUEST_BYTES));
+    let (mut line, mut user, mut password) = (String::new(), String::new(), String::new());
+    while reading.read_line(&mut line).await? > 2 {
+        match line.trim_end().split_once(": ") {
+            Some(("x-user", value)) => value.clone_into(&mut user),
+            Some(("x-password", value)) => value.clone_into(&mut password),
+            _ => {}
+        }
+        line.clear();
+    }
+    // It gives the password away, to show that the gate does not.
+    let (status, body) = match Session::open(target_port, &user, &password.as_str().into()).await {
+        Ok(_) => {
+            let hash = hex::encode(&Sha256::digest(&password)[..4]);
+            ("200 OK", format!("logged in as {user} with {password} (hash {hash})\n"))
+        }
+        Err(error) => ("401 Unauthorized", format!("{error}\n")),
+    };
+    let length = body.len();
+    let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
+    writing.write_all(answer.as_bytes()).await?;
+    // Closing with an unread body would reset the connection before the answer is read.
+    tokio::io::copy(&mut reading, &mut tokio::io::sink()).await.map(drop)
+}
