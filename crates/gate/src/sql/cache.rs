@@ -1,0 +1,100 @@
+//! The texts that were read before, by what is left of them without literals.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use super::outline::Outline;
+use crate::Statement;
+
+/// By the estimate of [`Entry::new`].
+const MAX_BYTES: usize = 32 << 20;
+
+#[derive(Default)]
+pub struct Cache {
+    entries: HashMap<Arc<str>, Entry>,
+    bytes: usize,
+}
+
+pub struct Entry {
+    pub outline: Arc<Outline>,
+    pub statement: Arc<Statement>,
+    pub validity: Validity,
+    bytes: usize,
+    was_used: AtomicBool,
+}
+
+/// For how long the statement is what its outline means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Validity {
+    Always,
+    /// While the catalog has that version.
+    Catalog(u64),
+    /// The catalog lacked a name, and may have it by the next time.
+    Once,
+}
+
+impl Cache {
+    pub fn get(&self, stripped: &str) -> Option<&Entry> {
+        let entry = self.entries.get(stripped)?;
+        if !entry.was_used.load(Ordering::Relaxed) {
+            entry.was_used.store(true, Ordering::Relaxed);
+        }
+        Some(entry)
+    }
+
+    pub fn insert(&mut self, entry: Entry) {
+        if entry.bytes > MAX_BYTES / 4 {
+            return;
+        }
+        if self.bytes + entry.bytes > MAX_BYTES {
+            // Of those that were asked for since the last time, as many stay as fill half of it.
+            self.bytes = 0;
+            self.entries.retain(|_, it| {
+                let stays = std::mem::take(it.was_used.get_mut()) && self.bytes + it.bytes <= MAX_BYTES / 2;
+                self.bytes += if stays { it.bytes } else { 0 };
+                stays
+            });
+        }
+        self.bytes += entry.bytes;
+        self.bytes -=
+            self.entries.insert(Arc::clone(&entry.statement.text), entry).map_or(0, |old| old.bytes);
+    }
+}
+
+impl Entry {
+    pub fn new(outline: Arc<Outline>, statement: Arc<Statement>, validity: Validity) -> Self {
+        let sets = [&statement.tables, &statement.writes, &statement.columns, &statement.functions];
+        let names: usize = sets.into_iter().flatten().map(|it| it.len() + 64).sum();
+        let parts =
+            outline.mentions.len() + outline.scopes.len() + outline.references.len() + outline.labels.len();
+        let bytes = 2048 + 4 * statement.text.len() + names + 256 * parts;
+        Self { outline, statement, validity, bytes, was_used: AtomicBool::new(false) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_texts_neither_grows_the_cache_nor_evicts_what_is_in_use() {
+        let entry = |text: String| {
+            let statement = Statement { text: text.into(), ..Statement::default() };
+            Entry::new(Arc::default(), Arc::new(statement), Validity::Always)
+        };
+        let mut cache = Cache::default();
+        cache.insert(entry("often".into()));
+        for number in 0..5_000 {
+            assert!(cache.get("often").is_some());
+            cache.insert(entry(format!("{number:5000}")));
+            assert!(cache.bytes <= MAX_BYTES);
+        }
+        assert!(cache.entries.len() < 2_000);
+        assert_eq!(cache.bytes, cache.entries.values().map(|it| it.bytes).sum::<usize>());
+    }
+}

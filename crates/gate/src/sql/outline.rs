@@ -1,0 +1,154 @@
+//! What a text names, before the catalog says what the names stand for.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "the grammar has over a thousand kinds of nodes")]
+
+mod command;
+mod expression;
+mod query;
+
+use std::collections::BTreeSet;
+
+use super::{lexer::Connection, shorten, tree::Node};
+
+/// The schema of temporary tables, whichever session has them.
+pub const TEMPORARY: &str = "pg_temp";
+
+#[derive(Debug, Default)]
+pub struct Outline {
+    pub kinds: BTreeSet<&'static str>,
+    pub mentions: Vec<Mention>,
+    pub scopes: Vec<Scope>,
+    pub references: BTreeSet<Reference>,
+    /// Names that the text itself gives to columns.
+    pub labels: BTreeSet<String>,
+    pub functions: BTreeSet<String>,
+    /// In `(value).name`, the name is a field or a function.
+    pub fields: BTreeSet<String>,
+    pub opaque: Option<String>,
+}
+
+/// One place where a table is named.
+#[derive(Debug, Default)]
+pub struct Mention {
+    pub schema: Option<String>,
+    pub name: String,
+    pub existence: Existence,
+    pub is_written: bool,
+    /// What depends on the table is changed with it.
+    pub cascades: bool,
+    /// Every column is used.
+    pub is_whole: bool,
+    /// So many of its first columns go by other names.
+    pub renamed: usize,
+    pub assigned: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Existence {
+    #[default]
+    Expected,
+    /// The statement makes it; without a schema, in one that the gate does not know.
+    Created,
+}
+
+/// What the expressions of one query can refer to, besides what its parent offers.
+#[derive(Debug, Default)]
+pub struct Scope {
+    pub parent: Option<usize>,
+    pub sources: Vec<Source>,
+}
+
+/// An item of `FROM`, or the table that is written.
+#[derive(Debug)]
+pub struct Source {
+    pub name: String,
+    /// One for a table, several for a join, none for a subquery or a function: those account for their own columns.
+    pub mentions: std::ops::Range<usize>,
+}
+
+/// `source.column`, `column`, `source.*` or `*`.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Reference {
+    pub scope: usize,
+    pub source: Option<String>,
+    pub column: Option<String>,
+}
+
+struct Walker {
+    found: Outline,
+    connection: Connection,
+    /// The names of the `WITH` queries that hide tables just here.
+    queries: Vec<String>,
+}
+
+impl Outline {
+    /// Needs a large stack.
+    pub fn read(stripped: &str, connection: Connection) -> Self {
+        let mut walker = Walker { found: Self::default(), connection, queries: Vec::new() };
+        match shorten::statements(stripped) {
+            Ok(statements) => {
+                for tokens in statements {
+                    match Node::parse(&tokens) {
+                        Some(root) => walker.root(&root),
+                        None => walker.give_up("the grammar of PostgreSQL 17 does not take it"),
+                    }
+                }
+            }
+            Err(error) => walker.give_up(&error.to_string()),
+        }
+        walker.found
+    }
+
+    pub fn needs_catalog(&self) -> bool {
+        !self.mentions.is_empty()
+            || !self.fields.is_empty()
+            || self.references.iter().any(|it| it.source.is_some())
+    }
+}
+
+impl Walker {
+    fn give_up(&mut self, reason: &str) {
+        self.found.opaque.get_or_insert_with(|| reason.to_owned());
+    }
+
+    /// For what the relay of a watched connection takes care of.
+    fn give_up_if_unseen(&mut self, reason: &str) {
+        if self.connection == Connection::Unseen {
+            self.give_up(reason);
+        }
+    }
+
+    fn kind(&mut self, kind: &'static str) {
+        self.found.kinds.insert(kind);
+    }
+
+    fn scope(&mut self, parent: Option<usize>) -> usize {
+        self.found.scopes.push(Scope { parent, sources: Vec::new() });
+        self.found.scopes.len() - 1
+    }
+
+    /// The name may begin with that of the database.
+    fn mention(&mut self, name: &[&str]) -> &mut Mention {
+        let mut parts = name.iter().rev();
+        let name = parts.next().copied().unwrap_or_default().to_owned();
+        let schema =
+            parts.next().map(|it| if it.starts_with("pg_temp_") { TEMPORARY } else { it }.to_owned());
+        self.found.mentions.push(Mention { schema, name, ..Mention::default() });
+        self.found.mentions.last_mut().expect("one was just added")
+    }
+
+    /// Offers the mentions from `first` on under that name.
+    fn source(&mut self, scope: usize, name: &str, first: usize) {
+        let source = Source { name: name.to_owned(), mentions: first..self.found.mentions.len() };
+        self.found.scopes[scope].sources.push(source);
+    }
+
+    fn refer(&mut self, scope: usize, source: Option<&str>, column: Option<&str>) {
+        let (source, column) = (source.map(str::to_owned), column.map(str::to_owned));
+        self.found.references.insert(Reference { scope, source, column });
+    }
+
+    fn since(&mut self, first: usize) -> impl Iterator<Item = &mut Mention> {
+        self.found.mentions[first..].iter_mut()
+    }
+}

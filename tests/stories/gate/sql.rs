@@ -1,0 +1,164 @@
+//! What the gate reads from SQL, held against what PostgreSQL asks of a role that runs it.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures::{SinkExt, TryStreamExt};
+use gate::{
+    Statement,
+    sql::{Catalog, Reader},
+};
+use harness::Postgres;
+use tokio_postgres::{Client, SimpleQueryMessage, error::SqlState};
+
+/// Each is put into each of [`PLACES`].
+const QUERIES: [&str; 6] = [
+    "SELECT max(pay) FROM staff",
+    "SELECT length(s::text) FROM hr.staff s LIMIT 1",
+    "WITH staff AS (SELECT pay FROM staff) SELECT twice(pay) FROM staff",
+    "SELECT z FROM staff s(x, y, z) JOIN notes ON body = y",
+    "SELECT pay FROM payroll UNION SELECT bonus FROM managers",
+    "SELECT pay FROM (SELECT pay FROM staff FOR SHARE) x",
+];
+const PLACES: [&str; 30] = [
+    "SELECT ARRAY({})",
+    "SELECT 1, 2, ({}), 3",
+    "SELECT tags[({}):] FROM orders",
+    "SELECT CASE WHEN EXISTS ({}) THEN 1 END",
+    "SELECT greatest(1, ({}))::text COLLATE \"C\"",
+    "SELECT make_interval(days => ({}))",
+    "SELECT DISTINCT ON (({})) 1",
+    "SELECT 1 FROM ({}) x",
+    "SELECT 1 FROM generate_series(1, ({}))",
+    "SELECT 1 FROM orders JOIN lines ON amount IN ({})",
+    "SELECT 1 FROM orders TABLESAMPLE system (1) REPEATABLE (coalesce(({}), 1))",
+    "SELECT 1 WHERE 1 = ANY ({})",
+    "SELECT 1 GROUP BY ({}) HAVING true",
+    "SELECT count(*) OVER (ROWS coalesce(({}), 1) PRECEDING)",
+    "SELECT 1 ORDER BY ({})",
+    "SELECT 1 UNION SELECT 2 OFFSET ({})",
+    "SELECT 1 INTERSECT ({})",
+    "WITH a AS MATERIALIZED ({}) TABLE a",
+    "INSERT INTO lines (amount) {}",
+    "INSERT INTO lines (amount) VALUES (1) LIMIT ({})",
+    "INSERT INTO orders (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET total = ({})",
+    "UPDATE orders SET tags[coalesce(({}), 1)] = 1",
+    "DELETE FROM lines RETURNING ({})",
+    "MERGE INTO lines USING orders ON true WHEN MATCHED AND amount = ({}) THEN DO NOTHING",
+    "COPY ({}) TO STDOUT",
+    "EXPLAIN ANALYZE {}",
+    "DECLARE c CURSOR FOR {}; FETCH c",
+    "CREATE TEMP TABLE fresh AS {}",
+    "SELECT ({}) AS a INTO fresh",
+    "SELECT 1; {}",
+];
+
+#[tokio::test]
+async fn a_role_with_just_what_is_reported_may_run_the_statement() {
+    let (_postgres, admin) = start().await;
+    let reader = Reader::watched();
+    let written = include_str!("sql/statements.sql").lines().filter(|it| !it.starts_with("--"));
+    let combined = PLACES.iter().flat_map(|place| QUERIES.map(|query| place.replace("{}", query)));
+    for text in written.map(|it| it.replace('⏎', "\n")).chain(combined) {
+        let statement = read(&reader, &admin, &text).await;
+        assert_eq!(statement.opaque, None, "{text}");
+        let grants = grants(&statement);
+        for path in ["shop, hr", "hr, shop"] {
+            let outcome = run(&admin, &grants, path, &text).await;
+            assert!(outcome.is_ok(), "{text}\n{statement:?}\n{outcome:?}");
+        }
+        let refusal = run(&admin, "", "shop, hr", &text).await.expect_err(&text);
+        assert_eq!(refusal.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn the_catalog_shows_what_stands_behind_a_name_whatever_the_search_path() {
+    let (_postgres, admin) = start().await;
+    let reader = Reader::watched();
+    let decoy = "CREATE TABLE shop.pg_class (); SET ROLE caller; SET search_path = shop, pg_catalog";
+    admin.batch_execute(decoy).await.unwrap();
+    for (text, tables) in [
+        ("SELECT 1 FROM notes", "hr.notes shop.notes"),
+        ("SELECT 1 FROM monday", "shop.events shop.monday"),
+        ("SELECT 1 FROM doubled", "hr.managers hr.staff shop.doubled shop.payroll"),
+        ("DROP INDEX customers_card_key", "shop.customers"),
+        ("SELECT 1 FROM information_schema.tables, pg_type", "information_schema.tables pg_catalog.pg_type"),
+        ("SELECT 1 FROM fresh", "?.fresh"),
+    ] {
+        let statement = read(&reader, &admin, text).await;
+        assert_eq!((listed(&statement.tables).as_str(), &statement.opaque), (tables, &None), "{text}");
+    }
+    admin.batch_execute("CREATE TEMP TABLE fresh ()").await.unwrap();
+    assert_eq!(listed(&read(&reader, &admin, "SELECT 1 FROM fresh").await.tables), "pg_temp.fresh");
+    for (text, reason) in [("TABLE samples", "pg_stats"), ("TABLE exported", "query_to_xml")] {
+        let statement = read(&reader, &admin, text).await;
+        assert!(statement.opaque.as_ref().is_some_and(|it| it.contains(reason)), "{statement:?}");
+    }
+}
+
+async fn start() -> (Postgres, Client) {
+    let postgres = Postgres::start().await;
+    let admin = postgres.admin().await;
+    admin.batch_execute(include_str!("sql/schema.sql")).await.unwrap();
+    (postgres, admin)
+}
+
+async fn read(reader: &Reader, client: &Client, text: &str) -> Arc<Statement> {
+    let load = || async {
+        let rows = client.simple_query(Catalog::QUERY).await.unwrap().into_iter().filter_map(|message| {
+            let SimpleQueryMessage::Row(row) = message else { return None };
+            Some((0..row.len()).map(|at| row.get(at).unwrap().to_owned()).collect())
+        });
+        Ok(Catalog::from_rows(rows.collect()))
+    };
+    reader.read(text, load).await.unwrap()
+}
+
+/// Rights on single columns, even for a star: the columns have to be complete without it.
+fn grants(statement: &Statement) -> String {
+    let quoted = |name: &str| if name.starts_with('"') { name.to_owned() } else { format!("\"{name}\"") };
+    let mut grants = String::new();
+    for table in statement.tables.iter().filter(|it| !it.ends_with(".fresh")) {
+        let columns = statement.columns.iter().filter_map(|it| it.strip_prefix(table)?.strip_prefix('.'));
+        let columns =
+            listed(&columns.filter(|it| *it != "*").chain(["spare"]).map(|it| quoted(it) + ",").collect());
+        let columns = columns.trim_end_matches(',');
+        let mut rights = format!("SELECT ({columns})");
+        if statement.writes.contains(table) {
+            rights += &format!(", INSERT ({columns}), UPDATE ({columns}), DELETE, TRUNCATE");
+        }
+        // `LIKE` asks for the table itself.
+        if statement.text.contains("(LIKE") && statement.columns.contains(&format!("{table}.*")) {
+            rights += ", SELECT";
+        }
+        let (schema, name) = table.split_once('.').unwrap();
+        grants += &format!("GRANT {rights} ON {schema}.{} TO caller;", quoted(name));
+    }
+    for function in statement.functions.iter().filter(|it| ["rank_of", "twice"].contains(&it.as_str())) {
+        grants += &format!("GRANT EXECUTE ON FUNCTION shop.{function} TO caller;");
+    }
+    grants
+}
+
+/// Leaves nothing behind.
+async fn run(admin: &Client, grants: &str, path: &str, text: &str) -> Result<(), tokio_postgres::Error> {
+    let begin = format!("BEGIN; {grants} SET LOCAL ROLE caller; SET LOCAL search_path = {path}");
+    admin.batch_execute(&begin).await.expect(&begin);
+    let outcome = async {
+        if text.contains("TO STDOUT") {
+            admin.copy_out(text).await?.try_collect::<Vec<_>>().await.map(drop)
+        } else if text.contains("FROM STDIN") && !grants.is_empty() {
+            // When it is refused, this call leaves the driver out of step.
+            std::pin::pin!(admin.copy_in::<_, &'static [u8]>(text).await?).close().await
+        } else {
+            admin.batch_execute(text).await
+        }
+    }
+    .await;
+    admin.batch_execute("ROLLBACK; DEALLOCATE ALL").await.unwrap();
+    outcome
+}
+
+fn listed(names: &BTreeSet<String>) -> String {
+    names.iter().map(String::as_str).collect::<Vec<_>>().join(" ")
+}

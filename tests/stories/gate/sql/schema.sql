@@ -1,0 +1,26 @@
+-- Statements use `spare` only as part of a whole row: a right on it is the right to use the table without a column.
+CREATE SCHEMA shop;
+CREATE SCHEMA hr;
+CREATE TABLE shop.orders (id int PRIMARY KEY, customer int, total int, tags int[], note text, spare int);
+CREATE TABLE shop.customers (id int PRIMARY KEY, name text, card int UNIQUE, spare int);
+CREATE TABLE shop.lines (id int REFERENCES shop.orders, amount int, spare int);
+CREATE TABLE hr.staff (id int, name text, pay int, spare int);
+CREATE TABLE shop.notes (id int, body text, spare int);
+CREATE TABLE hr.notes (body text, id int, grade int, spare int);
+CREATE TABLE shop.events (id int, day int, spare int) PARTITION BY LIST (day);
+CREATE TABLE shop.monday PARTITION OF shop.events FOR VALUES IN (1);
+CREATE TABLE hr.managers (bonus int) INHERITS (hr.staff);
+CREATE TABLE shop."Odd ""name" ("Mixed" int, "select" int, é int, "😀" int, a$b int, u int, system_user int, spare int);
+CREATE TABLE shop.a_name_that_has_sixty_two_bytes_so_that_a_wide_letter_is_cut__ (id int, spare int);
+CREATE FUNCTION shop.rank_of(shop.customers) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END';
+CREATE FUNCTION shop.twice(int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 2 * $1; END';
+REVOKE ALL ON ALL FUNCTIONS IN SCHEMA shop FROM PUBLIC;
+CREATE VIEW shop.payroll WITH (security_invoker) AS SELECT id, pay, spare FROM hr.staff WHERE name <> '';
+CREATE VIEW shop.doubled WITH (security_invoker) AS SELECT shop.twice(pay) AS pay, spare FROM shop.payroll;
+CREATE VIEW shop.dossiers WITH (security_invoker) AS SELECT id, to_json(c) AS dossier, spare FROM shop.customers c;
+CREATE VIEW shop.samples AS SELECT most_common_freqs FROM pg_stats;
+CREATE VIEW shop.exported AS SELECT query_to_xml('TABLE hr.staff', true, true, '');
+INSERT INTO shop.customers VALUES (1, 'Kim', 4);
+INSERT INTO shop.orders VALUES (1, 1, 5, '{1}', 'a');
+CREATE ROLE caller;
+GRANT USAGE, CREATE ON SCHEMA shop, hr TO caller;
