@@ -1,6 +1,8 @@
 //! Evaluates Cedar policies, which are validated strictly against [`SCHEMA`]. A policy that cannot be evaluated denies.
 
 mod request;
+mod ruling;
+mod syntax;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,17 +10,21 @@ use std::{
 };
 
 use cedar_policy::{
-    ActionConstraint, Authorizer, Context, Decision, Effect, Entities, Entity, EntityUid, Policy, PolicyId,
-    PolicySet, Request, Schema, ValidationMode, Validator,
+    ActionConstraint, Authorizer, Effect, EntityUid, Policy, PolicyId, PolicySet, Schema, ValidationMode,
+    Validator,
 };
 use miette::Diagnostic;
-use model::{access::decision::Verdict, level::Level};
-use serde_json::{Value, json};
+use model::level::Level;
+use serde_json::Value;
+use syntax::Outline;
 
+pub use model::{access::decision::Verdict, caps::APPROVAL_CALL_BYTES, time::Time};
 pub use request::{Action, Kind, PolicyContext, PolicyEntity, PolicyRequest};
+pub use ruling::{Denial, Ruling};
 
 /// The entities, actions and context that policies can use.
 pub const SCHEMA: &str = include_str!("schema.cedarschema");
+const RELEASED_SCHEMA: &str = include_str!("released.cedarschema");
 
 /// Deeper expressions are refused: nobody writes them by hand, and each level takes room on the stack.
 const DEPTH: usize = 64;
@@ -59,6 +65,10 @@ pub struct Policies {
     schema: Schema,
     /// The actions that some policy permits. On any other the role alone decides, unless a policy forbids it.
     permitted: BTreeSet<Action>,
+    /// The actions that some policy permits or forbids.
+    governed: BTreeSet<Action>,
+    /// Made at its first use, because only gates need it.
+    outline: OnceLock<Result<Outline, PolicyError>>,
     authorizer: Authorizer,
 }
 
@@ -66,8 +76,14 @@ impl Policies {
     /// Parses and validates named policies.
     pub fn read<'a>(texts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, PolicyError> {
         let schema = schema()?;
-        let mut policies =
-            Self { set: PolicySet::new(), schema, permitted: BTreeSet::new(), authorizer: Authorizer::new() };
+        let mut policies = Self {
+            set: PolicySet::new(),
+            schema,
+            permitted: BTreeSet::new(),
+            governed: BTreeSet::new(),
+            outline: OnceLock::new(),
+            authorizer: Authorizer::new(),
+        };
         for (name, text) in texts {
             policies
                 .add(name, text)
@@ -94,17 +110,25 @@ impl Policies {
         for (number, statement) in statements.iter().enumerate() {
             let id = if statements.len() == 1 { name.to_owned() } else { format!("{name}#{}", number + 1) };
             self.set.add(statement.new_id(PolicyId::new(id))).map_err(|error| PolicyError::new(&error))?;
+            let actions = Action::ALL.into_iter().filter(|action| speaks_of(statement, *action));
+            self.governed.extend(actions.clone());
             if statement.effect() == Effect::Permit {
-                self.permitted.extend(Action::ALL.into_iter().filter(|action| speaks_of(statement, *action)));
+                self.permitted.extend(actions);
             }
         }
         Ok(())
     }
 
     fn validate(&self) -> Result<(), PolicyError> {
-        let found = Validator::new(self.schema.clone()).validate(&self.set, ValidationMode::Strict);
-        let problems: Vec<String> =
-            found.validation_errors().take(PROBLEMS_SHOWN).map(ToString::to_string).collect();
+        let checked: Vec<Policy> =
+            self.set.policies().map(syntax::with_guarded_arguments).collect::<Result<_, _>>()?;
+        let checked = PolicySet::from_policies(checked).map_err(|error| PolicyError::new(&error))?;
+        let found = Validator::new(self.schema.clone()).validate(&checked, ValidationMode::Strict);
+        // One without a constraint on the action may fit only the actions of its time. At a gate it denies where it fails.
+        let errors = found
+            .validation_errors()
+            .filter(|it| !self.set.policy(it.policy_id()).is_some_and(fits_released));
+        let problems: Vec<String> = errors.take(PROBLEMS_SHOWN).map(ToString::to_string).collect();
         if problems.is_empty() { Ok(()) } else { Err(PolicyError(problems.join("; "))) }
     }
 
@@ -116,7 +140,7 @@ impl Policies {
     /// The feature level from which all nodes can read these policies. A node that cannot denies everything.
     #[must_use]
     pub fn level(&self) -> Level {
-        let is_new = |policy: &Policy| policy.to_json().is_ok_and(|json| needs_third_level(&json));
+        let is_new = |policy: &Policy| !fits_released(policy) || syntax::uses_third_level(policy);
         if self.set.policies().any(is_new) { Level::THIRD } else { Level::SECOND }
     }
 
@@ -133,46 +157,26 @@ impl Policies {
 
     /// Like `judge`, but fails if the request does not fit the schema or cannot be evaluated.
     pub fn ask(&self, question: &PolicyRequest) -> Result<Verdict, PolicyError> {
-        let refused = |error: &dyn std::error::Error| PolicyError::new(error);
-        let action = uid("Action", question.action.as_str())?;
-        let principal = self.entity(&question.principal)?;
-        let resource = self.entity(&question.resource)?;
-        let context = Context::from_json_value(question.context(), Some((&self.schema, &action)))
-            .map_err(|error| refused(&error))?;
-        let request = Request::new(principal.uid(), action, resource.uid(), context, Some(&self.schema))
-            .map_err(|error| refused(&error))?;
-        let entities = Entities::from_entities([principal, resource], Some(&self.schema))
-            .map_err(|error| refused(&error))?;
-        let response = self.authorizer.is_authorized(&request, &self.set, &entities);
-        if let Some(error) = response.diagnostics().errors().next() {
-            return Err(refused(error));
-        }
-        let by: BTreeSet<&PolicyId> = response.diagnostics().reason().collect();
-        Ok(match response.decision() {
-            Decision::Allow => Verdict::Allowed { by: named(&by) },
-            Decision::Deny if !by.is_empty() => {
-                let verb = if by.len() == 1 { "forbids" } else { "forbid" };
-                Verdict::Denied { why: format!("{} {verb} it{}", named(&by), self.remedy(&by)) }
-            }
-            Decision::Deny if !self.permitted.contains(&question.action) => {
-                Verdict::Allowed { by: String::new() }
-            }
-            Decision::Deny => {
-                Verdict::Denied { why: format!("no policy permits to {} it", question.action.as_str()) }
-            }
+        Ok(match self.rule(question)? {
+            Ruling::Allowed { by } => Verdict::Allowed { by },
+            Ruling::Denied(denial) => Verdict::Denied { why: denial.why(question.action) },
         })
     }
 
-    fn entity(&self, thing: &PolicyEntity) -> Result<Entity, PolicyError> {
-        let uid = json!({ "type": thing.kind.as_str(), "id": thing.name });
-        let entity = json!({ "uid": uid, "attrs": thing.attributes(), "parents": [] });
-        Entity::from_json_value(entity, Some(&self.schema)).map_err(|error| PolicyError::new(&error))
+    /// Whether any statement applies to the action. If none does, every request is allowed.
+    #[must_use]
+    pub fn governs(&self, action: Action) -> bool {
+        let governs = |action| self.governed.contains(&action);
+        governs(action) || action == Action::Execute && governs(Action::Query)
     }
 
-    /// What the authors of the policies advise instead, by `@remedy("…")`.
-    fn remedy(&self, by: &BTreeSet<&PolicyId>) -> String {
-        let found = by.iter().find_map(|id| self.set.annotation(id, "remedy"));
-        found.map(|remedy| format!(": {remedy}")).unwrap_or_default()
+    /// Whether the same request may be decided otherwise at another time.
+    pub fn depends_on_time(&self) -> Result<bool, PolicyError> {
+        Ok(self.outline()?.reads_time)
+    }
+
+    fn outline(&self) -> Result<&Outline, PolicyError> {
+        self.outline.get_or_init(|| Outline::of(&self.set)).as_ref().map_err(Clone::clone)
     }
 }
 
@@ -183,36 +187,27 @@ fn schema() -> Result<Schema, PolicyError> {
     READ.get_or_init(|| Ok(read()?.0)).clone()
 }
 
-fn named(by: &BTreeSet<&PolicyId>) -> String {
-    let names: Vec<String> = by.iter().map(|id| format!("`{id}`")).collect();
-    let what = if names.len() == 1 { "policy" } else { "policies" };
-    format!("{what} {}", names.join(", "))
+/// Whether a node of feature level 2 takes the statement.
+fn fits_released(policy: &Policy) -> bool {
+    static READ: OnceLock<Option<Validator>> = OnceLock::new();
+    let read =
+        || Schema::from_cedarschema_str(RELEASED_SCHEMA).ok().map(|(schema, _)| Validator::new(schema));
+    let both = READ.get_or_init(read).as_ref().zip(PolicySet::from_policies([policy.clone()]).ok());
+    both.is_some_and(|(validator, set)| validator.validate(&set, ValidationMode::Strict).validation_passed())
 }
 
 fn speaks_of(policy: &Policy, action: Action) -> bool {
+    policy.action_constraint() == ActionConstraint::Any || names(policy, action)
+}
+
+/// Whether the action stands in the head of the statement.
+fn names(policy: &Policy, action: Action) -> bool {
     let is_it = |uid: &EntityUid| uid.id().unescaped() == action.as_str();
     match policy.action_constraint() {
-        ActionConstraint::Any => true,
+        ActionConstraint::Any => false,
         ActionConstraint::In(uids) => uids.iter().any(is_it),
         ActionConstraint::Eq(uid) => is_it(&uid),
     }
-}
-
-/// Looks for groups and addresses in Cedar's JSON form of a policy.
-fn needs_third_level(json: &Value) -> bool {
-    match json {
-        Value::Object(fields) => fields.iter().any(|(name, value)| {
-            name == "ip"
-                || name == "attr" && (value == "groups" || value == "address")
-                || needs_third_level(value)
-        }),
-        Value::Array(items) => items.iter().any(needs_third_level),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
-    }
-}
-
-fn uid(kind: &str, id: &str) -> Result<EntityUid, PolicyError> {
-    EntityUid::from_json(json!({ "type": kind, "id": id })).map_err(|error| PolicyError::new(&error))
 }
 
 /// Omitted attributes take their defaults.

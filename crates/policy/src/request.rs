@@ -1,6 +1,9 @@
 //! A request to the policies: principal, action, resource and context.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+};
 
 use chrono::{DateTime, Datelike as _, Utc};
 use model::time::{Span, Time};
@@ -8,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::Attributes;
+
+/// The type of the entity whose tags are the arguments of a call.
+pub(crate) const ARGUMENTS: &str = "Arguments";
 
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal,)* }) => {
@@ -35,6 +41,10 @@ words! {
         Approve = "approve",
         Revoke = "revoke",
         Read = "read",
+        Query = "query",
+        Execute = "execute",
+        Request = "request",
+        Call = "call",
     }
 }
 
@@ -71,16 +81,27 @@ impl PolicyEntity {
         self
     }
 
+    /// Leaves out attributes that the schema lacks. A newer node may send them, and no policy that is read here uses them.
+    #[must_use]
+    pub fn with_known(self, attributes: &BTreeMap<String, String>) -> Self {
+        let defaults = self.defaults();
+        let known = attributes.iter().filter(|(name, _)| defaults.get(name.as_str()).is_some());
+        known.fold(self, |entity, (name, value)| entity.with(name, value))
+    }
+
     pub(crate) fn attributes(&self) -> Value {
-        let usual = match self.kind {
+        complete(self.defaults(), &self.attributes)
+    }
+
+    fn defaults(&self) -> Value {
+        match self.kind {
             Kind::Identity => json!({
                 "owner": "", "environment": "", "workload": "", "purpose": "", "autonomy": "scripted", "risk": "low",
             }),
             Kind::Person => json!({ "role": "operator", "groups": [] }),
             Kind::Target => json!({ "provider": "" }),
             Kind::Credential => json!({ "identity": "", "owner": "", "environment": "", "target": "" }),
-        };
-        complete(usual, &self.attributes)
+        }
     }
 }
 
@@ -106,6 +127,34 @@ pub struct PolicyContext {
     pub reason_code: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
+    /// The consumer of the gate that it comes through. Older nodes cannot read a recorded request that has one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub gate: String,
+    // The rest is for the actions of gates.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub listener: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub approved: bool,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub statements: BTreeSet<String>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub tables: BTreeSet<String>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub writes: BTreeSet<String>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub columns: BTreeSet<String>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub functions: BTreeSet<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub method: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub path: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub server: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub tool: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub arguments: BTreeMap<String, String>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
@@ -134,21 +183,49 @@ impl PolicyRequest {
     pub(crate) fn context(&self) -> Value {
         let now = i64::try_from(self.now.0).ok().and_then(DateTime::<Utc>::from_timestamp_millis);
         let now = now.unwrap_or_default();
-        let PolicyContext { role, task, step, on_behalf_of, lasts, proof, by, reason_code, address } =
-            &self.context;
-        json!({
+        let it = &self.context;
+        let common = json!({
             "now": now.to_rfc3339_opts(chrono::SecondsFormat::Millis, true),
             "weekday": now.weekday().to_string().to_lowercase(),
-            "role": role,
-            "task": task,
-            "step": step,
-            "onBehalfOf": on_behalf_of,
-            "lasts": format!("{}ms", Span(*lasts).0),
-            "proof": proof,
-            "by": by,
-            "reasonCode": reason_code,
-            "address": address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()).to_canonical(),
-        })
+            "role": it.role,
+            "task": it.task,
+            "step": it.step,
+            "onBehalfOf": it.on_behalf_of,
+            "lasts": format!("{}ms", Span(it.lasts).0),
+            "proof": it.proof,
+            "by": it.by,
+            "reasonCode": it.reason_code,
+            "address": it.address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()).to_canonical(),
+            "gate": it.gate,
+        });
+        complete(common, &self.context_at_gate())
+    }
+
+    /// A field that is set stays in even if the action has none such, so that the schema refuses the request.
+    fn context_at_gate(&self) -> Attributes {
+        let it = &self.context;
+        let [is_query, is_request, is_call] =
+            [Action::Query, Action::Request, Action::Call].map(|action| action == self.action);
+        let is_at_gate = is_query || is_request || is_call || self.action == Action::Execute;
+        let text = |name, has: bool, text: &str| (has || !text.is_empty()).then(|| (name, json!(text)));
+        let set = |name, set: &BTreeSet<String>| (is_query || !set.is_empty()).then(|| (name, json!(set)));
+        let server = if is_call && it.server.is_empty() { &it.listener } else { &it.server };
+        let fields = [
+            text("listener", is_at_gate, &it.listener),
+            (is_at_gate || it.approved).then(|| ("approved", json!(it.approved))),
+            set("statements", &it.statements),
+            set("tables", &it.tables),
+            set("writes", &it.writes),
+            set("columns", &it.columns),
+            set("functions", &it.functions),
+            text("method", is_request || is_call, &it.method),
+            text("path", is_request, &it.path),
+            text("server", is_call, server),
+            text("tool", is_call, &it.tool),
+            (is_call || !it.arguments.is_empty())
+                .then(|| ("arguments", json!({ "type": ARGUMENTS, "id": "" }))),
+        ];
+        fields.into_iter().flatten().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
 

@@ -1,4 +1,4 @@
-use model::{access::decision::Verdict, time::Time};
+mod gate;
 
 use super::*;
 

@@ -176,3 +176,36 @@ fn judge(policies: &Policies, case: Case, now: Time) -> CaseResult {
     let word = if is == ExpectedDecision::Allowed { "allowed" } else { "denied" };
     CaseResult { case, passed: is == expect && is_by, verdict: format!("{word}: {why}") }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const POLICY: &str = r#"
+        forbid (principal, action == Action::"query", resource) when { context.writes.contains("shop.orders") };
+        forbid (principal, action == Action::"request", resource) unless { context.path like "/orders/*" };
+        forbid (principal, action == Action::"call", resource)
+        when { context.server == "shop" && context.arguments.getTag("amount") != "5" } unless { context.approved };"#;
+
+    #[test]
+    fn cases_ask_the_actions_of_gates() {
+        let policies = Policies::read([("shop", POLICY)]).unwrap();
+        for (action, context, expect, passed) in [
+            ("query", "{statements: [select], tables: [shop.orders]}", "allowed", true),
+            ("query", "{writes: [shop.orders]}", "denied", true),
+            ("execute", "{}", "denied", true),
+            ("request", "{method: GET, path: /orders/7}", "allowed", true),
+            ("call", "{listener: shop, tool: refund, arguments: {amount: 5}}", "allowed", true),
+            ("call", "{server: shop, arguments: {amount: 500}}", "denied", true),
+            ("call", "{server: shop, arguments: {amount: 500}, approved: true}", "allowed", true),
+            ("request", "{tables: [shop.orders]}", "denied", false),
+        ] {
+            let case = format!(
+                "{{case: it, action: {action}, context: {context}, expect: {expect}, \
+                 principal: {{type: Identity, name: agent}}, resource: {{type: Target, name: db}}}}"
+            );
+            let result = judge(&policies, serde_saphyr::from_str(&case).unwrap(), Time(0));
+            assert_eq!(result.passed, passed, "{case}: {}", result.verdict);
+        }
+    }
+}

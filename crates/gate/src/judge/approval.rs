@@ -1,0 +1,137 @@
+//! Asks the cluster for a person's approval of one MCP call.
+
+use api::v1::{ApprovalAnswer, AskApprovalRequest, AskApprovalResponse};
+use policy::APPROVAL_CALL_BYTES;
+use serde_json::Value;
+
+use super::hearing::called;
+use crate::{Cause, Refusal, Request, session::Session};
+
+/// Returns who has approved the call, and uses the approval up. `whole_call` is all that the upstream will act on; it must be
+/// equal when the call is repeated, so it holds no request id or progress token.
+pub async fn ask(session: &Session, request: &Request<'_>, whole_call: &Value) -> Result<String, Refusal> {
+    let Request::Mcp { method, name, .. } = *request else {
+        return Err(Refusal::new(Cause::Forbidden, "only an MCP call can be approved", ""));
+    };
+    let rule = match session.judge(request) {
+        Err(refusal) if refusal.cause != Cause::NeedsApproval => return Err(refusal),
+        Err(refusal) => refusal.message,
+        Ok(()) => "this call needs a person's approval".to_owned(),
+    };
+    let caller = session.caller();
+    let asked = AskApprovalRequest {
+        identity: caller.identity.clone(),
+        task: caller.task.clone(),
+        listener: caller.listener.clone(),
+        target: caller.target.clone(),
+        what: called(method, name),
+        call: shown(whole_call, &rule)?,
+    };
+    match session.client()?.ask_approval(asked).await {
+        Ok(response) => settle(response, &rule),
+        Err(error) => Err(not_asked(&error, &rule)),
+    }
+}
+
+/// JSON with sorted keys, in printable ASCII: nothing in it is invisible or looks like something else.
+fn shown(call: &Value, rule: &str) -> Result<String, Refusal> {
+    let mut sorted = call.clone();
+    sorted.sort_all_objects();
+    let mut text = String::new();
+    for unit in format!("{sorted:#}").encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte @ (b' '..=b'~' | b'\n')) => text.push(byte.into()),
+            Ok(_) | Err(_) => text.push_str(&format!("\\u{unit:04x}")),
+        }
+        if text.len() > APPROVAL_CALL_BYTES {
+            let message = format!("{rule}, and it is too long to be shown to one");
+            let remedy =
+                format!("make smaller calls, of at most {APPROVAL_CALL_BYTES} bytes as indented JSON");
+            return Err(Refusal::new(Cause::Forbidden, message, remedy));
+        }
+    }
+    Ok(text)
+}
+
+fn settle(response: AskApprovalResponse, rule: &str) -> Result<String, Refusal> {
+    let AskApprovalResponse { id, decided_by, reason, .. } = &response;
+    match response.answer() {
+        ApprovalAnswer::Granted => Ok(response.decided_by),
+        ApprovalAnswer::Denied => {
+            Err(Refusal::new(Cause::Forbidden, format!("{rule}, and {decided_by} has denied {id}"), reason))
+        }
+        ApprovalAnswer::Waiting | ApprovalAnswer::Unspecified => {
+            let remedy =
+                format!("ask a person to run `revolve approval approve {id}`, then repeat exactly this call");
+            Err(Refusal::new(Cause::NeedsApproval, format!("{rule}; {id} waits for that"), remedy))
+        }
+    }
+}
+
+fn not_asked(error: &client::Error, rule: &str) -> Refusal {
+    match error.refused().filter(|_| !error.is_transient()) {
+        Some(refused) => {
+            let cause = if refused.code == "too_many_approvals" { Cause::Limit } else { Cause::Forbidden };
+            Refusal::new(
+                cause,
+                format!("{rule}, and none can be asked: {}", refused.message),
+                &refused.remedy,
+            )
+        }
+        None => {
+            // The error names the nodes, which are not the caller's business.
+            tracing::warn!(%error, "the cluster cannot be asked for an approval");
+            Refusal::new(
+                Cause::Unavailable,
+                format!("{rule}, and the cluster does not answer"),
+                "repeat the call later",
+            )
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_call_is_shown_in_ascii_and_reads_back_as_itself() {
+        let call = json!({ "to": "\u{430}dmin\u{202e}\u{7f}\u{1b}[2J\n😀", "n\u{200b}": [1, 2.5, null], "x": "\\u0041" });
+        let text = shown(&call, "").unwrap();
+        assert!(text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n')), "{text}");
+        assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), call);
+    }
+
+    #[test]
+    fn the_order_of_keys_makes_no_other_call_and_a_type_does() {
+        let text = |json: &str| shown(&serde_json::from_str(json).unwrap(), "").unwrap();
+        assert_eq!(
+            text(r#"{"a": 1, "b": [{"c": 2, "d": 3}]}"#),
+            text(r#"{"b": [{"d": 3, "c": 2}], "a": 1}"#)
+        );
+        assert_ne!(text(r#"{"a": 1}"#), text(r#"{"a": "1"}"#));
+    }
+
+    #[test]
+    fn a_call_that_cannot_be_shown_whole_is_not_asked_for() {
+        assert!(shown(&json!("x".repeat(APPROVAL_CALL_BYTES - 2)), "").is_ok());
+        let refusal = shown(&json!("x".repeat(APPROVAL_CALL_BYTES - 1)), "").unwrap_err();
+        assert_eq!(refusal.cause, Cause::Forbidden);
+    }
+
+    #[test]
+    fn only_a_grant_lets_a_call_pass() {
+        let settled = |answer: i32| {
+            let (id, decided_by, reason) = ("call-7".into(), "ann".into(), "too much".into());
+            settle(AskApprovalResponse { id, answer, decided_by, reason }, "the rule")
+        };
+        assert_eq!(settled(ApprovalAnswer::Granted.into()), Ok("ann".to_owned()));
+        let denied = settled(ApprovalAnswer::Denied.into()).unwrap_err();
+        assert_eq!(denied.line(), "the rule, and ann has denied call-7: too much");
+        for answer in [ApprovalAnswer::Waiting.into(), 0, 99] {
+            assert!(settled(answer).unwrap_err().remedy.contains("`revolve approval approve call-7`"));
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Puts one request to the policies, and words the refusal.
+
+use std::collections::BTreeSet;
+
+use api::v1;
+use policy::{Action, Denial, Kind, PolicyContext, PolicyEntity, PolicyRequest, Ruling, Time};
+
+use crate::{Caller, Cause, Refusal, Request, Statement};
+
+/// Most names that are tried one by one, to say which of them a policy minds.
+const NAMES_TRIED: usize = 16;
+/// Refusals are cached and recorded, so what they quote is cut to these.
+const NAME_BYTES: usize = 200;
+const REMEDY_BYTES: usize = 500;
+
+pub(super) struct Hearing<'a> {
+    pub(super) policies: &'a policy::Policies,
+    pub(super) caller: &'a Caller,
+    /// May be absent where no policy applies to gates.
+    pub(super) identity: Option<&'a v1::GateIdentity>,
+    pub(super) approved: bool,
+    pub(super) now_ms: u64,
+}
+
+impl Hearing<'_> {
+    pub(super) fn hear(&self, request: &Request<'_>) -> Result<(), Refusal> {
+        match *request {
+            Request::Query(statement) => self.hear_sql(statement),
+            Request::Http { method, path } => {
+                let denial =
+                    self.denial(Action::Request, |it| (it.method, it.path) = (method.into(), path.into()))?;
+                let what =
+                    || format!("this `{}` of {}", clipped(method, NAME_BYTES), clipped(path, NAME_BYTES));
+                denial.map_or(Ok(()), |denial| Err(refusal(Action::Request, &denial, &what())))
+            }
+            Request::Mcp { method, name, arguments, sql } => {
+                let denial = self.denial(Action::Call, |it| {
+                    (it.method, it.tool, it.arguments) = (method.into(), name.into(), arguments.clone());
+                })?;
+                if let Some(denial) = denial {
+                    return Err(refusal(Action::Call, &denial, &format!("this `{}`", called(method, name))));
+                }
+                sql.iter().try_for_each(|statement| self.hear_sql(statement))
+            }
+        }
+    }
+
+    pub(super) fn may_allow(&self, method: &str, name: &str) -> bool {
+        if !self.policies.governs(Action::Call) {
+            return true;
+        }
+        let question = self.question(Action::Call, |it| (it.method, it.tool) = (method.into(), name.into()));
+        // What cannot be asked is refused, and the refusal of the call says why.
+        self.policies.may_allow(&question).unwrap_or(false)
+    }
+
+    /// Opaque SQL needs no `permit` of `query`, whose sets would tell only a part. A `forbid` applies to that part.
+    fn hear_sql(&self, statement: &Statement) -> Result<(), Refusal> {
+        if let Some(why) = &statement.opaque
+            && let Some(denial) = self.denial(Action::Execute, |_| {})?
+        {
+            let mut refusal = refusal(Action::Execute, &denial, "SQL whose effect the gate cannot tell");
+            refusal.remedy = format!("{}; {}", clipped(why, NAME_BYTES), refusal.remedy);
+            return Err(refusal);
+        }
+        match self.denial(Action::Query, |it| describe(it, statement))? {
+            Some(denial) if statement.opaque.is_none() || !denial.forbidden_by.is_empty() => {
+                let kinds = statement.kinds.iter().copied().collect::<Vec<_>>().join(", ");
+                let what = if kinds.is_empty() { "this query".to_owned() } else { format!("this `{kinds}`") };
+                let names = self.minded(statement).join(", ");
+                let what = if names.is_empty() {
+                    what
+                } else {
+                    format!("{what} with {}", clipped(&names, NAME_BYTES))
+                };
+                Err(refusal(Action::Query, &denial, &what))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The functions, columns or tables without which a refused statement would pass; failing that, all its tables.
+    fn minded<'s>(&self, statement: &'s Statement) -> Vec<&'s str> {
+        type Narrow = fn(&mut PolicyContext, Option<&str>);
+        let ways: [(&BTreeSet<String>, Narrow); 3] = [
+            (&statement.functions, |it, only| it.functions.retain(|name| Some(name.as_str()) == only)),
+            (&statement.columns, |it, only| it.columns.retain(|name| Some(name.as_str()) == only)),
+            (&statement.tables, |it, only| {
+                it.tables.retain(|name| Some(name.as_str()) == only);
+                it.writes.retain(|name| Some(name.as_str()) == only);
+                it.columns.retain(|name| name.rsplit_once('.').map(|(table, _)| table) == only);
+            }),
+        ];
+        for (names, narrow) in ways {
+            let passes = |only: Option<&str>| {
+                let narrowed = |it: &mut PolicyContext| {
+                    describe(it, statement);
+                    narrow(it, only);
+                };
+                self.denial(Action::Query, narrowed) == Ok(None)
+            };
+            if !names.is_empty() && passes(None) {
+                let tried = names.iter().take(NAMES_TRIED).map(String::as_str);
+                let minded: Vec<&str> = tried.filter(|name| !passes(Some(name))).collect();
+                if !minded.is_empty() {
+                    return minded;
+                }
+            }
+        }
+        statement.tables.iter().take(NAMES_TRIED).map(String::as_str).collect()
+    }
+
+    fn denial(
+        &self,
+        action: Action,
+        fill: impl FnOnce(&mut PolicyContext),
+    ) -> Result<Option<Denial>, Refusal> {
+        if !self.policies.governs(action) {
+            return Ok(None);
+        }
+        match self.policies.rule(&self.question(action, fill)) {
+            Ok(Ruling::Allowed { .. }) => Ok(None),
+            Ok(Ruling::Denied(denial)) => Ok(Some(denial)),
+            Err(error) => {
+                let message =
+                    format!("the policies cannot be asked: {}", clipped(&error.to_string(), REMEDY_BYTES));
+                Err(Refusal::new(
+                    Cause::Forbidden,
+                    message,
+                    "an admin has to mend the policy; see `revolve policy schema`",
+                ))
+            }
+        }
+    }
+
+    fn question(&self, action: Action, fill: impl FnOnce(&mut PolicyContext)) -> PolicyRequest {
+        let caller = self.caller;
+        let mut context = PolicyContext {
+            role: caller.role.clone(),
+            task: caller.task.clone(),
+            step: caller.step.clone(),
+            on_behalf_of: caller.on_behalf_of.clone(),
+            proof: caller.proof.clone(),
+            by: caller.identity.clone(),
+            address: Some(caller.address),
+            gate: caller.gate.clone(),
+            listener: caller.listener.clone(),
+            approved: self.approved,
+            ..PolicyContext::default()
+        };
+        fill(&mut context);
+        let mut principal = PolicyEntity::new(Kind::Identity, &caller.identity);
+        if let Some(identity) = self.identity {
+            principal = principal.with_known(&identity.attributes);
+        }
+        let resource = PolicyEntity::new(Kind::Target, &caller.target).with("provider", &caller.provider);
+        PolicyRequest { action, principal, resource, context, now: Time(self.now_ms) }
+    }
+}
+
+/// The method of MCP with the tool or the prompt. A URI loses its query, which may hold values.
+pub(super) fn called(method: &str, name: &str) -> String {
+    let name = name.split('?').next().unwrap_or_default();
+    format!("{} {}", clipped(method, NAME_BYTES), clipped(name, NAME_BYTES)).trim_end().to_owned()
+}
+
+fn describe(context: &mut PolicyContext, statement: &Statement) {
+    context.statements = statement.kinds.iter().map(|kind| (*kind).to_owned()).collect();
+    context.tables.clone_from(&statement.tables);
+    context.writes.clone_from(&statement.writes);
+    context.columns.clone_from(&statement.columns);
+    context.functions.clone_from(&statement.functions);
+}
+
+fn refusal(action: Action, denial: &Denial, what: &str) -> Refusal {
+    let lacking =
+        denial.lacking.as_ref().map(|name| format!(" without the argument `{}`", clipped(name, NAME_BYTES)));
+    let message = format!("{} {what}{}", clipped(&denial.rule(), REMEDY_BYTES), lacking.unwrap_or_default());
+    let remedy = match (&denial.remedy, denial.forbidden_by.first()) {
+        (Some(remedy), _) => clipped(remedy, REMEDY_BYTES),
+        (None, Some(statement)) => {
+            format!(
+                "an admin can read the rule with `revolve policy get {}`",
+                statement.split('#').next().unwrap_or_default()
+            )
+        }
+        (None, None) => {
+            format!(
+                "ask an admin for a `permit` of the action `{}`; see `revolve policy schema`",
+                action.as_str()
+            )
+        }
+    };
+    Refusal::new(Cause::Forbidden, message, remedy)
+}
+
+/// On one line, because a caller chooses most of these texts.
+fn clipped(text: &str, bytes: usize) -> String {
+    let (kept, rest) = text.split_at(text.floor_char_boundary(bytes));
+    let line = kept.replace(char::is_control, " ");
+    if rest.is_empty() { line } else { format!("{line}…") }
+}

@@ -1,0 +1,122 @@
+//! Judges requests by the cluster's policies. What cannot be judged is refused.
+
+pub mod approval;
+mod cache;
+mod hearing;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use api::v1;
+use policy::Action;
+
+use self::{cache::Verdicts, hearing::Hearing};
+use crate::{Caller, Cause, Refusal, Request};
+
+pub struct Policies {
+    read: Result<policy::Policies, Refusal>,
+    depend_on_time: bool,
+}
+
+impl Policies {
+    /// If one of them cannot be read, nobody knows what it forbids, and every request is refused.
+    #[must_use]
+    pub fn read(texts: &BTreeMap<String, String>) -> Self {
+        let read = policy::Policies::read(texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
+        match read.and_then(|policies| Ok((policies.depends_on_time()?, policies))) {
+            Ok((depend_on_time, policies)) => Self { read: Ok(policies), depend_on_time },
+            Err(error) => {
+                tracing::error!(%error, "the policies cannot be read, so every request is refused");
+                let message = format!("the gate cannot read the policies: {error}");
+                let refusal = Refusal::new(
+                    Cause::Unavailable,
+                    message,
+                    "upgrade the gate to the version of the cluster",
+                );
+                Self { read: Err(refusal), depend_on_time: false }
+            }
+        }
+    }
+}
+
+/// The policies and identities of one moment. When either changes there are new rules, so no verdict outlives them.
+pub struct Rules {
+    policies: Arc<Policies>,
+    identities: BTreeMap<String, v1::GateIdentity>,
+    verdicts: Verdicts,
+}
+
+impl Rules {
+    #[must_use]
+    pub fn new(policies: Arc<Policies>, identities: BTreeMap<String, v1::GateIdentity>) -> Self {
+        Self { policies, identities, verdicts: Verdicts::default() }
+    }
+
+    #[must_use]
+    pub const fn policies(&self) -> &Arc<Policies> {
+        &self.policies
+    }
+
+    #[must_use]
+    pub const fn identities(&self) -> &BTreeMap<String, v1::GateIdentity> {
+        &self.identities
+    }
+
+    /// `session` stands for `caller` in the cache. Only an MCP call is refused with [`Cause::NeedsApproval`].
+    pub fn judge(
+        &self,
+        session: u64,
+        caller: &Caller,
+        request: &Request<'_>,
+        approved: bool,
+        now_ms: u64,
+    ) -> Result<(), Refusal> {
+        let hear = |approved| self.hearing(caller, approved, now_ms)?.hear(request);
+        match request {
+            Request::Query(statement) if !approved => {
+                let second = if self.policies.depend_on_time { now_ms / 1_000 } else { 0 };
+                self.verdicts.get_or_judge((session, statement.id), second, || hear(false))
+            }
+            Request::Mcp { .. } if !approved => hear(false).map_err(|refusal| match hear(true) {
+                Ok(()) => {
+                    let message = format!("{} unless a person approves it", refusal.message);
+                    Refusal { cause: Cause::NeedsApproval, message, ..refusal }
+                }
+                // It names the rule that no approval gets past.
+                Err(refusal) => refusal,
+            }),
+            Request::Query(_) | Request::Http { .. } | Request::Mcp { .. } => hear(approved),
+        }
+    }
+
+    /// False only if the call is refused whatever its arguments are, and also with an approval.
+    #[must_use]
+    pub fn may_list(&self, caller: &Caller, method: &str, name: &str, now_ms: u64) -> bool {
+        let may_allow =
+            |approved| self.hearing(caller, approved, now_ms).is_ok_and(|it| it.may_allow(method, name));
+        may_allow(false) || may_allow(true)
+    }
+
+    fn hearing<'a>(
+        &'a self,
+        caller: &'a Caller,
+        approved: bool,
+        now_ms: u64,
+    ) -> Result<Hearing<'a>, Refusal> {
+        let policies = self.policies.read.as_ref().map_err(Clone::clone)?;
+        let name = &caller.identity;
+        let identity = self.identities.get(name);
+        if identity.is_some_and(|it| it.locked) {
+            let remedy = "see why with `revolve revocation list`";
+            return Err(Refusal::new(Cause::Ended, format!("identity `{name}` is locked"), remedy));
+        }
+        let is_governed =
+            || [Action::Execute, Action::Request, Action::Call].into_iter().any(|it| policies.governs(it));
+        if identity.is_none() && is_governed() {
+            let message = format!("the gate has not heard of identity `{name}` from the cluster");
+            return Err(Refusal::new(Cause::Unavailable, message, "try again"));
+        }
+        Ok(Hearing { policies, caller, identity, approved, now_ms })
+    }
+}

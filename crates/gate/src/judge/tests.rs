@@ -1,0 +1,186 @@
+use std::{
+    net::Ipv4Addr,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use super::*;
+use crate::Statement;
+
+/// Monday, 2026-12-21, 03:00 UTC.
+const NIGHT_MS: u64 = 1_797_822_000_000;
+const QUERY: &str = r#"(principal, action == Action::"query", resource)"#;
+const CALL: &str = r#"(principal, action == Action::"call", resource)"#;
+
+#[test]
+fn a_refusal_names_the_rule_and_what_it_minds() {
+    let mut join = select(&["shop.customers", "shop.orders"]);
+    join.columns = ["shop.customers.card", "shop.orders.id"].map(String::from).into();
+    join.functions = ["count", "pg_sleep"].map(String::from).into();
+    let line = |text: &str| query(&rules(&[text]), join.clone()).unwrap_err().line();
+    assert_eq!(
+        line(&format!(r#"permit {QUERY} when {{ ["shop.orders"].containsAll(context.tables) }};"#)),
+        "no policy permits this `select` with shop.customers: ask an admin for a `permit` of the action `query`; \
+         see `revolve policy schema`"
+    );
+    assert_eq!(
+        line(&format!(
+            r#"@remedy("leave it out") forbid {QUERY} when {{ context.columns.contains("shop.customers.card") }};"#
+        )),
+        "policy `p0` forbids this `select` with shop.customers.card: leave it out"
+    );
+    assert_eq!(
+        line(&format!(r#"forbid {QUERY} when {{ context.functions.contains("pg_sleep") }};"#)),
+        "policy `p0` forbids this `select` with pg_sleep: an admin can read the rule with `revolve policy get p0`"
+    );
+    assert!(line(&format!("forbid {QUERY};")).contains("`select` with shop.customers, shop.orders:"));
+}
+
+#[test]
+fn policies_see_the_caller_its_identity_and_the_request() {
+    let rules = rules(&[
+        r#"permit (principal == Identity::"agent", action == Action::"request", resource == Target::"db")
+        when { principal.environment == "production" && resource.provider == "postgres" && context.gate == "gate-1"
+            && context.listener == "shop" && context.task == "nightly" && context.step == "read" && context.role == "reader"
+            && context.onBehalfOf == "ann" && context.proof == "token" && context.by == "agent"
+            && context.address.isLoopback() && context.method == "GET" && context.path like "/orders/*" };"#,
+    ]);
+    let http = |method, path| rules.judge(1, &caller(), &Request::Http { method, path }, false, NIGHT_MS);
+    assert_eq!(http("GET", "/orders/7"), Ok(()));
+    assert_eq!(
+        http("DELETE", "/orders/7").unwrap_err().message,
+        "no policy permits this `DELETE` of /orders/7"
+    );
+    let long = format!("/\n{}", "ä".repeat(9_000));
+    let message = http("GET", &long).unwrap_err().message;
+    assert!(message.len() < 300 && !message.contains('\n'), "{message}");
+}
+
+#[test]
+fn opaque_sql_needs_its_own_permit_and_gets_past_no_forbid() {
+    let opaque = |tables| Statement { opaque: Some("it runs code".into()), ..select(tables) };
+    assert_eq!(query(&rules(&[]), opaque(&[])), Ok(()));
+    let forbid = format!(r#"forbid {QUERY} when {{ context.tables.contains("shop.customers") }};"#);
+    let refusal = query(&rules(&[&forbid]), opaque(&[])).unwrap_err();
+    assert!(refusal.remedy.starts_with("it runs code; ask an admin for a `permit` of the action `execute`"));
+
+    let permit = r#"permit (principal, action == Action::"execute", resource);"#;
+    let rules = rules(&[&forbid, permit, &format!("permit {QUERY} when {{ false }};")]);
+    assert_eq!(query(&rules, opaque(&[])), Ok(()));
+    assert!(query(&rules, opaque(&["shop.customers"])).unwrap_err().message.contains("`p0`"));
+}
+
+#[test]
+fn a_cached_verdict_holds_for_one_session_and_ends_with_its_second() {
+    let text = format!(
+        r#"forbid {QUERY} when {{ context.task == "other" || context.now.toTime() >= duration("3h1s") }};"#
+    );
+    let (rules, statement) = (rules(&[&text]), Arc::new(select(&[])));
+    let passes = |session, caller: &Caller, now_ms| {
+        rules.judge(session, caller, &Request::Query(&statement), false, now_ms).is_ok()
+    };
+    assert!(passes(1, &caller(), NIGHT_MS + 999));
+    assert!(!passes(2, &Caller { task: "other".into(), ..caller() }, NIGHT_MS + 999));
+    assert!(!passes(1, &caller(), NIGHT_MS + 1_000));
+}
+
+#[test]
+fn a_call_needs_approval_only_if_that_is_all_it_lacks() {
+    let rules = rules(&[
+        &format!(r#"forbid {CALL} when {{ context.tool == "sql" }} unless {{ context.approved }};"#),
+        &format!(r#"forbid {QUERY} when {{ context.tables.contains("shop.customers") }};"#),
+        &format!(
+            r#"forbid {QUERY} when {{ context.tables.contains("shop.refunds") }} unless {{ context.approved }};"#
+        ),
+    ]);
+    let call = |name, table, approved| {
+        let sql = [Arc::new(select(&[table]))];
+        let request = Request::Mcp { method: "tools/call", name, arguments: &BTreeMap::new(), sql: &sql };
+        rules.judge(1, &caller(), &request, approved, NIGHT_MS).map_err(|it| (it.cause, it.message))
+    };
+    let needed = "policy `p0` forbids this `tools/call sql` unless a person approves it";
+    assert_eq!(call("sql", "shop.orders", false), Err((Cause::NeedsApproval, needed.to_owned())));
+    assert_eq!(call("sql", "shop.orders", true), Ok(()));
+    let forbidden = "policy `p1` forbids this `select` with shop.customers";
+    assert_eq!(call("sql", "shop.customers", false), Err((Cause::Forbidden, forbidden.to_owned())));
+    assert_eq!(call("other", "shop.refunds", false).unwrap_err().0, Cause::NeedsApproval);
+    assert_eq!(query(&rules, select(&["shop.refunds"])).unwrap_err().cause, Cause::Forbidden);
+}
+
+#[test]
+fn a_tool_is_listed_if_arguments_or_an_approval_would_allow_it() {
+    let rules = rules(&[
+        &format!(
+            r#"permit {CALL} when {{ context.tool == "search" && context.arguments.getTag("country") == "DE" }};"#
+        ),
+        &format!(r#"permit {CALL} when {{ context.tool == "refund" && context.approved }};"#),
+    ]);
+    let listed =
+        ["search", "refund", "drop"].map(|tool| rules.may_list(&caller(), "tools/call", tool, NIGHT_MS));
+    assert_eq!(listed, [true, true, false]);
+    let request =
+        Request::Mcp { method: "tools/call", name: "search", arguments: &BTreeMap::new(), sql: &[] };
+    let refusal = rules.judge(1, &caller(), &request, false, NIGHT_MS).unwrap_err();
+    assert_eq!(refusal.message, "no policy permits this `tools/call search` without the argument `country`");
+}
+
+#[test]
+fn what_cannot_be_judged_is_refused() {
+    let unreadable = rules(&[r#"forbid (principal, action == Action::"of-a-newer-node", resource);"#]);
+    assert!(query(&unreadable, select(&[])).unwrap_err().message.contains("p0"));
+    assert!(!unreadable.may_list(&caller(), "tools/call", "search", NIGHT_MS));
+
+    let overflow = format!(
+        r#"forbid {QUERY} when {{ context.now.offset(duration("9223372036854775807ms")) < context.now }};"#
+    );
+    assert!(query(&rules(&[&overflow]), select(&[])).unwrap_err().message.contains("p0"));
+
+    let known = rules(&[&format!(r#"forbid {QUERY} when {{ principal.risk == "high" }};"#)]);
+    assert_eq!(query(&known, select(&[])), Ok(()));
+    let unknown = Rules::new(Arc::clone(known.policies()), BTreeMap::new());
+    assert_eq!(query(&unknown, select(&[])).unwrap_err().cause, Cause::Unavailable);
+
+    let locked = [("agent".to_owned(), v1::GateIdentity { locked: true, ..Default::default() })];
+    let locked = Rules::new(Arc::clone(rules(&[]).policies()), locked.into());
+    assert_eq!(query(&locked, select(&[])).unwrap_err().cause, Cause::Ended);
+}
+
+/// The policies are called `p0`, `p1` and so on.
+fn rules(texts: &[&str]) -> Rules {
+    let texts = texts.iter().enumerate().map(|(number, text)| (format!("p{number}"), (*text).to_owned()));
+    let attributes = [("environment", "production"), ("ofANewerNode", "x")]
+        .map(|(name, value)| (name.into(), value.into()));
+    let identity = v1::GateIdentity { name: "agent".into(), attributes: attributes.into(), locked: false };
+    Rules::new(Arc::new(Policies::read(&texts.collect())), [("agent".to_owned(), identity)].into())
+}
+
+fn caller() -> Caller {
+    Caller {
+        identity: "agent".into(),
+        task: "nightly".into(),
+        step: "read".into(),
+        on_behalf_of: "ann".into(),
+        proof: "token".into(),
+        address: Ipv4Addr::LOCALHOST.into(),
+        gate: "gate-1".into(),
+        listener: "shop".into(),
+        target: "db".into(),
+        provider: "postgres".into(),
+        role: "reader".into(),
+        lease: String::new(),
+    }
+}
+
+fn select(tables: &[&str]) -> Statement {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let tables = tables.iter().map(|table| (*table).to_owned()).collect();
+    Statement {
+        id: NEXT.fetch_add(1, Ordering::Relaxed),
+        kinds: ["select"].into(),
+        tables,
+        ..Statement::default()
+    }
+}
+
+fn query(rules: &Rules, statement: Statement) -> Result<(), Refusal> {
+    rules.judge(1, &caller(), &Request::Query(&Arc::new(statement)), false, NIGHT_MS)
+}

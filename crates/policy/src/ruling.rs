@@ -1,0 +1,146 @@
+//! Evaluates one request, and says which statements decide it.
+
+use std::collections::BTreeSet;
+
+use cedar_policy::{
+    AuthorizationError, Context, Decision, Effect, Entities, Entity, EntityUid, EvaluationError, PolicyId,
+    PolicySet, Request, Response, RestrictedExpression,
+};
+use serde_json::json;
+
+use super::{Action, Policies, PolicyEntity, PolicyError, PolicyRequest, names, request::ARGUMENTS};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ruling {
+    /// Names the policies that allow it; empty where none has to.
+    Allowed {
+        by: String,
+    },
+    Denied(Denial),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Denial {
+    /// Such as `night`, or `night#2` for its second statement. Empty if it is denied because no `permit` matches.
+    pub forbidden_by: Vec<String>,
+    /// What their authors advise instead, by `@remedy("…")`.
+    pub remedy: Option<String>,
+    /// An argument that a policy reads and the call lacks.
+    pub lacking: Option<String>,
+}
+
+impl Denial {
+    /// The subject and the verb of a sentence, such as "policy `night` forbids".
+    #[must_use]
+    pub fn rule(&self) -> String {
+        match self.forbidden_by.len() {
+            0 => "no policy permits".to_owned(),
+            1 => format!("{} forbids", named(&self.forbidden_by)),
+            _ => format!("{} forbid", named(&self.forbidden_by)),
+        }
+    }
+
+    pub(crate) fn why(&self, action: Action) -> String {
+        let verb =
+            if self.forbidden_by.is_empty() { format!("to {} ", action.as_str()) } else { String::new() };
+        let lacking = self.lacking.as_ref().map(|name| format!(" without the argument `{name}`"));
+        let remedy = self.remedy.as_ref().map(|remedy| format!(": {remedy}"));
+        format!("{} {verb}it{}{}", self.rule(), lacking.unwrap_or_default(), remedy.unwrap_or_default())
+    }
+}
+
+impl Policies {
+    /// Fails if the request does not fit the schema or cannot be evaluated.
+    pub fn rule(&self, question: &PolicyRequest) -> Result<Ruling, PolicyError> {
+        let response = self.evaluate(&self.set, question)?;
+        let is_allowed = response.decision() == Decision::Allow;
+        let reasons: BTreeSet<&PolicyId> = response.diagnostics().reason().collect();
+        let (permits, mut forbids) =
+            if is_allowed { (reasons, BTreeSet::new()) } else { (BTreeSet::new(), reasons) };
+        // Cedar skips a statement that fails. For a `forbid` that would let a caller pass by leaving an argument out.
+        let mut lacking = Vec::new();
+        for error in response.diagnostics().errors() {
+            let AuthorizationError::PolicyEvaluationError(failed) = error;
+            let argument = lacking_argument(failed.inner()).ok_or_else(|| PolicyError::new(error))?;
+            let id = failed.policy_id();
+            let is_permit = self.set.policy(id).is_some_and(|it| it.effect() == Effect::Permit);
+            if !is_permit {
+                forbids.insert(id);
+            }
+            lacking.push((is_permit, argument));
+        }
+        let is_permitted = if question.action == Action::Execute && self.outline()?.reads_sql {
+            permits.iter().any(|id| self.set.policy(id).is_some_and(|it| names(it, Action::Execute)))
+        } else {
+            is_allowed || !self.permitted.contains(&question.action)
+        };
+        let texts = |ids: &BTreeSet<&PolicyId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>();
+        if is_permitted && forbids.is_empty() {
+            return Ok(Ruling::Allowed { by: named(&texts(&permits)) });
+        }
+        let lacking = lacking.into_iter().filter(|(is_permit, _)| *is_permit == forbids.is_empty());
+        Ok(Ruling::Denied(Denial {
+            forbidden_by: texts(&forbids),
+            remedy: forbids.iter().find_map(|id| self.set.annotation(id, "remedy")).map(str::to_owned),
+            lacking: lacking.map(|(_, argument)| argument).min(),
+        }))
+    }
+
+    /// False only if a call is denied whatever its arguments are.
+    pub fn may_allow(&self, question: &PolicyRequest) -> Result<bool, PolicyError> {
+        let response = self.evaluate(&self.outline()?.lenient, question)?;
+        let is_forbidden = response.diagnostics().reason().next().is_some();
+        // Real arguments may keep the evaluation from getting as far as an error.
+        let is_unsure = response.diagnostics().errors().next().is_some();
+        Ok(response.decision() == Decision::Allow
+            || !is_forbidden && (is_unsure || !self.permitted.contains(&question.action)))
+    }
+
+    fn evaluate(&self, set: &PolicySet, question: &PolicyRequest) -> Result<Response, PolicyError> {
+        let refused = |error: &dyn std::error::Error| PolicyError::new(error);
+        let action = uid("Action", question.action.as_str())?;
+        let principal = self.entity(&question.principal)?;
+        let resource = self.entity(&question.resource)?;
+        let context = Context::from_json_value(question.context(), Some((&self.schema, &action)))
+            .map_err(|error| refused(&error))?;
+        let request = Request::new(principal.uid(), action, resource.uid(), context, Some(&self.schema))
+            .map_err(|error| refused(&error))?;
+        let arguments = (question.action == Action::Call).then(|| arguments(question)).transpose()?;
+        let entities =
+            Entities::from_entities([principal, resource].into_iter().chain(arguments), Some(&self.schema))
+                .map_err(|error| refused(&error))?;
+        Ok(self.authorizer.is_authorized(&request, set, &entities))
+    }
+
+    fn entity(&self, thing: &PolicyEntity) -> Result<Entity, PolicyError> {
+        let uid = json!({ "type": thing.kind.as_str(), "id": thing.name });
+        let entity = json!({ "uid": uid, "attrs": thing.attributes(), "parents": [] });
+        Entity::from_json_value(entity, Some(&self.schema)).map_err(|error| PolicyError::new(&error))
+    }
+}
+
+fn arguments(question: &PolicyRequest) -> Result<Entity, PolicyError> {
+    let tags = question.context.arguments.iter();
+    let tags = tags.map(|(path, value)| (path.clone(), RestrictedExpression::new_string(value.clone())));
+    Entity::new_with_tags(uid(ARGUMENTS, "")?, [], [], tags).map_err(|error| PolicyError::new(&error))
+}
+
+/// Cedar gives the name of the tag only in its text. Should that change, the error denies as every other does.
+fn lacking_argument(error: &EvaluationError) -> Option<String> {
+    let text = matches!(error, EvaluationError::EntityAttrDoesNotExist(_)).then(|| error.to_string())?;
+    let name = text.strip_prefix("`Arguments::\"\"` does not have the tag `")?.strip_suffix('`')?;
+    Some(name.to_owned())
+}
+
+fn named(ids: &[String]) -> String {
+    let names: Vec<String> = ids.iter().map(|id| format!("`{id}`")).collect();
+    match names.len() {
+        0 => String::new(),
+        1 => format!("policy {}", names.join(", ")),
+        _ => format!("policies {}", names.join(", ")),
+    }
+}
+
+fn uid(kind: &str, id: &str) -> Result<EntityUid, PolicyError> {
+    EntityUid::from_json(json!({ "type": kind, "id": id })).map_err(|error| PolicyError::new(&error))
+}

@@ -1,0 +1,129 @@
+//! Inspects and rewrites statements in Cedar's JSON form (docs.cedarpolicy.com/policies/json-format.html).
+
+use cedar_policy::{Effect, EntityUid, Policy, PolicySet};
+use serde_json::{Value, json};
+
+use super::{Action, PolicyError, speaks_of};
+
+const OF_SQL: [&str; 5] = ["statements", "tables", "writes", "columns", "functions"];
+/// With those of SQL, the attributes that feature level 3 has added.
+const OF_THIRD_LEVEL: [&str; 10] =
+    ["groups", "address", "gate", "listener", "approved", "method", "path", "server", "tool", "arguments"];
+
+/// What a gate needs to know of the policies as a whole.
+pub(crate) struct Outline {
+    pub(crate) reads_time: bool,
+    /// Some statement names `query` or reads its fields, and opaque SQL would get around it.
+    pub(crate) reads_sql: bool,
+    /// The statements on calls, with every test of an argument decided in favour of the caller.
+    pub(crate) lenient: PolicySet,
+}
+
+impl Outline {
+    pub(crate) fn of(set: &PolicySet) -> Result<Self, PolicyError> {
+        let mut outline = Self { reads_time: false, reads_sql: false, lenient: PolicySet::new() };
+        let is_query =
+            |uid: &EntityUid| uid.type_name().basename() == "Action" && uid.id().unescaped() == "query";
+        for policy in set.policies() {
+            let json = to_json(policy)?;
+            let is_at_gate = [Action::Query, Action::Execute, Action::Request, Action::Call];
+            let is_at_gate = is_at_gate.into_iter().any(|action| speaks_of(policy, action));
+            outline.reads_time |= is_at_gate && reads(&json, &["now", "weekday"]);
+            outline.reads_sql |= reads(&json, &OF_SQL) || policy.entity_literals().iter().any(is_query);
+            if speaks_of(policy, Action::Call) {
+                outline.lenient.add(lenient(policy, json)?).map_err(|error| PolicyError::new(&error))?;
+            }
+        }
+        Ok(outline)
+    }
+}
+
+/// Finds what the older schema lets pass and an older node decides otherwise, such as `context has gate`.
+pub(crate) fn uses_third_level(policy: &Policy) -> bool {
+    let is_ip = |node: &Value| node.get("ip").is_some();
+    policy
+        .to_json()
+        .is_ok_and(|json| reads(&json, &OF_THIRD_LEVEL) || reads(&json, &OF_SQL) || any(&json, &is_ip))
+}
+
+/// For the validator alone, which wants a `hasTag` before each `getTag`. Evaluation deals with lacking arguments itself.
+pub(crate) fn with_guarded_arguments(policy: &Policy) -> Result<Policy, PolicyError> {
+    if !policy.to_string().contains("getTag") {
+        return Ok(policy.clone());
+    }
+    let mut json = to_json(policy)?;
+    guard(&mut json);
+    from_json(policy, json)
+}
+
+fn guard(node: &mut Value) {
+    match node {
+        Value::Object(fields) => fields.values_mut().for_each(guard),
+        Value::Array(items) => items.iter_mut().for_each(guard),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+    let arguments = || json!({ ".": { "left": { "Var": "context" }, "attr": "arguments" } });
+    if let Some(operands) = node.get("getTag").filter(|operands| operands["left"] == arguments()) {
+        let text = json!({ "Value": "" });
+        *node = json!({ "if-then-else": { "if": { "hasTag": operands }, "then": text, "else": text } });
+    }
+}
+
+fn lenient(policy: &Policy, mut json: Value) -> Result<Policy, PolicyError> {
+    if !reads(&json, &["arguments"]) {
+        return Ok(policy.clone());
+    }
+    let should_match = policy.effect() == Effect::Permit;
+    for clause in json["conditions"].as_array_mut().into_iter().flatten() {
+        let is_when = clause["kind"] == "when";
+        clause["body"] = leaning(&clause["body"], should_match == is_when);
+    }
+    from_json(policy, json)
+}
+
+/// A condition without arguments that is `wanted` whenever some arguments make `condition` so.
+fn leaning(condition: &Value, wanted: bool) -> Value {
+    let join = |operator: &str, left: &Value, right: &Value| json!({ operator: { "left": leaning(left, wanted), "right": leaning(right, wanted) } });
+    if !reads(condition, &["arguments"]) {
+        return condition.clone();
+    }
+    if let Some(operands) = condition.get("!") {
+        return json!({ "!": { "arg": leaning(&operands["arg"], !wanted) } });
+    }
+    if let Some((operator, operands)) = ["&&", "||"].into_iter().find_map(|it| Some((it, condition.get(it)?)))
+    {
+        return join(operator, &operands["left"], &operands["right"]);
+    }
+    let Some(parts) = condition.get("if-then-else") else { return json!({ "Value": wanted }) };
+    if reads(&parts["if"], &["arguments"]) {
+        return join(if wanted { "||" } else { "&&" }, &parts["then"], &parts["else"]);
+    }
+    let (then, otherwise) = (leaning(&parts["then"], wanted), leaning(&parts["else"], wanted));
+    json!({ "if-then-else": { "if": parts["if"], "then": then, "else": otherwise } })
+}
+
+/// Whether one of the attributes is read or asked for with `has`.
+fn reads(json: &Value, attributes: &[&str]) -> bool {
+    let is_one = |name: &Value| name.as_str().is_some_and(|name| attributes.contains(&name));
+    let is_read = |node: &Value| {
+        node.get("attr")
+            .is_some_and(|it| is_one(it) || it.as_array().is_some_and(|path| path.iter().any(is_one)))
+    };
+    any(json, &is_read)
+}
+
+fn any(node: &Value, is_it: &dyn Fn(&Value) -> bool) -> bool {
+    match node {
+        Value::Object(fields) => is_it(node) || fields.values().any(|it| any(it, is_it)),
+        Value::Array(items) => items.iter().any(|it| any(it, is_it)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
+    }
+}
+
+fn to_json(policy: &Policy) -> Result<Value, PolicyError> {
+    policy.to_json().map_err(|error| PolicyError::new(&error))
+}
+
+fn from_json(like: &Policy, json: Value) -> Result<Policy, PolicyError> {
+    Policy::from_json(Some(like.id().clone()), json).map_err(|error| PolicyError::new(&error))
+}
