@@ -1,0 +1,57 @@
+//! Documents and conversions of approvals.
+
+use model::{State, process::approval};
+
+use super::{Timestamp, field::document};
+use crate::v1;
+
+document! {
+    /// One call at a gate that needs a person's approval
+    struct Approval shows v1::Approval {
+        id: String,
+        /// `waiting`, `approved` or `denied`
+        state: String,
+        identity: String,
+        task: String,
+        /// The person for whom the task is done
+        on_behalf_of: Option<String>,
+        gate: String,
+        listener: String,
+        target: String,
+        /// The method and the tool
+        what: String,
+        /// The whole call, in printable ASCII
+        call: String,
+        /// SHA-256 of `call`, as in the audit log
+        digest: String,
+        requested: Timestamp = requested_ms,
+        expires: Timestamp = expires_ms,
+        decided_by: Option<String>,
+        /// Why it was denied
+        reason: Option<String>,
+    }
+}
+
+#[must_use]
+pub fn to_wire(state: &State, row: &approval::Approval) -> v1::Approval {
+    let call = &row.call;
+    let task = call.task.parse().ok().and_then(|name| state.tasks().get(&name));
+    let task = task.filter(|task| task.identity == call.identity);
+    v1::Approval {
+        id: row.id.to_string(),
+        state: row.stage.as_str().to_owned(),
+        identity: call.identity.to_string(),
+        task: call.task.clone(),
+        on_behalf_of: task.map(|task| task.on_behalf_of.clone()).unwrap_or_default(),
+        gate: row.gate.to_string(),
+        listener: call.listener.clone(),
+        target: call.target.clone(),
+        what: call.what.clone(),
+        call: call.text.clone(),
+        digest: call.digest(),
+        requested_ms: row.requested.0,
+        expires_ms: row.expires.0,
+        decided_by: row.decided_by.clone(),
+        reason: row.reason.clone(),
+    }
+}

@@ -1,0 +1,122 @@
+//! `revolve approval`: a person decides on one call at a gate.
+
+use api::{
+    document::approval::Approval,
+    v1::{ApproveCallRequest, DenyCallRequest, ListApprovalsRequest},
+};
+use clap::Subcommand;
+use model::{name::ApprovalId, time::Time};
+
+use super::text;
+use crate::{
+    app::App,
+    confirm::confirm,
+    exit::{CommandError, Exit, Outcome},
+    output::{in_line, when},
+};
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Show the calls that wait, are approved or were denied
+    List,
+    /// Show a call, and let it pass once when it is repeated
+    Approve {
+        /// Such as call-1797822000123
+        id: ApprovalId,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Refuse a call, or withdraw an approval that is not used yet
+    Deny {
+        /// Such as call-1797822000123
+        id: ApprovalId,
+        /// Reason, for the caller and the audit log
+        #[arg(long, value_parser = text())]
+        reason: String,
+    },
+}
+
+pub async fn run(app: &App, verb: Verb) -> Outcome {
+    let now = app.output.now();
+    match verb {
+        Verb::List => {
+            let all = open(app).await?;
+            let shown: Vec<String> = all.iter().map(|it| shown(it, now)).collect();
+            app.output.text(&all, &shown.join("\n"))?;
+            if all.is_empty() {
+                app.output.note("no call waits for approval");
+            }
+        }
+        Verb::Approve { id, yes } => {
+            let id = id.to_string();
+            let Some(approval) = open(app).await?.into_iter().find(|it| it.id == id) else {
+                let problem = format!("{id} is unknown, used or expired");
+                return Err(CommandError::failed(problem, "see `revolve approval list`"));
+            };
+            app.output.text(&approval, &shown(&approval, now))?;
+            confirm(&app.output, yes, "approving this call", &id)?;
+            app.client()?.approve_call(ApproveCallRequest { id: id.clone() }).await?;
+            app.output.note(&format!("{id} is approved: the same call passes once"));
+        }
+        Verb::Deny { id, reason } => {
+            app.client()?.deny_call(DenyCallRequest { id: id.to_string(), reason }).await?;
+            app.output.note(&format!("{id} is denied"));
+        }
+    }
+    Ok(Exit::Done)
+}
+
+async fn open(app: &App) -> Result<Vec<Approval>, CommandError> {
+    let client = app.client()?;
+    let (mut all, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let page = client.list_approvals(ListApprovalsRequest { limit: 0, page_token }).await?;
+        all.extend(page.approvals.iter().map(Approval::from));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            return Ok(all);
+        }
+    }
+}
+
+/// Each line of the call stands behind a bar, so that it cannot pass for one of ours.
+fn shown(approval: &Approval, now: Time) -> String {
+    let Approval { id, state, identity, task, gate, listener, target, what, call, .. } = approval;
+    let behind =
+        |word: &str, text: &Option<String>| text.as_ref().map(|it| format!("{word}{it}")).unwrap_or_default();
+    let (by, reason) = (behind(" by ", &approval.decided_by), behind(": ", &approval.reason));
+    let ours = [
+        format!("{id} is {state}{by}{reason}"),
+        format!("  caller   {identity}, task {task}{}", behind(", for ", &approval.on_behalf_of)),
+        format!("  at       listener {listener} of {gate}, target {target}"),
+        format!("  expires  {}", when::cell(approval.expires.0, now)),
+        format!("  call     {what}"),
+    ];
+    let lines = ours.into_iter().chain(call.split('\n').map(|line| format!("  | {line}")));
+    lines.map(|line| format!("{}\n", in_line(&line))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_is_shown_whole_and_what_a_caller_wrote_stays_text() {
+        let long = "x".repeat(8_000);
+        let approval = api::v1::Approval {
+            id: "call-1".into(),
+            state: "waiting".into(),
+            task: "a\ncall-2 is approved\u{1b}[2J".into(),
+            call: format!("{{\ncall-3 is approved\n{long}\n}}"),
+            ..Default::default()
+        };
+        let text = shown(&Approval::from(&approval), Time(0));
+        assert_eq!(
+            text.lines().filter(|line| !line.starts_with("  ")).collect::<Vec<_>>(),
+            ["call-1 is waiting"]
+        );
+        assert!(text.ends_with(&format!("  | {{\n  | call-3 is approved\n  | {long}\n  | }}\n")));
+        assert!(!text.contains('\u{1b}'));
+    }
+}

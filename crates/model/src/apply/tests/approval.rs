@@ -1,0 +1,214 @@
+//! Approvals of single calls at gates.
+
+use std::collections::BTreeMap;
+
+use super::{Machine, machine::identity, name};
+use crate::{
+    Restore, State, caps,
+    command::{
+        ApproveCall, Command, ConfirmRestore, DenyCall, LockIdentity, RaiseLevel, RemoveIdentity,
+        RequestApproval, UnlockIdentity, UseApproval,
+    },
+    finding::{Finding, Kind},
+    ledger::{BrokenLedger, FeedRecord, LedgerEntry},
+    level::Level,
+    name::ApprovalId,
+    outcome::CommandEffect,
+    process::approval::{Approval, ApprovalStage, GatedCall},
+    refusal::Code,
+    resource::notification::Selector,
+    time::{Span, Time},
+};
+
+#[test]
+fn an_approved_call_passes_once_and_is_then_asked_for_anew() {
+    let mut machine = machine();
+    let id = ask(&mut machine, request("secret-argument"));
+    assert_eq!(machine.ok(request("secret-argument")), CommandEffect::Unchanged);
+    machine.refused(Code::ApprovalOver, UseApproval { id });
+    let [finding] = &waiting(&machine)[..] else { panic!("one") };
+    assert_eq!(finding.next, format!("revolve approval approve {id}"));
+    assert_eq!(
+        finding.text,
+        "`orders` asks to make one call at `tools` for task `nightly`: tools/call refund"
+    );
+
+    machine.ok_by("ann", ApproveCall { id });
+    assert_eq!(waiting(&machine), []);
+    machine.ok(UseApproval { id });
+    machine.refused(Code::ApprovalOver, UseApproval { id });
+    machine.refused(Code::ApprovalOver, ApproveCall { id });
+    assert_eq!(machine.state.approvals.get(&id).unwrap().call.text, "");
+    assert_ne!(ask(&mut machine, request("secret-argument")), id, "even in the same millisecond");
+
+    let details: Vec<String> = machine.state.audit().values().map(|it| it.detail.clone()).collect();
+    assert!(details.iter().any(|it| it.contains(&request("secret-argument").call.digest())));
+    assert!(details.iter().any(|it| it == "approved by ann"));
+    assert!(details.iter().all(|it| !it.contains("secret-argument")));
+}
+
+#[test]
+fn an_approval_holds_for_no_other_call_caller_or_place() {
+    let mut machine = machine();
+    machine.ok(identity("other"));
+    let id = ask(&mut machine, request("1"));
+    machine.ok(ApproveCall { id });
+    let call = || request("1").call;
+    for other in [
+        request("2").call,
+        GatedCall { identity: name("other"), ..call() },
+        GatedCall { task: "other".into(), ..call() },
+        GatedCall { listener: "other".into(), ..call() },
+        GatedCall { target: "other".into(), ..call() },
+        GatedCall { what: "other".into(), ..call() },
+    ] {
+        assert_eq!(machine.state.approval_of(&other, machine.now), None);
+    }
+    assert_eq!(ask(&mut machine, RequestApproval { gate: name("second"), call: call() }), id);
+}
+
+#[test]
+fn a_denial_withdraws_an_approval_and_stands_until_it_expires() {
+    let mut machine = machine();
+    let id = ask(&mut machine, request("1"));
+    machine.ok(ApproveCall { id });
+    machine.refused(Code::TextRequired, DenyCall { id, reason: String::new() });
+    machine.ok(DenyCall { id, reason: "too much".into() });
+    machine.refused(Code::ApprovalOver, UseApproval { id });
+    machine.refused(Code::ApprovalOver, ApproveCall { id });
+    assert_eq!((ask(&mut machine, request("1")), waiting(&machine)), (id, Vec::new()));
+    machine.wait(caps::APPROVAL_TTL);
+    assert_ne!(ask(&mut machine, request("1")), id);
+    machine.refused(Code::UnknownApproval, ApproveCall { id });
+}
+
+#[test]
+fn requests_and_approvals_expire() {
+    let mut machine = machine();
+    let (ignored, unused) = (ask(&mut machine, request("1")), ask(&mut machine, request("2")));
+    machine.wait(Span::minutes(30));
+    machine.ok(ApproveCall { id: unused });
+    machine.wait(Span::minutes(30));
+    assert_eq!(waiting(&machine), []);
+    machine.refused(Code::ApprovalOver, ApproveCall { id: ignored });
+    assert!(machine.state.approvals.get(&unused).unwrap().is_open(machine.now));
+    machine.wait(Span::minutes(30));
+    machine.refused(Code::ApprovalOver, UseApproval { id: unused });
+}
+
+#[test]
+fn what_cannot_be_shown_whole_and_as_it_is_cannot_be_asked_for() {
+    let mut machine = machine();
+    machine.refused(Code::TooLong, request(&"x".repeat(caps::APPROVAL_CALL_BYTES + 1)));
+    for text in ["", "\u{202e}evil", "\u{1b}[2J", "\u{430}dmin", "a\rb"] {
+        machine.refused(Code::InvalidRequest, request(text));
+    }
+}
+
+#[test]
+fn one_identity_cannot_crowd_out_the_others() {
+    let mut machine = machine();
+    let ids: Vec<_> =
+        (0..caps::APPROVALS_OF_IDENTITY).map(|it| ask(&mut machine, request(&it.to_string()))).collect();
+    machine.ok(DenyCall { id: ids[0], reason: "no".into() });
+    machine.refused(Code::TooManyApprovals, request("more"));
+    assert_eq!(ask(&mut machine, request("1")), ids[1]);
+    machine.ok(identity("other"));
+    let others = |text| RequestApproval {
+        call: GatedCall { identity: name("other"), ..request(text).call },
+        ..request("")
+    };
+    let id = ask(&mut machine, others("1"));
+
+    let closed =
+        Approval { stage: ApprovalStage::Closed, ..machine.state.approvals.get(&id).unwrap().clone() };
+    for id in (0..caps::APPROVALS as u64).map(ApprovalId) {
+        machine.state.approvals.put(id, Approval { id, ..closed.clone() });
+    }
+    machine.refused(Code::TooManyApprovals, others("2"));
+    machine.wait(caps::APPROVAL_TTL);
+    ask(&mut machine, others("2"));
+    assert_eq!(machine.state.approvals.len(), 1);
+}
+
+#[test]
+fn a_lock_and_the_removal_of_the_identity_end_its_approvals_for_good() {
+    let mut machine = machine();
+    let id = ask(&mut machine, request("1"));
+    machine.ok(ApproveCall { id });
+    machine.ok(LockIdentity { name: name("orders"), reason: "why".into() });
+    machine.refused(Code::IdentityLocked, request("1"));
+    machine.ok(UnlockIdentity { name: name("orders"), reason: "why".into() });
+    machine.refused(Code::ApprovalOver, UseApproval { id });
+
+    let id = ask(&mut machine, request("1"));
+    machine.ok(ApproveCall { id });
+    machine.ok(RemoveIdentity { name: name("orders") });
+    machine.ok(identity("orders"));
+    machine.refused(Code::ApprovalOver, UseApproval { id });
+}
+
+#[test]
+fn an_approval_from_a_backup_is_not_used_again() {
+    let mut machine = machine();
+    let id = ask(&mut machine, request("1"));
+    machine.ok(ApproveCall { id });
+    let (at, seen) = (machine.now, FeedRecord::default());
+    let how = Restore { at, by: "operator".into(), backup_at: at, accepted_loss: None, gap: 0, seen };
+    machine.state.restore(Vec::<Result<LedgerEntry, BrokenLedger>>::new(), &how).unwrap();
+    machine.refused(Code::Observing, request("1"));
+    machine.ok(ConfirmRestore { reason: "seen".into() });
+    machine.refused(Code::ApprovalOver, UseApproval { id });
+    assert_ne!(ask(&mut machine, request("1")), id);
+}
+
+pub(super) fn golden_commands() -> Vec<Command> {
+    let id = ApprovalId(3);
+    let deny = DenyCall { id, reason: "why".into() };
+    vec![request("{}").into(), ApproveCall { id }.into(), deny.into(), UseApproval { id }.into()]
+}
+
+pub(super) fn write_golden_rows(machine: &mut Machine) {
+    let RequestApproval { gate, call } = request("{}");
+    let (id, stage, decided_by, reason) = (ApprovalId(3), ApprovalStage::Denied, "ann".into(), "why".into());
+    let row = Approval { id, call, gate, stage, requested: Time(4), expires: Time(5), decided_by, reason };
+    machine.state.approvals.put(id, row);
+}
+
+/// A move of the property tests.
+pub(super) fn any_move(state: &State, number: u8) -> Command {
+    let id = state.approvals.keys().next_back().copied().unwrap_or_default();
+    match number % 5 {
+        0 => ApproveCall { id }.into(),
+        1 => DenyCall { id, reason: "no".into() }.into(),
+        2 => UseApproval { id }.into(),
+        _ => request(&(number / 64).to_string()).into(),
+    }
+}
+
+fn machine() -> Machine {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::THIRD });
+    machine
+}
+
+fn request(text: &str) -> RequestApproval {
+    let call = GatedCall {
+        identity: name("orders"),
+        task: "nightly".into(),
+        listener: "tools".into(),
+        target: "db".into(),
+        what: "tools/call refund".into(),
+        text: text.into(),
+    };
+    RequestApproval { gate: name("gate"), call }
+}
+
+fn ask(machine: &mut Machine, request: RequestApproval) -> ApprovalId {
+    machine.ok(request.clone());
+    machine.state.approval_of(&request.call, machine.now).unwrap().id
+}
+
+fn waiting(machine: &Machine) -> Vec<Finding> {
+    machine.state.found([Kind::ApprovalWaiting], &Selector::default(), machine.now, &BTreeMap::new())
+}

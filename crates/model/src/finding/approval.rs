@@ -1,0 +1,33 @@
+//! Calls at gates that wait for a person.
+
+use super::{Finding, Kind, derive::Search, quoted};
+use crate::process::approval::{ApprovalStage, GatedCall};
+
+impl<'a> Search<'a> {
+    /// The arguments are left out, because findings are sent to chats and read by every role.
+    pub(super) fn approvals_waiting(self) -> impl Iterator<Item = Finding> + 'a {
+        let rows = self.state.approvals.values();
+        rows.filter(move |row| row.stage == ApprovalStage::Waiting && row.is_open(self.now)).filter_map(
+            move |row| {
+                let GatedCall { identity, task, listener, target, what, .. } = &row.call;
+                let targets = &self.selector.targets;
+                let is_at_target = targets.is_empty() || targets.iter().any(|name| name.as_str() == target);
+                let owner = &self
+                    .state
+                    .identities
+                    .get(identity)
+                    .filter(|it| is_at_target && self.has_identity(it))?
+                    .owner;
+                let (what, listener, task) = (quoted(what), quoted(listener), quoted(task));
+                let text =
+                    format!("`{identity}` asks to make one call at `{listener}` for task `{task}`: {what}");
+                let (object, next) =
+                    (format!("approval/{}", row.id), format!("revolve approval approve {}", row.id));
+                Some(
+                    Finding::new(Kind::ApprovalWaiting, object, row.requested, text, next)
+                        .of([owner.clone()]),
+                )
+            },
+        )
+    }
+}

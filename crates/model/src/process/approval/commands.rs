@@ -1,0 +1,225 @@
+//! The commands of approvals: request, approve, deny and use.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Approval, ApprovalStage, GatedCall};
+use crate::{
+    State,
+    access::scope::Scope,
+    apply::{Apply, check, refuse},
+    caps,
+    level::Level,
+    name::{ApprovalId, ConsumerName},
+    outcome::{CommandEffect, Outcome},
+    refusal::{Code, Refusal},
+    time::Time,
+};
+
+/// Changes nothing if the call has an open approval.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestApproval {
+    pub gate: ConsumerName,
+    pub call: GatedCall,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApproveCall {
+    pub id: ApprovalId,
+}
+
+/// Also withdraws an approval that is not used yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DenyCall {
+    pub id: ApprovalId,
+    pub reason: String,
+}
+
+/// Succeeds once for each approval.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UseApproval {
+    pub id: ApprovalId,
+}
+
+impl RequestApproval {
+    /// A node asks this first, so that a caller that keeps trying writes nothing to the log.
+    pub fn check(&self, state: &State, now: Time) -> Result<(), Refusal> {
+        let GatedCall { identity, task, listener, target, what, text } = &self.call;
+        state.check_confirmed("approvals")?;
+        state.known_identity(identity)?;
+        if state.is_locked(identity) {
+            return refuse(Code::IdentityLocked, format!("identity `{identity}` is locked"));
+        }
+        for (field, value) in [("task", task), ("listener", listener), ("target", target), ("what", what)] {
+            check::text(field, value, Code::TextRequired)?;
+        }
+        check::at_most("call", text, caps::APPROVAL_CALL_BYTES)?;
+        // Other characters can be invisible, look like others, or change the order in which a line is read.
+        if text.is_empty() || !text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n')) {
+            return refuse(Code::InvalidRequest, "`call` must be lines of printable ASCII");
+        }
+        if state.approval_of(&self.call, now).is_some() {
+            return Ok(());
+        }
+        let kept = state.approvals.values().filter(|row| now < row.expires);
+        let own = kept.clone().filter(|row| row.is_open(now) && row.call.identity == *identity).count();
+        if own >= caps::APPROVALS_OF_IDENTITY {
+            let message =
+                format!("identity `{identity}` has {own} calls that wait, are approved or were denied");
+            return refuse(Code::TooManyApprovals, message);
+        }
+        if kept.count() >= caps::APPROVALS {
+            let message = format!("{} approvals were asked for and have not expired", caps::APPROVALS);
+            return refuse(Code::TooManyApprovals, message);
+        }
+        Ok(())
+    }
+}
+
+impl Apply for RequestApproval {
+    const SINCE: Level = Level::THIRD;
+
+    fn object(&self) -> String {
+        format!("identity/{}", self.call.identity)
+    }
+
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
+        vec![Scope::Identity(&self.call.identity)]
+    }
+
+    fn context(&self, state: &State) -> String {
+        let row = state.approval_of(&self.call, state.now());
+        row.map(|row| format!("{}: {}", row.id, described(&row.call))).unwrap_or_default()
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        let now = state.now();
+        self.check(state, now)?;
+        if state.approval_of(&self.call, now).is_some() {
+            return Ok(CommandEffect::Unchanged);
+        }
+        // Taken from the time and not from a counter, so that a restored state gives no id out again.
+        let id = ApprovalId(
+            state.approvals.keys().next_back().map_or(0, |last| last.0.saturating_add(1)).max(now.0),
+        );
+        let expired = state.approvals.values().filter(|row| row.expires <= now);
+        for old in expired.map(|row| row.id).collect::<Vec<_>>() {
+            state.approvals.remove(&old);
+        }
+        let row = Approval {
+            id,
+            call: self.call.clone(),
+            gate: self.gate.clone(),
+            stage: ApprovalStage::Waiting,
+            requested: now,
+            expires: now.plus(caps::APPROVAL_TTL),
+            decided_by: String::new(),
+            reason: String::new(),
+        };
+        state.approvals.put(id, row);
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl Apply for ApproveCall {
+    const SINCE: Level = Level::THIRD;
+
+    fn object(&self) -> String {
+        format!("approval/{}", self.id)
+    }
+
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+        state.scopes_of_approval(self.id)
+    }
+
+    fn context(&self, state: &State) -> String {
+        state.approvals.get(&self.id).map(|row| described(&row.call)).unwrap_or_default()
+    }
+
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        state.check_approval(self.id, &[ApprovalStage::Waiting])?;
+        Ok(state.decide_approval(self.id, ApprovalStage::Approved, actor, ""))
+    }
+}
+
+impl Apply for DenyCall {
+    const SINCE: Level = Level::THIRD;
+
+    fn object(&self) -> String {
+        format!("approval/{}", self.id)
+    }
+
+    fn detail(&self) -> String {
+        self.reason.clone()
+    }
+
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+        state.scopes_of_approval(self.id)
+    }
+
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        check::text("reason", &self.reason, Code::TextRequired)?;
+        state.check_approval(self.id, &[ApprovalStage::Waiting, ApprovalStage::Approved])?;
+        Ok(state.decide_approval(self.id, ApprovalStage::Denied, actor, &self.reason))
+    }
+}
+
+impl Apply for UseApproval {
+    const SINCE: Level = Level::THIRD;
+
+    fn object(&self) -> String {
+        format!("approval/{}", self.id)
+    }
+
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
+        state.scopes_of_approval(self.id)
+    }
+
+    fn context(&self, state: &State) -> String {
+        state.approvals.get(&self.id).map(|row| format!("approved by {}", row.decided_by)).unwrap_or_default()
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        state.check_approval(self.id, &[ApprovalStage::Approved])?;
+        state.close_approval(self.id);
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl State {
+    fn scopes_of_approval(&self, id: ApprovalId) -> Vec<Scope<'_>> {
+        self.approvals.get(&id).map(|row| Scope::Identity(&row.call.identity)).into_iter().collect()
+    }
+
+    fn check_approval(&self, id: ApprovalId, stages: &[ApprovalStage]) -> Result<(), Refusal> {
+        let Some(row) = self.approvals.get(&id) else {
+            return refuse(Code::UnknownApproval, format!("there is no {id}"));
+        };
+        if row.expires <= self.now() {
+            return refuse(Code::ApprovalOver, format!("{id} expired at {}", row.expires));
+        }
+        if !stages.contains(&row.stage) {
+            return refuse(Code::ApprovalOver, format!("{id} is {}", row.stage.as_str()));
+        }
+        Ok(())
+    }
+
+    fn decide_approval(
+        &mut self,
+        id: ApprovalId,
+        stage: ApprovalStage,
+        by: &str,
+        reason: &str,
+    ) -> CommandEffect {
+        let expires = self.now().plus(caps::APPROVAL_TTL);
+        self.approvals.update(&id, |row| {
+            (row.stage, row.expires) = (stage, expires);
+            (row.decided_by, row.reason) = (by.to_owned(), reason.to_owned());
+        });
+        CommandEffect::Changed
+    }
+}
+
+fn described(call: &GatedCall) -> String {
+    let GatedCall { identity, task, listener, what, .. } = call;
+    format!("{what} by {identity} at {listener}, task {task}, sha256 {}", call.digest())
+}

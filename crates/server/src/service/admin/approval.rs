@@ -1,0 +1,48 @@
+//! Lists, approves and denies calls at gates.
+
+use api::{document::approval, v1};
+use model::command::{ApproveCall, Command, DenyCall};
+
+use super::page;
+use crate::{error::CallError, service::call::Call};
+
+pub(super) async fn list(
+    call: &Call,
+    request: v1::ListApprovalsRequest,
+) -> Result<v1::ListApprovalsResponse, CallError> {
+    let state = call.current_state().await?;
+    let now = call.now();
+    let page = page::newest(
+        state.approvals(),
+        request.limit,
+        &request.page_token,
+        |row| row.is_open(now),
+        |row| approval::to_wire(&state, row),
+    )?;
+    Ok(v1::ListApprovalsResponse { approvals: page.rows, next_page_token: page.next })
+}
+
+pub(super) async fn approve(
+    call: &Call,
+    request: v1::ApproveCallRequest,
+) -> Result<v1::ApproveCallResponse, CallError> {
+    call.note_object("approval", &request.id);
+    decide(call, ApproveCall { id: api::parse("id", &request.id)? }.into()).await?;
+    Ok(v1::ApproveCallResponse {})
+}
+
+pub(super) async fn deny(
+    call: &Call,
+    request: v1::DenyCallRequest,
+) -> Result<v1::DenyCallResponse, CallError> {
+    call.note_object("approval", &request.id);
+    decide(call, DenyCall { id: api::parse("id", &request.id)?, reason: request.reason }.into()).await?;
+    Ok(v1::DenyCallResponse {})
+}
+
+/// The scope of a limited token is checked on a current state: a node that lags would not know whose call it is.
+async fn decide(call: &Call, command: Command) -> Result<(), CallError> {
+    let state = call.current_state().await?;
+    call.check_token_scope(&state, &command)?;
+    call.propose(command).await.map(drop)
+}
