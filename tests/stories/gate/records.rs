@@ -97,7 +97,7 @@ async fn receipts_wait_for_the_last_calls(scene: &Scene, gate: &Gate) {
         assert!(said(&scene.cluster.cli(["task", "receipt", task]), 2).contains("may be outstanding"));
         scene.run(&format!("task complete {task}"));
     }
-    let key = scene.json("ledger head")["key"].as_str().unwrap().to_owned();
+    let key = scene.json("ledger head")["publicKey"].as_str().unwrap().to_owned();
     for (task, logins) in [("report", 1), ("unleased", 0)] {
         let file = scene.file(&format!("{task}.jws"));
         let receipt = &scene.json(&format!("task receipt {task} --wait --out {}", file.display()))["receipt"];

@@ -79,7 +79,7 @@ impl Sums {
         })
     }
 
-    /// Every sum lists its first request before any lists its second, as long as there is room.
+    /// The sums share the room for requests evenly.
     fn finish(mut self) -> Vec<v1::CallSummary> {
         // The last entry of a task says whether a session of it is open.
         let mut latest = HashMap::new();
@@ -91,9 +91,13 @@ impl Sums {
         let mut ranked = Vec::new();
         for (at, sum) in self.all.iter_mut().enumerate() {
             sum.wire.open = latest[&(sum.wire.identity.clone(), sum.wire.task.clone())].1;
-            ranked.extend(ranks(std::mem::take(&mut sum.requests)).map(|(rank, group)| (rank, at, group)));
+            let mut taken = 0;
+            for group in by_rank(std::mem::take(&mut sum.requests)) {
+                taken += REQUEST_BYTES + api::wire_size(&group);
+                ranked.push((taken, at, group));
+            }
         }
-        ranked.sort_by_key(|(rank, ..)| *rank);
+        ranked.sort_by_key(|(taken, ..)| *taken);
         let mut room = REQUESTS_BYTES;
         for (_, at, group) in ranked {
             let Some(left) = room.checked_sub(REQUEST_BYTES + api::wire_size(&group)) else { break };
@@ -163,12 +167,12 @@ impl Sum {
     }
 }
 
-/// Ranks approved, stopped and other requests each among their own, and within those takes turns by reason; so a flood of
-/// one sort, or against one rule, hides no other.
-fn ranks(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = ((usize, usize), v1::CallGroup)> {
+/// Stopped, approved and other requests take turns, and so do the reasons within each sort; so a flood of one sort, or
+/// against one rule, hides no other.
+fn by_rank(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = v1::CallGroup> {
     let stopped = [CallOutcome::Refused, CallOutcome::Cut].map(CallOutcome::as_str);
     let mut turns = HashMap::new();
-    let mut all = Vec::new();
+    let mut all = Vec::<(usize, usize, _)>::new();
     for group in requests {
         let sort = match (group.approved_by.is_empty(), stopped.contains(&group.outcome.as_str())) {
             (true, true) => 0,
@@ -181,8 +185,10 @@ fn ranks(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = ((usize, usize), 
     }
     all.sort_by_key(|(turn, ..)| *turn);
     let mut counts = [0; 3];
-    all.into_iter().filter_map(move |(_, sort, group)| {
-        counts[sort] += 1;
-        (counts[sort] <= OF_A_SORT).then_some(((counts[sort], sort), group))
-    })
+    for (turn, sort, _) in &mut all {
+        counts[*sort] += 1;
+        *turn = counts[*sort];
+    }
+    all.sort_by_key(|(turn, sort, _)| (*turn, *sort));
+    all.into_iter().take_while(|(turn, ..)| *turn <= OF_A_SORT).map(|(.., group)| group)
 }

@@ -22,7 +22,7 @@ pub(super) struct Gap {
 /// `runs` is left 0.
 pub(crate) fn calls_of(state: &State, run: &Run<'_>) -> v1::GetTaskCallsResponse {
     let (mut totals, mut requests) = (CallTotals::default(), Vec::new());
-    for (_, row) in &run.calls {
+    for row in &run.calls {
         totals.add(&row.totals);
         row.requests.iter().for_each(|group| group.add_to(&mut requests));
     }
@@ -43,7 +43,7 @@ pub(crate) fn calls_of(state: &State, run: &Run<'_>) -> v1::GetTaskCallsResponse
 pub(super) fn gaps(state: &State, run: &Run<'_>) -> Vec<Gap> {
     let mut gaps = outstanding(state, run);
     let mut for_good = |text| gaps.push(Gap { text, awaited_until: Time(0) });
-    let all = run.calls.iter().map(|(_, row)| row.totals.calls()).fold(0, u64::saturating_add);
+    let all = run.calls.iter().map(|row| row.totals.calls()).fold(0, u64::saturating_add);
     let headless = heads(run).iter().fold(all, |rest, head| rest.saturating_sub(head.calls));
     if headless > 0 {
         for_good(format!("{headless} calls have no head: a run keeps those of {} chains", caps::CALL_HEADS));
@@ -61,7 +61,7 @@ fn outstanding(state: &State, run: &Run<'_>) -> Vec<Gap> {
     let (mut gaps, mut named) = (Vec::new(), Vec::new());
     for login in run.logins.iter().take(LOGINS).filter(|login| login.username.is_some()) {
         let Some(gate) = login.origin.as_ref().and_then(|origin| origin.gate.as_ref()) else { continue };
-        if run.calls.iter().all(|(_, row)| !row.closed.contains(&login.id)) {
+        if run.calls.iter().all(|row| !row.closed.contains(&login.id)) {
             let text =
                 format!("calls of {} may be outstanding: gate {gate} has not committed its end", login.id);
             let awaited_until = login.ended.as_ref().map_or(Time::MAX, |(_, at)| at.plus(REPORTED_WITHIN));
@@ -76,8 +76,8 @@ fn outstanding(state: &State, run: &Run<'_>) -> Vec<Gap> {
     };
     let open = heads(run).into_iter().filter(|head| head.is_open && !is_past(head)).map(|head| head.gate);
     let unheard = run.admissions.iter().filter(|it| {
-        let mut later = run.calls.iter().filter(|(_, row)| row.last >= it.last);
-        !later.any(|(_, row)| row.heads.iter().any(|head| head.gate == *it.gate))
+        let mut later = run.calls.iter().filter(|row| row.last >= it.last);
+        !later.any(|row| row.heads.iter().any(|head| head.gate == *it.gate))
     });
     for gate in open.chain(unheard.map(|it| it.gate.clone())) {
         if !named.contains(&gate) {
@@ -93,7 +93,7 @@ fn outstanding(state: &State, run: &Run<'_>) -> Vec<Gap> {
 /// One for each chain.
 fn heads(run: &Run<'_>) -> Vec<Head> {
     let mut all: Vec<Head> = Vec::new();
-    for head in run.calls.iter().flat_map(|(_, row)| &row.heads) {
+    for head in run.calls.iter().flat_map(|row| &row.heads) {
         let Some(known) = all.iter_mut().find(|it| it.chain == head.chain) else {
             if all.len() < caps::CALL_HEADS {
                 all.push(head.clone());

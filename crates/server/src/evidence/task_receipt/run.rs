@@ -24,18 +24,21 @@ pub(crate) struct Run<'a> {
     pub(super) declared: Option<Cow<'a, TaskRecord>>,
     pub(super) subtasks: Vec<String>,
     pub(super) logins: Vec<Cow<'a, LoginRecord>>,
-    /// Each with its start.
-    pub(super) calls: Vec<(Time, &'a TaskCalls)>,
+    pub(super) calls: Vec<&'a TaskCalls>,
     /// Whether it is a day of the callers with a fixed password.
     pub(super) is_daily: bool,
     pub(super) admissions: Vec<Admission<'a>>,
 }
 
-/// A gate has let the task in without a lease, for the first and the last time.
+/// A gate has let the task in without a lease.
 pub(super) struct Admission<'a> {
     pub(super) gate: &'a ConsumerName,
-    pub(super) since: Time,
     pub(super) last: Time,
+}
+
+enum Part<'a> {
+    Calls(&'a TaskCalls),
+    Admission(Admission<'a>),
 }
 
 /// The runs on record whose identity and name are `wanted`, the newest first.
@@ -58,28 +61,23 @@ pub(crate) fn runs(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) 
         let own = later.take_while(|((started, _), _)| *started <= run.ends);
         run.subtasks = own.map(|(_, text)| text.clone()).collect();
     }
-    let calls = state.task_calls().iter().filter(|(key, _)| wanted(&key.0, &key.1));
-    let (days, mut calls): (Vec<_>, Vec<_>) = calls.partition(|(_, row)| row.run == RunKind::Daily);
-    calls.sort_by_key(|(key, _)| key.2);
-    // Logins and calls are taken in the order of their starts, because each may prolong a run.
-    let mut calls = calls.into_iter().peekable();
+    // Logins and what gates say are taken in the order of their starts, because each may prolong a run.
+    let mut parts = parts_at_gates(state, &wanted).into_iter().peekable();
     for login in state.login_records(|lease| wanted(&lease.identity, &lease.task)) {
-        while let Some((key, row)) = calls.next_if(|(key, _)| key.2 < login.issued) {
-            run_at(&mut runs, key, row.last).calls.push((key.2, row));
+        while let Some((key, part)) = parts.next_if(|(key, _)| key.2 < login.issued) {
+            add_part(&mut runs, key, part);
         }
         let own = (login.lease.identity.clone(), login.lease.task.clone(), login.issued);
         let before = runs.range(..=&own).next_back().filter(|(_, run)| run.takes(&login));
         let key = before.map(|(key, _)| key.clone()).unwrap_or(own);
         runs.entry(key.clone()).or_insert_with(|| Run::empty(key)).add(login);
     }
-    calls.for_each(|(key, row)| run_at(&mut runs, key, row.last).calls.push((key.2, row)));
-    for ((identity, task, gate), since, last) in state.admissions().filter(|(it, ..)| wanted(&it.0, &it.1)) {
-        let run = run_at(&mut runs, &(identity.clone(), task.clone(), last), last);
-        run.admissions.push(Admission { gate, since, last });
-    }
-    let days = days.into_iter().map(|(key, row)| Run {
+    parts.for_each(|(key, part)| add_part(&mut runs, key, part));
+    let days =
+        state.task_calls().iter().filter(|(key, row)| row.run == RunKind::Daily && wanted(&key.0, &key.1));
+    let days = days.map(|(key, row)| Run {
         ends: TaskCalls::end_of_day(key.2),
-        calls: vec![(key.2, row)],
+        calls: vec![row],
         is_daily: true,
         ..Run::empty(key.clone())
     });
@@ -88,26 +86,38 @@ pub(crate) fn runs(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) 
     runs
 }
 
-/// The run to which something belongs that began as `own` says, and went on `until`.
-fn run_at<'r, 'a>(runs: &'r mut BTreeMap<RunKey, Run<'a>>, own: &RunKey, until: Time) -> &'r mut Run<'a> {
-    let before = runs.range(..=own).next_back().filter(|(_, run)| run.covers(&own.0, &own.1, own.2));
-    let key = before.map_or(own, |(key, _)| key).clone();
-    let run = runs.entry(key.clone()).or_insert_with(|| Run::empty(key));
-    if run.declared.is_none() {
-        run.ends = run.ends.max(until);
+/// Each with its start, the oldest first.
+fn parts_at_gates(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) -> Vec<(RunKey, Part<'_>)> {
+    let calls =
+        state.task_calls().iter().filter(|(key, row)| row.run != RunKind::Daily && wanted(&key.0, &key.1));
+    let mut parts: Vec<_> = calls.map(|(key, row)| (key.clone(), Part::Calls(row))).collect();
+    for ((identity, task, gate), since, last) in state.admissions().filter(|(it, ..)| wanted(&it.0, &it.1)) {
+        let started = if last.since(since) <= PAUSE { since } else { last };
+        parts.push(((identity.clone(), task.clone(), started), Part::Admission(Admission { gate, last })));
     }
-    run
+    parts.sort_by_key(|(key, _)| key.2);
+    parts
+}
+
+fn add_part<'a>(runs: &mut BTreeMap<RunKey, Run<'a>>, own: RunKey, part: Part<'a>) {
+    let before = runs.range(..=&own).next_back().filter(|(_, run)| run.covers(&own.0, &own.1, own.2));
+    let key = before.map(|(key, _)| key.clone()).unwrap_or(own);
+    let run = runs.entry(key.clone()).or_insert_with(|| Run::empty(key));
+    let (Part::Calls(&TaskCalls { last, .. }) | Part::Admission(Admission { last, .. })) = part;
+    if run.declared.is_none() {
+        run.ends = run.ends.max(last);
+    }
+    match part {
+        Part::Calls(row) => run.calls.push(row),
+        Part::Admission(admission) => run.admissions.push(admission),
+    }
 }
 
 impl<'a> Run<'a> {
-    /// Calls that a gate commits late can move the start of a run, which is still found by its earlier one.
+    /// What gates say later can move the start of an undeclared run, which is still found by its former one.
     pub(crate) fn has_started_at(&self, at: Time) -> bool {
-        let mut parts = self.calls.iter().map(|(at, _)| *at).chain(self.logins.iter().map(|it| it.issued));
-        let is_moved = !self.calls.is_empty() && parts.any(|it| it == at)
-            || self.admissions.iter().any(|it| {
-                (it.since.max(Time(self.started.0.saturating_sub(PAUSE.0)))..=it.last).contains(&at)
-            });
-        self.started == at || self.declared.is_none() && is_moved
+        let can_move = !(self.has_fixed_end() || self.calls.is_empty() && self.admissions.is_empty());
+        self.started == at || can_move && self.started.since(at) <= PAUSE && at <= self.ends
     }
 
     fn empty((identity, task, started): RunKey) -> Self {
