@@ -1,5 +1,5 @@
 use model::{
-    command::{DeclareTask, LockIdentity, RevokeToken},
+    command::{DeclareTask, LockIdentity, PutTarget, RevokeToken},
     feed::silence::Silence,
     finding::Kind,
     process::task::{TaskLogin, TaskStep},
@@ -231,6 +231,16 @@ async fn a_suspended_gate_gets_no_lease() {
 #[tokio::test]
 async fn only_an_admin_makes_a_gate_and_a_template_names_nothing_else() {
     let scene = Scene::start();
+    // Without an admin password, `apply` does not ask the target.
+    scene.apply(PutTarget {
+        name: "db".parse().unwrap(),
+        provider: "postgres".into(),
+        params: [("host".into(), "localhost".into()), ("admin_user".into(), "admin".into())].into(),
+        admin: None,
+        secrets: Default::default(),
+        break_glass_roles: Vec::new(),
+        network: None,
+    });
     let apply = async |by, resources| {
         let request = scene.node.request(by, v1::ApplyRequest { resources, ..Default::default() });
         answer(scene.node.admin().apply(request).await).map(drop)
