@@ -19,6 +19,7 @@ mod stories {
     mod drain;
     mod envelopes;
     mod external_secrets;
+    mod gate;
     mod generated_clients;
     mod harness;
     mod http_api;

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 /// Messages that carry a secret: their `Debug` is written by hand and leaves it out.
-const SECRET: [&str; 14] = [
+const SECRET: [&str; 16] = [
+    "AdmitRequest",
+    "AdmitResponse",
     "Target",
     "Store",
     "Notification",
@@ -26,8 +28,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed={}", root.display());
     let files = [
         "revolve/v1/admin.proto",
+        "revolve/v1/approval.proto",
         "revolve/v1/feed.proto",
+        "revolve/v1/gate.proto",
         "revolve/v1/peer.proto",
+        "revolve/v1/records.proto",
         "revolve/v1/join.proto",
         "revolve/v1/worker.proto",
     ];

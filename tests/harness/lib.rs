@@ -12,6 +12,7 @@ pub mod console;
 pub mod ds389;
 mod eventually;
 pub mod false_clock;
+pub mod gate;
 pub mod hold;
 pub mod hook;
 pub mod http;

@@ -23,7 +23,7 @@ const LOOKUP: &str = "CREATE ROLE pooler LOGIN PASSWORD 'pooler'; CREATE SCHEMA 
 #[derive(Debug)]
 pub struct PgBouncer {
     // Dropped first: it ends before its folder goes.
-    _server: Child,
+    server: Child,
     _folder: TempDir,
     port: u16,
 }
@@ -50,6 +50,12 @@ impl PgBouncer {
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Its process.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.server.pid()
     }
 
     async fn begin(server: &Postgres, list: &str, lines: &str) -> Self {
@@ -82,6 +88,6 @@ impl PgBouncer {
             TcpStream::connect(port::loopback(port)).await
         })
         .await;
-        Self { _server: server, _folder: folder, port }
+        Self { server, _folder: folder, port }
     }
 }

@@ -76,6 +76,18 @@ pub fn generators_modules() -> PathBuf {
     required("REVOLVE_TEST_GENERATORS_MODULES")
 }
 
+/// The Python with the SDK of MCP.
+#[must_use]
+pub fn mcp_python() -> PathBuf {
+    required("REVOLVE_TEST_MCP_PYTHON")
+}
+
+/// The folder of Node.js packages with the SDK of MCP and its conformance suite.
+#[must_use]
+pub fn mcp_modules() -> PathBuf {
+    required("REVOLVE_TEST_MCP_MODULES")
+}
+
 /// The program of OpenBao, which is server and client.
 #[must_use]
 pub fn openbao() -> PathBuf {

@@ -166,9 +166,9 @@ asked! {
         LockIdentityRequest UnlockIdentityRequest ReleaseCredentialRequest RevokeTokenRequest RevokeJoinTokenRequest;
     struct ById { id: String, } for
         GetRotationRequest RetryRotationRequest GetRevocationRequest GetGrantRequest ApproveGrantRequest RevealGrantRequest
-        PrintEnvelopeRequest;
+        PrintEnvelopeRequest ApproveCallRequest;
     struct ByIdWithReason { id: String, reason: String, } for
-        AbortRotationRequest LiftRevocationRequest DenyGrantRequest EndGrantRequest CloseFindingRequest;
+        AbortRotationRequest LiftRevocationRequest DenyGrantRequest EndGrantRequest CloseFindingRequest DenyCallRequest;
     struct ByNodeWithReason { node: Node, reason: String, } for
         TransferLeaderRequest PermitRejoinRequest PromoteNodeRequest RemoveNodeRequest;
     struct WithReason { reason: String, } for
@@ -202,7 +202,7 @@ asked! {
         limit: Option<u32>,
         /// `next` of the previous page
         after: Option<String> = page_token,
-    } for ListRevocationsRequest;
+    } for ListRevocationsRequest ListApprovalsRequest;
     struct Rotations {
         /// Only of this credential
         credential: Option<String>,
@@ -349,6 +349,14 @@ asked! {
         /// When the run started; the newest by default
         started: Option<Date> = started_ms,
     } for GetTaskReceiptRequest;
+    struct CallsOfTask {
+        /// The task
+        name: String = task,
+        /// Whose task it is, if several identities use the name
+        identity: Option<String>,
+        /// When the run started; the newest by default
+        started: Option<Date> = started_ms,
+    } for GetTaskCallsRequest;
     struct ReceiptsOfIdentity {
         /// The identity
         name: String = identity,

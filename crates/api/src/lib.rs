@@ -28,6 +28,7 @@ pub mod ask;
 pub mod document;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod records;
 pub mod released;
 #[cfg(feature = "documents")]
 pub mod resource;
@@ -38,6 +39,8 @@ mod redacted;
 
 #[cfg(feature = "documents")]
 pub use field_error::{FieldError, parse};
+#[cfg(feature = "documents")]
+pub use model::placeholder;
 
 #[cfg(feature = "documents")]
 use model::time::Time;

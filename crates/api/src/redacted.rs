@@ -26,6 +26,8 @@ redacted! {
     IssueTokenResponse { expires_ms; token }
     InviteWorkerResponse { expires_ms; token }
     EnrollWorkerResponse { certificate_pem; token }
+    AdmitRequest { identities, task, target, role, address, listener; token }
+    AdmitResponse { session, identity, username, connection, expires_ms; password }
     WorkerCall { id, deadline_ms; payload }
     WorkerAnswer { id; payload }
     CreateJoinTokenResponse { name, expires_ms; token }

@@ -14,6 +14,7 @@ mod contexts;
 mod dev;
 mod doctor;
 mod exit;
+mod gate;
 mod manual;
 mod nodes;
 mod oauth;

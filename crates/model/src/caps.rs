@@ -85,8 +85,30 @@ pub const TASK_DEPTH: usize = 4;
 pub const TASK_MAX: Span = LEASE_IN_ALL;
 /// Most tasks that are kept, those that have ended included.
 pub const TASKS: usize = 10_000;
+/// Longest name of a task at a gate, so that a review of all its sessions fits into one request.
+pub const GATE_TASK_BYTES: usize = 128;
+/// Most sessions in one review.
+pub const GATE_SESSIONS: usize = 10_000;
+/// Most tasks that one identity has at gates without a lease.
+pub const GATE_CALLERS: usize = 1_024;
 /// Room for the records of forgotten tasks and leases, from which receipts are made, in encoded bytes.
 pub const RECEIPT_BYTES: u64 = 16 << 20;
+/// Leases and calls that only name a task are one run until the name was not in use for this long.
+pub const RUN_PAUSE: Span = Span::hours(1);
+/// Room for the summaries of calls at gates, in encoded bytes.
+pub const CALL_BYTES: u64 = 16 << 20;
+/// Most distinct requests that one run lists of each sort: approved, stopped, and others …
+pub const CALL_GROUPS: usize = 32;
+/// … and most of them that one rule has stopped.
+pub const CALL_GROUPS_OF_RULE: usize = 8;
+/// Longest request, reason or approver in a summary, in bytes; what is longer is cut.
+pub const CALL_TEXT_BYTES: usize = 256;
+/// Most chains of records whose heads one run keeps.
+pub const CALL_HEADS: usize = 64;
+/// Most leases of one run whose last calls are known to be committed.
+pub const CALL_LEASES: usize = 1_000;
+/// Most chains of records of one gate's consumer; the one that was silent for longest is forgotten.
+pub const CHAINS: usize = 1_024;
 /// How long a consumer job may be silent, unless it says otherwise.
 pub const JOB_TTL: Span = Span::hours(1);
 /// Longest time from the start of a consumer job to its end, however often it is renewed.
@@ -291,3 +313,12 @@ pub const SIGNING_KEY_OVERLAP: Span = Span::days(8);
 pub const TRANSIENT_FINDING_DELAY: Span = Span::minutes(15);
 /// A schedule is overdue when its rotation has not begun this long after its fire time.
 pub const SCHEDULE_OVERDUE_AFTER: Span = Span::seconds(10);
+
+/// How long a call at a gate waits for a person, and how long their decision stands.
+pub const APPROVAL_TTL: Span = Span::hours(1);
+/// Longest call that a person is shown, and so the longest that can be approved.
+pub const APPROVAL_CALL_BYTES: usize = 8 * 1_024;
+/// Most open approvals of one identity.
+pub const APPROVALS_OF_IDENTITY: usize = 16;
+/// Most approvals that have not expired.
+pub const APPROVALS: usize = 1_024;

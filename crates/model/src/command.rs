@@ -271,6 +271,7 @@ crate::resource::commands_with_resources! {
     183 "lease.renew" RenewLease in process::lease;
     184 "lease.end" EndLeases in process::lease;
     185 "lease.show" ShowLease in process::lease;
+    500 "gate.admit" AdmitCaller in process::gate_caller;
     200 "task.start" StartTask in process::task;
     201 "task.step" EnterStep in process::task;
     420 "task.declare" DeclareTask in process::task;
@@ -291,6 +292,11 @@ crate::resource::commands_with_resources! {
     233 "breakglass.drill" DrillEnvelope in process::envelope;
     234 "breakglass.opened" RecordOpening in process::envelope;
     410 "identity.usage" RecordUsage in usage;
+    510 "gate.record" CommitSegment in calls;
+    520 "approval.request" RequestApproval in process::approval;
+    521 "approval.approve" ApproveCall in process::approval;
+    522 "approval.deny" DenyCall in process::approval;
+    523 "approval.use" UseApproval in process::approval;
 }
 
 pub use crate::{

@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod audit;
+pub mod calls;
 pub mod caps;
 pub mod cluster;
 pub mod command;
@@ -20,6 +21,7 @@ pub mod level;
 pub mod mutations;
 pub mod name;
 pub mod outcome;
+pub mod placeholder;
 pub mod process;
 pub mod refusal;
 pub mod resource;

@@ -166,6 +166,10 @@ codes! {
     /// Nobody has declared the task for this identity, or for this run.
     OutsideTask = "outside_task", "ask a person, or an identity in `tasksFrom`, to declare a task for this work";
     NoSuggestion = "no_suggestion", "see what was measured with `revolve identity reach`";
+    UnknownApproval = "unknown_approval", "list them with `revolve approval list`";
+    /// It is decided, used or expired.
+    ApprovalOver = "approval_over", "see what is open with `revolve approval list`";
+    TooManyApprovals = "too_many_approvals", "repeat the calls that are approved, or wait until others expire";
 }
 
 #[cfg(test)]

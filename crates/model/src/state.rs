@@ -131,9 +131,10 @@ macro_rules! tables {
             })*
 
             fn records_with(&self, audit: impl Iterator<Item = Record>) -> impl Iterator<Item = Record> {
-                let records = std::iter::empty();
-                $(let records = records.chain(self.$table.records());)*
-                records.chain(audit)
+                // One type that is nested for each table would pass the compiler's limit.
+                let tables: Vec<Box<dyn Iterator<Item = Record> + Send + '_>> =
+                    vec![$(Box::new(self.$table.records()),)*];
+                tables.into_iter().flatten().chain(audit)
             }
         }
 
@@ -209,9 +210,15 @@ crate::resource::tables_with_resources! {
     pub consumer_jobs: crate::process::consumer_job::ConsumerJob;
     /// By lease.
     origins: crate::access::origin::Origin;
+    gate_callers: crate::process::gate_caller::GateCaller;
     login_usages: crate::usage::LoginUsage;
     usage_sums: crate::usage::UsageSum;
     usage_counters: crate::usage::UsageCounters;
+    /// By gate and key.
+    pub chains: crate::calls::Chain;
+    pub task_calls: crate::calls::TaskCalls;
+    call_retentions: crate::calls::CallRetention;
+    pub approvals: crate::process::approval::Approval;
 }
 
 impl State {

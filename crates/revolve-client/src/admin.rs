@@ -125,6 +125,8 @@ calls! {
     Read get_task_receipt: GetTaskReceiptRequest -> v1::GetTaskReceiptResponse;
     /// A page of the receipts of one identity, the newest first.
     Read list_task_receipts: ListTaskReceiptsRequest -> v1::ListTaskReceiptsResponse;
+    /// What one run of a task has asked at gates.
+    Read get_task_calls: GetTaskCallsRequest -> v1::GetTaskCallsResponse;
 
     /// Makes rotations wait for a job of this client's consumer. A repeat renews the job.
     Idempotent start_job: StartJobRequest -> v1::StartJobResponse;
@@ -134,6 +136,13 @@ calls! {
     Once end_job: EndJobRequest -> v1::EndJobResponse;
     /// Running jobs, by credential and name.
     Read list_jobs: ListJobsRequest -> v1::ListJobsResponse;
+
+    /// The calls at gates that wait for a person, are approved or were denied.
+    Read list_approvals: ListApprovalsRequest -> v1::ListApprovalsResponse;
+    /// Lets a call pass once when it is repeated.
+    Once approve_call: ApproveCallRequest -> v1::ApproveCallResponse;
+    /// Refuses a call, or withdraws an approval that is not used yet.
+    Once deny_call: DenyCallRequest -> v1::DenyCallResponse;
 
     /// Ends all access of an identity and refuses new access.
     Once lock_identity: LockIdentityRequest -> v1::LockIdentityResponse;

@@ -24,11 +24,14 @@
 #![warn(missing_docs)]
 
 mod admin;
+mod approval;
 mod connection;
 mod error;
+mod gate;
 mod health;
 mod list;
 mod options;
+mod records;
 mod released;
 mod revocation_set;
 mod subscriber;

@@ -72,6 +72,7 @@ pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
                 silence: Default::default(),
                 environment: String::new(),
                 listen_only: false,
+                gate: false,
             }
             .into(),
         );

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{name::CredentialName, resource::target::Target};
+use model::{name::CredentialName, placeholder, resource::target::Target};
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::{Map, Value};
@@ -11,7 +11,6 @@ use crate::{
     params::ParamError,
     secret::{Login, Material},
     target::{self, Address},
-    template,
 };
 
 /// The keys of a bundle in JSON.
@@ -61,7 +60,7 @@ impl Bundle {
             return Err(format!("key `{taken}` is written anyway"));
         }
         let filled = keys.iter().map(|(key, of)| {
-            let filled = if of.contains("{{") { template::fill(of, text) } else { text(of) };
+            let filled = if of.contains("{{") { placeholder::fill(of, text) } else { text(of) };
             filled.map(|text| (key.clone(), text.into())).map_err(|error| format!("key `{key}`: {error}"))
         });
         let named = Material::new(filled.collect::<Result<Vec<_>, _>>()?);

@@ -34,7 +34,6 @@ pub mod steps;
 pub mod store;
 pub mod target;
 pub mod task;
-pub mod template;
 mod thread_pool;
 
 pub use fault::{Effect, Fault};

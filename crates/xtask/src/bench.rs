@@ -47,6 +47,13 @@ pub enum Bench {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// pgbench through a gate, beside PgBouncer.
+    #[command(disable_help_flag = true)]
+    Gate {
+        /// Handed to the benchmark, such as `--seconds 10` or `--clients 64`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
     /// A cluster that grows to a million credentials: memory, disk, restart, status and pages at each size.
     #[command(disable_help_flag = true)]
     Size {
@@ -70,6 +77,9 @@ pub fn run(bench: &Bench) -> ExitCode {
         Bench::Rotate { args } => ended(with_cluster("bench-rotate", args)),
         Bench::Feed { args } => {
             ended(program("nats-server", &["nats-server"]).and_then(|_| with_cluster("bench-feed", args)))
+        }
+        Bench::Gate { args } => {
+            ended(apt::servers(&[("pgbouncer", "pgbouncer")]).and_then(|()| with_cluster("bench-gate", args)))
         }
         Bench::Size { args } => ended(with_cluster("bench-size", args)),
         Bench::Webhooks { args } => ended(with_cluster("bench-webhooks", args)),

@@ -21,13 +21,14 @@ const TOOLS: Venv = Venv {
 const MOST_EXPOSED: f64 = 1.5;
 /// The oldest Kubernetes that has what the base uses, and the newest whose schemas are at hand.
 const KUBERNETES: [&str; 2] = ["1.31", "1.37"];
-const UNITS: [&str; 6] = [
+const UNITS: [&str; 7] = [
     "systemd/revolve.service",
     "systemd/revolve-backup.service",
     "systemd/revolve-backup-check.service",
     "systemd/revolve-ledger.service",
     "systemd/revolve-worker.service",
     "agent/systemd/orders-agent.service",
+    "gate/revolve-gate.service",
 ];
 const PROMETHEUS_RULE: &str = "\
 # `cargo xtask fix` writes this file from deploy/prometheus/rules.yaml.

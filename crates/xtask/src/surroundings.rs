@@ -138,6 +138,47 @@ const GENERATORS_JS: Packages = Packages {
     ],
 };
 
+/// The SDKs of MCP for Python and for JavaScript, and its conformance suite.
+const MCP: Venv = Venv {
+    name: "mcp",
+    requirements: include_str!("../requirements-mcp.txt"),
+    modules: &["mcp", "mcp.server.mcpserver", "psycopg"],
+};
+#[rustfmt::skip]
+const MCP_JS: Packages = Packages {
+    name: "mcp-js",
+    packages: &[
+        "@hono/node-server@2.1.13", "@modelcontextprotocol/conformance@0.1.16",
+        "@modelcontextprotocol/sdk@1.32.3", "@octokit/auth-token@6.0.0", "@octokit/core@7.0.8",
+        "@octokit/endpoint@11.0.6", "@octokit/graphql@9.0.6", "@octokit/openapi-types@29.0.1",
+        "@octokit/plugin-paginate-rest@14.0.0", "@octokit/plugin-request-log@6.0.0",
+        "@octokit/plugin-rest-endpoint-methods@17.0.0", "@octokit/request-error@7.1.2",
+        "@octokit/request@10.0.19", "@octokit/rest@22.0.1", "@octokit/types@18.0.0", "accepts@2.0.0",
+        "ajv-formats@3.0.1", "ajv@8.20.0", "async-function@1.0.0", "async-generator-function@1.0.0",
+        "before-after-hook@4.0.0", "body-parser@2.4.0", "bytes@3.1.2", "call-bind-apply-helpers@1.0.2",
+        "call-bound@1.0.4", "commander@14.0.3", "content-disposition@2.0.1", "content-type@1.0.5",
+        "cookie-signature@1.2.2", "cookie@0.7.2", "cors@2.8.6", "cross-spawn@7.1.2", "debug@4.4.3",
+        "depd@2.0.0", "dunder-proto@1.0.1", "ee-first@1.1.1", "encodeurl@2.0.3", "es-define-property@1.0.1",
+        "es-errors@1.3.0", "es-object-atoms@1.1.2", "escape-html@1.0.3", "etag@1.8.1",
+        "eventsource-parser@3.1.1", "eventsource@3.0.7", "express-rate-limit@8.7.6", "express@5.3.0",
+        "fast-deep-equal@3.1.3", "fast-uri@3.1.9", "finalhandler@2.1.1", "forwarded@0.2.0", "fresh@2.0.0",
+        "function-bind@1.1.2", "generator-function@2.0.1", "get-intrinsic@1.3.1", "get-proto@1.0.1",
+        "gopd@1.2.0", "has-symbols@1.1.0", "hasown@2.0.4", "hono@4.13.28", "http-errors@2.0.1",
+        "iconv-lite@0.7.3", "inherits@2.0.4", "ip-address@10.7.8", "ipaddr.js@1.9.1", "is-promise@4.0.0",
+        "isexe@2.0.0", "jose@6.3.1", "json-schema-traverse@1.0.0", "json-schema-typed@8.0.2",
+        "json-with-bigint@3.5.14", "math-intrinsics@1.1.0", "media-typer@1.1.1", "merge-descriptors@2.0.0",
+        "mime-db@1.54.0", "mime-types@3.0.2", "ms@2.1.3", "negotiator@1.1.0", "object-assign@4.1.1",
+        "object-inspect@1.14.0", "on-finished@2.4.2", "once@1.4.0", "parseurl@1.3.3", "path-key@3.1.1",
+        "path-to-regexp@8.4.2", "pkce-challenge@5.0.2", "proxy-addr@2.0.8", "qs@6.17.2",
+        "range-parser@1.3.0", "raw-body@3.0.2", "require-from-string@2.0.2", "router@2.3.0",
+        "safer-buffer@2.1.2", "send@1.2.1", "serve-static@2.2.1", "setprototypeof@1.2.0",
+        "shebang-command@2.0.0", "shebang-regex@3.0.0", "side-channel-list@1.0.1", "side-channel-map@1.0.1",
+        "side-channel-weakmap@1.0.2", "side-channel@1.1.1", "statuses@2.0.2", "toidentifier@1.0.1",
+        "type-is@2.1.0", "undici@7.30.5", "universal-user-agent@7.0.3", "unpipe@1.0.0", "vary@1.1.2",
+        "which@2.0.2", "wrappy@1.0.2", "yaml@2.9.1", "zod-to-json-schema@3.25.2", "zod@4.6.7",
+    ],
+};
+
 /// The mail server that notifications are sent to.
 const MAIL: Venv = Venv {
     name: "mail",
@@ -200,6 +241,8 @@ fn tools() -> Result<Vec<(&'static str, PathBuf)>> {
         ("REVOLVE_TEST_NODE_MODULES", WEBHOOKS_JS.prepare()?),
         ("REVOLVE_TEST_BROWSER_MODULES", BROWSER.prepare()?),
         ("REVOLVE_TEST_OPENID_MODULES", OPENID.prepare()?),
+        ("REVOLVE_TEST_MCP_PYTHON", MCP.prepare()?.join("python")),
+        ("REVOLVE_TEST_MCP_MODULES", MCP_JS.prepare()?),
         ("REVOLVE_TEST_CHROMIUM", chromium()?),
         (faketime::VARIABLE, faketime::library()?),
         ("REVOLVE_TEST_PROMTOOL", deploy::promtool()?),

@@ -1,6 +1,7 @@
 //! The documents that people and programs read and write: what `apply` takes, and what answers look like in JSON and YAML.
 //! Each noun has a file with its documents, and with the conversions between them, its messages and the model.
 
+pub mod approval;
 pub mod audit;
 pub mod backup;
 pub mod certificate;

@@ -166,6 +166,7 @@ impl Register {
             silence: before.silence,
             environment: self.environment.clone().unwrap_or(before.environment),
             listen_only: self.listen_only || before.listen_only,
+            gate: before.gate,
             ..v1::Consumer::default()
         };
         v1::Resource { kind: Some(Consumer(consumer)), labels: declared.labels }

@@ -1,6 +1,7 @@
 //! The nouns and verbs, and what runs them. One file per noun.
 
 mod apply;
+mod approval;
 mod audit;
 mod breakglass;
 pub mod certificate;
@@ -66,7 +67,7 @@ use crate::{
 #[command(name = "revolve", version = crate::VERSION, max_term_width = 100)]
 #[command(disable_help_subcommand = true, disable_help_flag = true, disable_version_flag = true)]
 #[command(
-    after_help = "More: ui, login, job, freeze, worker, task, template, policy, finding, report, owner, sign-in,\n      health, ledger, receipt, listen, debug, completion, schema, help manual|exit-codes|environment"
+    after_help = "More: ui, login, context, job, freeze, worker, task, template, approval, policy, finding, report,\n      owner, sign-in, key, health, ledger, receipt, listen, debug, completion, schema,\n      help manual|exit-codes|environment"
 )]
 pub struct Cli {
     /// What every command takes.
@@ -84,6 +85,8 @@ enum Command {
     Agent(Box<agent::Args>),
     /// Run a program with credentials in its environment
     Exec(Box<agent::exec::Args>),
+    /// Let applications and agents use a login that they never see
+    Gate(Box<crate::gate::Args>),
     /// Run one node of a cluster
     Server(server::Args),
     /// Run the whole system here, with a demo
@@ -143,6 +146,9 @@ enum Ask {
     /// Work that must not lose its login: rotations wait for it
     #[command(subcommand, hide = true)]
     Job(job::Verb),
+    /// Decide on single calls of agents at a gate
+    #[command(subcommand, hide = true)]
+    Approval(approval::Verb),
     /// List and close findings
     #[command(subcommand, hide = true)]
     Finding(finding::Verb),
@@ -162,7 +168,7 @@ enum Ask {
     #[command(subcommand)]
     Token(token::Verb),
     /// Switch between clusters
-    #[command(subcommand)]
+    #[command(subcommand, hide = true)]
     Context(context::Verb),
     /// Manage client certificates
     #[command(subcommand)]
@@ -184,7 +190,7 @@ enum Ask {
     #[command(subcommand)]
     Cluster(cluster::Verb),
     /// Manage encryption and signing keys
-    #[command(subcommand)]
+    #[command(subcommand, hide = true)]
     Key(key::Verb),
     /// Diagnose problems and suggest next steps
     Doctor(doctor::Args),
@@ -209,6 +215,7 @@ impl Cli {
             Command::Server(_) => true,
             Command::Dev(args) => args.wants_log(),
             Command::Agent(args) => args.wants_log(),
+            Command::Gate(args) => args.wants_log(),
             Command::Worker(args) => args.wants_log(),
             // Its lines stand between those of the program.
             Command::Exec(_) => return self.flags.log_filter().or_else(|| Some("warn".to_owned())),
@@ -231,6 +238,7 @@ pub async fn run(cli: Cli) -> ExitCode {
             return agent::exec::run(&flags, *args).await.unwrap_or_else(|error| error.report().into());
         }
         Command::Agent(args) => agent::run(&flags, *args).await,
+        Command::Gate(args) => crate::gate::run(&flags, *args).await,
         Command::Worker(args) => worker::run(&flags, *args).await,
         Command::Help(args) => help::run(&args),
         Command::Completion(args) => completion::run(&args),
@@ -282,6 +290,7 @@ async fn ask(flags: &Flags, command: Ask) -> Outcome {
         Ask::Lease(verb) => lease::run(&app, verb).await,
         Ask::Task(verb) => task::run(&app, verb).await,
         Ask::Job(verb) => job::run(&app, verb).await,
+        Ask::Approval(verb) => approval::run(&app, verb).await,
         Ask::Finding(verb) => finding::run(&app, verb).await,
         Ask::Report(verb) => report::run(&app, verb).await,
         Ask::Owner(verb) => identity::owner(&app, verb).await,

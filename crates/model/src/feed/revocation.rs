@@ -147,12 +147,12 @@ impl State {
             versions.entry(name.clone()).or_insert_with(|| self.add_inherited_versions(name, users));
         }
         // An identity that has no credential of its own is kept from leases.
-        let (leases, may_lease) = if let Subject::Identity(name) = &command.subject {
-            (self.leases_of(name), self.may_lease(name))
+        let (leases, callers, may_lease) = if let Subject::Identity(name) = &command.subject {
+            (self.leases_of(name), self.open_callers_of(name), self.may_lease(name))
         } else {
-            (Vec::new(), false)
+            (Vec::new(), Vec::new(), false)
         };
-        let bars = !leases.is_empty() || may_lease && standing.is_none();
+        let bars = !leases.is_empty() || !callers.is_empty() || may_lease && standing.is_none();
         let nothing_new =
             versions.is_empty() && unwanted.is_empty() && !bars && !(always && standing.is_none());
         let announced = match standing {
@@ -180,8 +180,10 @@ impl State {
         }
         if let Subject::Identity(name) = &command.subject {
             self.end_tasks_of(name, &GrantEnd::Revoked);
+            self.close_approvals(Some(name));
         }
         self.end_leases(leases, &GrantEnd::Revoked);
+        self.end_callers(&callers, &GrantEnd::Revoked);
         Ok(CommandEffect::Revoked { id, revisions })
     }
 

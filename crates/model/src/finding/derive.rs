@@ -36,6 +36,7 @@ impl<'a> Search<'a> {
     pub(super) fn all(self, kind: Kind) -> Findings<'a> {
         match kind {
             Kind::GrantWaiting => Box::new(self.grants().filter_map(move |row| self.grant_waiting(row))),
+            Kind::ApprovalWaiting => Box::new(self.approvals_waiting()),
             Kind::ReceiptOverdue => {
                 Box::new(self.state.consumers.values().filter_map(move |row| self.receipt_overdue(row)))
             }

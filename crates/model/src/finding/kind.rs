@@ -186,6 +186,8 @@ kinds! {
         "Somebody may be copying data.";
     UseRefused = "use-refused", Warning, "identities were refused by targets",
         "The work is failing, or somebody tries what the login can reach.";
+    ApprovalWaiting = "approval-waiting", Warning, "calls wait for approval",
+        "An agent cannot go on until a person decides.";
 }
 
 impl Kind {

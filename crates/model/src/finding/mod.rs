@@ -12,6 +12,7 @@ use crate::{
     time::Time,
 };
 
+mod approval;
 mod delay;
 mod derive;
 mod ending;

@@ -15,9 +15,11 @@ use crate::{
 };
 use attempt::{Attempt, Retry, Step, StepOutcome};
 
+pub mod approval;
 pub mod attempt;
 pub mod consumer_job;
 pub mod envelope;
+pub mod gate_caller;
 pub mod grant;
 pub mod lease;
 pub mod rotation;

@@ -294,7 +294,9 @@ impl Apply for RemoveIdentity {
         }
         state.standings.remove(&self.name);
         state.habits.remove(&self.name);
+        state.close_approvals(Some(&self.name));
         state.forget_usage(&self.name);
+        state.forget_callers_of(&self.name);
         Ok(CommandEffect::Changed)
     }
 }

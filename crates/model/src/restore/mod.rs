@@ -114,6 +114,8 @@ impl Apply for RecordRestore {
             confirmed: None,
         };
         state.restoration.put(0, restoration);
+        // They may have been used since the backup.
+        state.close_approvals(None);
         state.forget_looks();
         state.derive_again();
         Ok(CommandEffect::Changed)

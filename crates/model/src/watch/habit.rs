@@ -54,7 +54,7 @@ impl State {
         }
     }
 
-    pub(super) fn is_off_hours(&self, identity: &IdentityName, at: Time) -> bool {
+    pub(crate) fn is_off_hours(&self, identity: &IdentityName, at: Time) -> bool {
         let hours = self.identities.get(identity).and_then(|row| row.hours.as_ref());
         hours.is_some_and(|hours| !hours.has_minute(self.clock(), at))
     }

@@ -41,6 +41,8 @@ actions! {
     /// The model refuses to let anyone decide on their own grant.
     DecideGrant = "breakglass.decide": Admin Approver;
     EndGrant = "breakglass.end": Admin Operator Approver;
+    /// Also lists them, with their arguments.
+    DecideApproval = "approval.decide": Admin Approver;
     /// A workload gets leases only for its own identity.
     Lease = "lease.issue": Admin Workload;
     EndLease = "lease.end": Admin Operator Workload;
@@ -74,6 +76,8 @@ actions! {
     RenewCertificate = "certificate.renew": Admin Operator Approver Auditor Consumer Workload Backup Worker;
     /// Enrolls, and takes the calls of the network that the token names.
     ServeNetwork = "worker.serve": Worker;
+    /// Only for a consumer that is declared as a gate.
+    RunGate = "gate.run": Consumer;
     RenewToken = "token.renew": Consumer Workload;
     /// A consumer reads only the credentials that its subscription covers.
     ReadSecret = "secret.read": Admin Consumer;
@@ -115,6 +119,7 @@ mod tests {
         (Action::RequestGrant, "yyy....."),
         (Action::DecideGrant, "y.y....."),
         (Action::EndGrant, "yyy....."),
+        (Action::DecideApproval, "y.y....."),
         (Action::Lease, "y....y.."),
         (Action::EndLease, "yy...y.."),
         (Action::DeclareTask, "yy...y.."),
@@ -139,6 +144,7 @@ mod tests {
         (Action::ReadAudit, "y..y...."),
         (Action::RenewCertificate, "yyyyyyyy"),
         (Action::ServeNetwork, ".......y"),
+        (Action::RunGate, "....y..."),
         (Action::RenewToken, "....yy.."),
         (Action::ReadSecret, "y...y..."),
         (Action::WatchOwnFeed, "....y..."),

@@ -91,6 +91,7 @@ async fn people_enter_with_their_token_and_programs_do_not() {
         silence: Default::default(),
         environment: String::new(),
         listen_only: false,
+        gate: false,
         instances: 0,
         channel: Channel::default(),
     };

@@ -72,6 +72,21 @@ impl Call {
         }
     }
 
+    /// The call that a gate makes in the place of `caller`, which has come to it from `address`.
+    pub(crate) fn in_place_of(&self, caller: Caller, address: String) -> Self {
+        Self {
+            context: Arc::clone(&self.context),
+            caller,
+            certificate: None,
+            address,
+            request_id: self.request_id.clone(),
+            key: String::new(),
+            action: self.action,
+            object: Mutex::default(),
+            _slot: None,
+        }
+    }
+
     /// Gives the concurrency slot back: streams have a limit of their own.
     pub(crate) fn without_slot(self) -> Self {
         Self { _slot: None, ..self }

@@ -42,6 +42,10 @@ pub(crate) struct NodeInfo {
     pub(crate) files: NodeFiles,
 }
 
+/// An extension of a request whose action may write, while it does not.
+#[derive(Clone, Copy)]
+pub(crate) struct OnlyReads;
+
 pub(crate) struct ServiceContext {
     pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) operations: Arc<dyn Operations>,
@@ -159,7 +163,8 @@ impl ServiceContext {
         };
         trace::note_actor(&caller.principal);
         let action = action(&caller);
-        let limit = if action == Action::Read { &self.reads } else { &self.writes };
+        let reads = action == Action::Read || request.extensions().get::<OnlyReads>().is_some();
+        let limit = if reads { &self.reads } else { &self.writes };
         let slot = limit.acquire().await.map_err(|error| error.to_status(&request_id))?;
         let asked = (request.metadata(), request.extensions());
         let call = Call::new(Arc::clone(self), request_id, asked, caller, action, slot);

@@ -71,8 +71,11 @@ fn needs_token(path: &str) -> bool {
     }
     let services = [
         admin_service_server::SERVICE_NAME,
+        api::v1::approval_service_server::SERVICE_NAME,
         feed_service_server::SERVICE_NAME,
+        api::v1::gate_service_server::SERVICE_NAME,
         checkpoint_service_server::SERVICE_NAME,
+        api::v1::record_service_server::SERVICE_NAME,
         turn_service_server::SERVICE_NAME,
         worker_service_server::SERVICE_NAME,
     ];

@@ -50,8 +50,11 @@ pub(crate) fn router(
         .add_service(feed::Service::mount(Arc::clone(context)))
         .add_service(feed::Service::mount_checkpoints(Arc::clone(context)))
         .add_service(feed::Service::mount_turns(Arc::clone(context)))
+        .add_service(crate::service::gate::Service::mount(Arc::clone(context)))
         .add_service(join::Service::mount(Arc::clone(context), admit))
+        .add_service(crate::service::records::Service::mount(Arc::clone(context)))
         .add_service(worker::Service::mount(Arc::clone(context), networks))
+        .add_service(crate::service::approval::Service::mount(Arc::clone(context)))
         .add_service(health);
     let http = http::routes(cluster, context);
     let authenticated = from_fn_with_state(Arc::clone(context), authenticate);

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use model::placeholder::quoted_for_url;
 use secrecy::ExposeSecret as _;
 use serde_json::{Map, Value};
 
@@ -14,7 +15,6 @@ use crate::{
     secret::{Login, Material},
     target::{Obstacle, Probe, Provider, Weight},
     task::{Publication, StorePlacement},
-    template::quoted_for_url,
     thread_pool,
 };
 

@@ -184,7 +184,7 @@ pub(super) fn any_move(number: u8) -> Command {
 }
 
 /// `queue` declares the tasks of `report`. Returns their actors.
-fn stage() -> (Machine, String, String) {
+pub(super) fn stage() -> (Machine, String, String) {
     let mut machine = machine();
     machine.ok(identity("queue"));
     machine.ok(identity("other"));

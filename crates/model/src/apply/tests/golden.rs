@@ -386,6 +386,8 @@ fn rows_keep_their_fields_and_their_order() {
     super::windows::write_golden_rows(&mut machine);
     super::permissions::write_golden_rows(&mut machine);
     super::declared_task::write_golden_rows(&mut machine);
+    super::gate_caller::write_golden_rows(&mut machine);
+    super::approval::write_golden_rows(&mut machine);
     put_rows_directly(&mut machine);
     let mut text = String::new();
     let mut kinds = BTreeSet::new();
@@ -394,7 +396,7 @@ fn rows_keep_their_fields_and_their_order() {
         let value = record.value.as_deref().unwrap_or_default();
         writeln!(text, "{} {}\n  {}", record.table, hex(&record.key), hex(value)).unwrap();
     }
-    assert_eq!(kinds.len(), 41, "a row of each table");
+    assert_eq!(kinds.len(), 43, "a row of each table");
     writeln!(text, "digest {}", machine.state.digest()).unwrap();
     insta::assert_snapshot!("rows", text);
 }

@@ -38,6 +38,7 @@ pub(super) fn template() -> PutLeaseTemplate {
         autonomy: Autonomy::Autonomous,
         exception: None,
         may: None,
+        gates: [].into(),
     }
 }
 
@@ -50,6 +51,7 @@ pub(super) fn issue(task: &str) -> IssueLease {
         step: String::new(),
         ttl: Span::minutes(15),
         from: String::new(),
+        gate: None,
     }
 }
 

@@ -368,6 +368,7 @@ pub(super) fn consumer(text: &str, required: bool) -> PutConsumer {
         silence: Default::default(),
         environment: String::new(),
         listen_only: false,
+        gate: false,
     }
 }
 

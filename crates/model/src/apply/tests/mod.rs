@@ -1,9 +1,11 @@
 //! Scenarios of `apply`, grouped by noun, and the machine that drives them.
 
 mod access;
+mod approval;
 mod audit;
 mod breakglass;
 mod by_hand;
+mod calls;
 mod certificate;
 mod conditions;
 mod declare;
@@ -13,6 +15,7 @@ mod envelope;
 mod feed;
 mod findings;
 mod fuzz;
+mod gate_caller;
 mod golden;
 mod inherited;
 mod isolation;

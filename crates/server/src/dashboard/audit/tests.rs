@@ -70,6 +70,7 @@ async fn nodes_and_programs_are_left_out_unless_asked_for() {
         silence: Default::default(),
         environment: String::new(),
         listen_only: false,
+        gate: false,
         instances: 0,
         channel: Channel::default(),
     };

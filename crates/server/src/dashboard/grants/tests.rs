@@ -37,6 +37,7 @@ fn asked_again() -> Site {
         autonomy: Default::default(),
         exception: None,
         may: None,
+        gates: [].into(),
     };
     site.act("admin", template);
     for (person, reason) in [("olga", "curious"), ("operator", "unrelated"), ("olga", "orders are stuck")] {

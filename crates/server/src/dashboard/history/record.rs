@@ -15,10 +15,11 @@ use model::{
 use crate::dashboard::components::badge;
 
 /// What only programs do. It decides where the token of a record is gone.
-const ROUTINE: [&str; 9] = [
+const ROUTINE: [&str; 10] = [
     "lease.issue",
     "lease.renew",
     "lease.show",
+    "gate.admit",
     "task.start",
     "task.step",
     "job.start",

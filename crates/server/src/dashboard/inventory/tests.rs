@@ -210,6 +210,7 @@ async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
         silence: Default::default(),
         environment: String::new(),
         listen_only: false,
+        gate: false,
         instances: 0,
         channel: Default::default(),
     });

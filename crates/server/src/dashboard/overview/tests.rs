@@ -311,6 +311,7 @@ impl Fleet {
             silence: Default::default(),
             environment: String::new(),
             listen_only: false,
+            gate: false,
             instances: 0,
             channel: Default::default(),
         });

@@ -164,6 +164,7 @@ impl Site {
                 silence: Default::default(),
                 environment: String::new(),
                 listen_only: false,
+                gate: false,
                 instances: 0,
                 channel: Channel::default(),
             });

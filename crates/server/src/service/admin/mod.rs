@@ -1,6 +1,7 @@
 //! The admin gRPC service. Each noun has a file, and each call has a row in the table below.
 
 mod apply;
+mod approval;
 pub(crate) mod audit;
 mod backup;
 pub(super) mod certificate;
@@ -15,7 +16,7 @@ mod identity;
 mod job;
 mod join_token;
 mod key;
-mod lease;
+pub(super) mod lease;
 mod ledger;
 mod notification;
 mod page;
@@ -135,11 +136,16 @@ service! {
         list_tasks(ListTasksRequest) -> ListTasksResponse = Read task::list;
         get_task_receipt(GetTaskReceiptRequest) -> GetTaskReceiptResponse = ReadTaskReceipt task_receipt::get;
         list_task_receipts(ListTaskReceiptsRequest) -> ListTaskReceiptsResponse = ReadTaskReceipt task_receipt::list;
+        get_task_calls(GetTaskCallsRequest) -> GetTaskCallsResponse = ReadTaskReceipt task_receipt::calls;
 
         start_job(StartJobRequest) -> StartJobResponse = RunJob job::start;
         renew_job(RenewJobRequest) -> RenewJobResponse = RunJob job::renew;
         end_job(EndJobRequest) -> EndJobResponse = EndJob job::end;
         list_jobs(ListJobsRequest) -> ListJobsResponse = ListJobs job::list;
+
+        list_approvals(ListApprovalsRequest) -> ListApprovalsResponse = DecideApproval approval::list;
+        approve_call(ApproveCallRequest) -> ApproveCallResponse = DecideApproval approval::approve;
+        deny_call(DenyCallRequest) -> DenyCallResponse = DecideApproval approval::deny;
 
         lock_identity(LockIdentityRequest) -> LockIdentityResponse = ManageIdentity identity::lock;
         unlock_identity(UnlockIdentityRequest) -> UnlockIdentityResponse = ManageIdentity identity::unlock;

@@ -103,4 +103,4 @@ macro_rules! wire {
     )*};
 }
 
-wire!(Resource Rotation Revocation Grant Lease Task ConsumerJob Token Certificate);
+wire!(Approval Resource Rotation Revocation Grant Lease Task ConsumerJob Token Certificate);

@@ -92,7 +92,9 @@ pub(super) async fn enter(
     let state = call.local_state();
     let task = state.tasks().get(&command.task).ok_or_else(|| unknown(&command.task))?;
     let step = task.steps.iter().find(|step| step.name == command.step);
+    // A gate gets the others when the workload connects to it.
     let logins = step.into_iter().flat_map(|step| &step.logins);
+    let logins = logins.filter(|login| !state.is_gated(&task.identity, login));
     let lent = try_join_all(logins.map(|login| lend(call, wanted(task, &command.step, login)))).await;
     match lent {
         Ok(logins) => Ok(v1::EnterStepResponse { logins }),
@@ -112,6 +114,7 @@ fn wanted(task: &Task, step: &str, login: &TaskLogin) -> IssueLease {
         step: step.to_owned(),
         ttl: Span(0),
         from: String::new(),
+        gate: None,
     }
 }
 

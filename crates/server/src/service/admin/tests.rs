@@ -1,5 +1,6 @@
 //! The admin service as its callers see it, over the real model.
 
+mod approvals;
 mod detours;
 mod jobs;
 mod keys;

@@ -97,6 +97,7 @@ fn register(node: &Node, name: &str, subscription: Subscription) {
         silence: Default::default(),
         environment: String::new(),
         listen_only: false,
+        gate: false,
         instances: 0,
         channel: Channel::Feed,
     };

@@ -128,6 +128,13 @@ pub(super) fn all() -> Vec<Operation> {
             JobAgain, renew_job(RenewJobResponse) -> |made| ConsumerJob::from(&made.job.unwrap_or_default());
         POST "/v1/jobs/{name}/end" "End a job": JobEnded, end_job(EndJobResponse) -> done;
 
+        GET "/v1/approvals" "List the calls at gates that wait, are approved or were denied, newest first":
+            NewestFirst, list_approvals(ListApprovalsResponse) ->
+            |found| page::<api::document::approval::Approval, _>(&found.approvals, found.next_page_token);
+        POST "/v1/approvals/{id}/approve" "Let a call pass once": ById, approve_call(ApproveCallResponse) -> done;
+        POST "/v1/approvals/{id}/deny" "Refuse a call, or withdraw its approval":
+            ByIdWithReason, deny_call(DenyCallResponse) -> done;
+
         GET "/v1/tasks" "List tasks":
             Tasks, list_tasks(ListTasksResponse) -> |found| page::<Task, _>(&found.tasks, found.next_page_token);
         POST "/v1/tasks" "Start a task, or delegate part of one":
@@ -141,6 +148,8 @@ pub(super) fn all() -> Vec<Operation> {
         GET "/v1/tasks/{name}/receipt" "Get the signed receipt of a task":
             ReceiptOfTask, get_task_receipt(GetTaskReceiptResponse) ->
             |found| SignedTaskReceipt::from(&found.receipt.unwrap_or_default());
+        GET "/v1/tasks/{name}/calls" "Sum up what a task has asked at gates":
+            CallsOfTask, get_task_calls(GetTaskCallsResponse) -> crate::evidence::task_calls::TaskCalls::from;
         GET "/v1/identities/{name}/receipts" "List the signed receipts of an identity's tasks, newest first":
             ReceiptsOfIdentity, list_task_receipts(ListTaskReceiptsResponse) ->
             |found| page::<SignedTaskReceipt, _>(&found.receipts, found.next_page_token);

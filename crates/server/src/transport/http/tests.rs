@@ -44,6 +44,7 @@ impl Api {
             silence: Default::default(),
             environment: String::new(),
             listen_only: false,
+            gate: false,
             instances: 0,
             channel: model::resource::consumer::Channel::default(),
         };

@@ -14,6 +14,8 @@ pub(super) fn commands() -> Vec<Command> {
         identities(),
         jobs(),
         workers(),
+        super::super::approval::golden_commands(),
+        crate::apply::tests::calls::golden(),
     ]
     .concat()
 }
@@ -193,10 +195,12 @@ fn leases() -> Vec<Command> {
             step: "load".into(),
             ttl,
             from: "10.0.0.7".into(),
+            gate: None,
         }
         .into(),
         RenewLease { id, ttl, from: "10.0.0.7".into() }.into(),
         ShowLease { id }.into(),
+        super::super::gate_caller::admit("nightly").into(),
         EndLeases { id: Some(id), task, step: String::new(), identity: None, reason: "done".into() }.into(),
     ]
 }
@@ -293,6 +297,7 @@ pub(super) fn template() -> PutLeaseTemplate {
         autonomy: Autonomy::Autonomous,
         exception: None,
         may: None,
+        gates: [].into(),
     }
 }
 

@@ -91,11 +91,16 @@ impl Move {
             // Every value is sealed under a key there was, mostly the active one.
             3 | 7 | 11 | 19 => self.keys(state),
             23 | 27 | 31 if state.level() >= Level::THIRD => self.job(state),
+            57 if state.level() >= Level::THIRD && self.b.is_multiple_of(2) => {
+                crate::apply::tests::gate_caller::any_move(self.a)
+            }
             57 if state.level() >= Level::THIRD => crate::apply::tests::declared_task::any_move(self.a),
             35 if state.level() >= Level::THIRD => {
                 let measured = crate::apply::tests::usage::arbitrary(self.b, self.c);
                 crate::command::RecordUsage { credential: chosen(&CREDENTIALS, self.a), measured }.into()
             }
+            39 if state.level() >= Level::THIRD => crate::apply::tests::approval::any_move(state, self.a),
+            33 if state.level() >= Level::THIRD => crate::apply::tests::calls::any_move(state, self.a, self.b),
             0..42 => self.work(state, now),
             42..50 => self.clock(state, now),
             50..58 => self.declare(state),

@@ -192,7 +192,7 @@ impl Parser<'_> {
             let read = Policies::read([(put.name.as_str(), put.text.as_str())])
                 .map_err(|error| FieldError::new("policy", error))?;
             if read.level() > self.state.level().max(Command::from(put.clone()).level()) {
-                let problem = "groups and addresses are understood when all nodes run the new version";
+                let problem = "groups, addresses and gates are understood when all nodes run the new version";
                 return Err(FieldError::new("policy", problem).into());
             }
         }

@@ -254,6 +254,7 @@ fn consumer(receiver: &Receiver, subscription: Subscription) -> PutConsumer {
         silence: Default::default(),
         environment: String::new(),
         listen_only: false,
+        gate: false,
         instances: 0,
         channel: Channel::Webhook(webhook),
     }

@@ -114,11 +114,16 @@ pub(super) fn of_operation(name: &str) -> Option<Refusals> {
             .and(NO_LEASE).with_policies().with_keys(),
         "get_task_receipt" => read(&[UnknownTask]).with_keys(),
         "list_task_receipts" => read(&[UnknownIdentity]).with_keys(),
+        "get_task_calls" => read(&[UnknownTask]),
 
         "start_job" => write(&[UnknownConsumer, UnknownJob, OutOfRange, AlreadyExists, NoSecret, RotationInFlight]),
         "renew_job" => write(&[UnknownConsumer, UnknownJob, NoSecret]),
         "end_job" => reasoned(&[UnknownJob]),
         "list_jobs" => read(&[]),
+
+        "list_approvals" => read(&[]),
+        "approve_call" => write(&[UnknownApproval, ApprovalOver]),
+        "deny_call" => reasoned(&[UnknownApproval, ApprovalOver]),
 
         "lock_identity" => reasoned(&[UnknownIdentity, InUse, Conflict]).with_policies(),
         "unlock_identity" => reasoned(&[UnknownIdentity, NotLocked]),

@@ -65,7 +65,7 @@ fn every_operation_has_its_refusals_and_every_code_a_route() {
             operation.name
         );
     }
-    // Only workers, joining nodes and the token endpoint meet these.
+    // Only workers, gates, joining nodes and the token endpoint meet these.
     let elsewhere = [
         Code::StaleAttempt,
         Code::AttemptInFlight,
@@ -74,6 +74,7 @@ fn every_operation_has_its_refusals_and_every_code_a_route() {
         Code::RootKeyDiffers,
         Code::NodeRemoved,
         Code::InvalidProof,
+        Code::TooManyApprovals,
     ];
     let text = description()["paths"].to_string() + &Value::from(route::shared_responses()).to_string();
     for code in Code::ALL.iter().filter(|code| !elsewhere.contains(code)) {

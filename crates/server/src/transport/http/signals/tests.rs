@@ -256,6 +256,7 @@ async fn an_answer_from_before_a_restore_or_another_subscription_counts_for_noth
                 silence,
                 environment: String::new(),
                 listen_only: false,
+                gate: false,
             }
             .into(),
         );

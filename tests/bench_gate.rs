@@ -1,0 +1,153 @@
+//! What `cargo xtask bench gate` runs: pgbench's one-row `SELECT` through a gate that passes it on, through one that judges and
+//! records it, and through PgBouncer.
+#![expect(clippy::print_stdout, reason = "it talks to its terminal")]
+#![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
+
+use std::{fs, process::Command, time::Duration};
+
+use clap::Parser;
+use harness::{Cluster, Postgres, Setup, eventually, gate::Gate, pgbouncer::PgBouncer, surroundings};
+
+const WITHIN: Duration = Duration::from_secs(120);
+const USER: &str = "old";
+const PASSWORD: &str = "the-password-in-the-code";
+/// Linux counts the processor time of a process in these.
+const TICKS_A_SECOND: f64 = 100.0;
+const ROLES: &str = "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'the-password-in-the-code'; \
+    GRANT pg_signal_backend, pg_read_all_stats TO revolve; \
+    CREATE ROLE old LOGIN PASSWORD 'the-password-in-the-code'; GRANT CREATE ON SCHEMA public TO old; \
+    CREATE ROLE app_a LOGIN IN ROLE old; CREATE ROLE app_b LOGIN IN ROLE old; \
+    GRANT app_a, app_b TO revolve WITH ADMIN OPTION";
+const RESOURCES: [(&str, &str); 6] = [
+    (
+        "Target",
+        "provider: postgres, params: {host: 127.0.0.1, port: 'PORT', admin_user: revolve}, adminPassword: {file: password}",
+    ),
+    (
+        "Identity",
+        "owner: team, purpose: is measured, workload: bench, environment: test, reviewBy: 2099-01-01",
+    ),
+    ("Credential", "identity: bench, target: bench, strategy: alternating-users, usernames: [app_a, app_b]"),
+    ("Schedule", "credential: bench, timing: {every: 365d}"),
+    ("Consumer", "owner: team, gate: true, required: false, subscription: {all: true}"),
+    (
+        "Policy",
+        r#"policy: 'forbid (principal, action == Action::"query", resource) when { context.tables.contains("public.pgbench_history") };'"#,
+    ),
+];
+
+#[derive(Parser)]
+struct Options {
+    /// Of each measurement
+    #[arg(long, default_value_t = 5)]
+    seconds: u32,
+    /// Connections while the rate is measured; the latency is measured with one
+    #[arg(long, default_value_t = 16)]
+    clients: u32,
+    /// How pgbench sends its statement, one measurement each
+    #[arg(long, value_delimiter = ',', default_value = "simple,prepared")]
+    modes: Vec<String>,
+}
+
+struct Figures {
+    a_second: f64,
+    /// Transactions for each second of the proxy's own processor time.
+    a_core: f64,
+    p50_ms: f64,
+}
+
+#[tokio::main]
+async fn main() {
+    let options = Options::parse();
+    let setup = Setup { nodes: 1, ..Setup::default() };
+    let (cluster, postgres) = tokio::join!(Cluster::start_with(setup), Postgres::start());
+    postgres.admin().await.batch_execute(ROLES).await.unwrap();
+    pgbench(postgres.port(), "--initialize --quiet");
+    let pooler = PgBouncer::with_list(&postgres, &[(USER, PASSWORD)]).await;
+    let mut gate = start_gate(&cluster, &postgres).await;
+    let pid = gate.process().pid();
+    println!("mode      through      a second    a core  ratio  p50 ms    more");
+    for mode in &options.modes {
+        let theirs = measure(&options, mode, pooler.port(), pooler.pid());
+        show(mode, "PgBouncer", &theirs, &theirs);
+        for listener in ["passed", "judged"] {
+            show(mode, listener, &measure(&options, mode, gate.address(listener).port(), pid), &theirs);
+        }
+    }
+    println!("wanted: a ratio of 0.8 when passed on and 0.5 when judged, and at most 0.15 ms more");
+}
+
+fn show(mode: &str, through: &str, ours: &Figures, theirs: &Figures) {
+    let Figures { a_second, a_core, p50_ms } = ours;
+    let (ratio, more) = (a_core / theirs.a_core, p50_ms - theirs.p50_ms);
+    println!("{mode:8}  {through:9}  {a_second:10.0}  {a_core:8.0}  {ratio:5.2}  {p50_ms:6.3}  {more:6.3}");
+}
+
+async fn start_gate(cluster: &Cluster, postgres: &Postgres) -> Gate {
+    let listener = |name: &str, judge: bool| {
+        format!(
+            "  - {{name: {name}, listen: 127.0.0.1:0, credential: bench, password: {{username: {USER}, file: password}}, \
+             postgres: {{judge: {judge}}}}}\n"
+        )
+    };
+    let token = cluster.folder().join("gate.token");
+    let listeners = format!("listeners:\n{}{}", listener("passed", false), listener("judged", true));
+    let mut gate = Gate::new(cluster, &token, &listeners);
+    let documents = RESOURCES.map(|(kind, spec)| {
+        format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: bench}}\nspec: {{{spec}}}\n")
+    });
+    gate.write("password", PASSWORD);
+    gate.write("resources.yaml", &documents.join("---\n").replace("PORT", &postgres.port().to_string()));
+    let run = |line: &str| {
+        let output = cluster.cli(line.split(' '));
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(&output.stderr).into_owned())
+        }
+    };
+    run(&format!("apply -f {}", gate.folder().join("resources.yaml").display())).unwrap();
+    run(&format!("token issue bench --role consumer --consumer bench --out {}", token.display())).unwrap();
+    run("schedule trigger bench").unwrap();
+    eventually("a first version", WITHIN, async || run("secret get bench")).await;
+    gate.start().await;
+    gate
+}
+
+fn measure(options: &Options, mode: &str, port: u16, proxy: u32) -> Figures {
+    let common = format!("--no-vacuum --select-only --protocol {mode} --time {}", options.seconds);
+    let before = processor_seconds(proxy);
+    let report = pgbench(port, &format!("{common} --client {}", options.clients));
+    let used = processor_seconds(proxy) - before;
+    let number = |label: &str| -> f64 {
+        report.split_once(label).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+    };
+    let folder = tempfile::tempdir().unwrap();
+    pgbench(port, &format!("{common} --log --log-prefix {}/log", folder.path().display()));
+    let log =
+        fs::read_to_string(fs::read_dir(folder.path()).unwrap().next().unwrap().unwrap().path()).unwrap();
+    let mut micros: Vec<u32> =
+        log.lines().map(|line| line.split(' ').nth(2).unwrap().parse().unwrap()).collect();
+    micros.sort_unstable();
+    Figures {
+        a_second: number("tps = "),
+        a_core: number("actually processed: ") / used,
+        p50_ms: f64::from(micros[micros.len() / 2]) / 1_000.0,
+    }
+}
+
+fn pgbench(port: u16, arguments: &str) -> String {
+    let mut command = Command::new(surroundings::postgres_bin().join("pgbench"));
+    command.args(["--host", "127.0.0.1", "--username", USER, "--port", &port.to_string()]);
+    command.args(arguments.split(' ')).arg("postgres").env("PGPASSWORD", PASSWORD);
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "pgbench {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Of all its threads, in the kernel too.
+fn processor_seconds(pid: u32) -> f64 {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
+    fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>() / TICKS_A_SECOND
+}

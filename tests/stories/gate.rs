@@ -1,0 +1,10 @@
+//! The gate, between real callers and real upstreams.
+
+mod http;
+mod mcp;
+mod outage;
+mod postgres;
+mod process;
+mod records;
+mod scene;
+mod sql;
