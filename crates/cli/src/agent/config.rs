@@ -95,13 +95,31 @@ struct ConfigFile {
 /// Connection settings. Flags override them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Cluster {
+pub struct Cluster {
     #[serde(default)]
     addr: Vec<String>,
     token_file: Option<PathBuf>,
     cacert: Option<PathBuf>,
     client_cert: Option<PathBuf>,
     client_key: Option<PathBuf>,
+}
+
+impl Cluster {
+    /// Fills in what `flags` lack. Paths are relative to `folder`.
+    pub fn fill(self, flags: &mut Flags, folder: &Path) {
+        if flags.addr.is_empty() {
+            flags.addr = self.addr;
+        }
+        let paths = [
+            (&mut flags.token_file, self.token_file),
+            (&mut flags.cacert, self.cacert),
+            (&mut flags.client_cert, self.client_cert),
+            (&mut flags.client_key, self.client_key),
+        ];
+        for (flag, named) in paths {
+            *flag = flag.take().or_else(|| named.map(|path| folder.join(path)));
+        }
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -154,18 +172,7 @@ pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
     let written: ConfigFile = parse_one(&text, &called, &Words { page: PAGE, variant: "word" })?;
     let folder = path.parent().unwrap_or(Path::new("."));
     let ConfigFile { cluster, instance, state, credentials } = written;
-    if flags.addr.is_empty() {
-        flags.addr = cluster.addr;
-    }
-    let paths = [
-        (&mut flags.token_file, cluster.token_file),
-        (&mut flags.cacert, cluster.cacert),
-        (&mut flags.client_cert, cluster.client_cert),
-        (&mut flags.client_key, cluster.client_key),
-    ];
-    for (flag, named) in paths {
-        *flag = flag.take().or_else(|| named.map(|path| folder.join(path)));
-    }
+    cluster.fill(flags, folder);
     check(instance, state, credentials, folder).map_err(|error| match error {
         CommandError::Said { exit, message, next } => {
             CommandError::Said { exit, message: format!("{called}: {message}"), next }

@@ -3,7 +3,7 @@
 
 pub mod certificates;
 mod child;
-mod config;
+pub mod config;
 pub mod exec;
 mod fetch;
 mod flags;
@@ -24,7 +24,10 @@ pub mod write;
 
 pub use value::variable;
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use api::{
@@ -155,9 +158,13 @@ async fn work(config: &Config, app: &App) -> Outcome {
             Err(error) => Err(error),
             Ok(never) => match never {},
         },
-        () = certificates::keep_current(app, &config.state) => Ok(Exit::Done),
-        () = renew_token(app) => Ok(Exit::Done),
+        () = keep_access(app, &config.state) => Ok(Exit::Done),
     }
+}
+
+/// Renews the token and the client certificate, and follows the cluster's authorities. Runs until dropped.
+pub async fn keep_access(app: &App, state: &Path) {
+    tokio::join!(certificates::keep_current(app, state), renew_token(app));
 }
 
 /// Renews the token in the last third of its lifetime. Runs until dropped.

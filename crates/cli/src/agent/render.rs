@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use anyhow::{Error, Result, bail, ensure};
+use model::placeholder;
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
-use workers::template;
 
 use super::value::{Value, variable};
 
@@ -191,7 +191,7 @@ fn fill(template: &str, value: &Value) -> Result<String> {
         "version" => Ok(value.version.to_string()),
         name => value.field(name).map(str::to_owned).map_err(|error| format!("{error:#}")),
     };
-    template::fill(template, field).map_err(Error::msg)
+    placeholder::fill(template, field).map_err(Error::msg)
 }
 
 #[cfg(test)]

@@ -57,6 +57,8 @@ pub fn run(args: &Args) -> Outcome {
         ["exit-codes"] => EXIT_CODES.to_owned(),
         ["environment"] => ENVIRONMENT.to_owned(),
         ["manual"] => manual::contents(),
+        // Its flags are few, and `--help` shows them; the errors of its configuration lead here.
+        ["gate"] => manual::find("guides/gate").map_or_else(|| command(&words), Ok)?,
         [topic] => command(&words).or_else(|error| manual::find(topic).ok_or(error))?,
         words => command(words)?,
     };

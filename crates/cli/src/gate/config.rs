@@ -1,0 +1,183 @@
+//! Reads the configuration of a gate.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use api::document::Span;
+use gate::config::{Config, KEEP, WrittenListener};
+use model::caps::INSTANCE_BYTES;
+use serde::Deserialize;
+use server::text;
+
+use crate::{
+    agent::config::{Cluster, host_name},
+    exit::CommandError,
+    resource::document::{Words, parse_one},
+    settings::{self, Flags},
+};
+
+pub const PAGE: &str = "see `revolve help gate`";
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct ConfigFile {
+    #[serde(default)]
+    cluster: Cluster,
+    instance: Option<String>,
+    state: PathBuf,
+    keep: Option<Span>,
+    listeners: Vec<WrittenListener>,
+}
+
+/// Reads the file and fills in the connection settings that `flags` lack. Paths are relative to the file.
+pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
+    let called = path.display().to_string();
+    let unreadable = |error| CommandError::usage(format!("`{called}` cannot be read: {error}"), "");
+    let text = text::read(path).map_err(unreadable)?;
+    let ConfigFile { cluster, instance, state, keep, listeners } =
+        parse_one(&text, &called, &Words { page: PAGE, variant: "word" })?;
+    // The programs of MCP listeners may be started in another folder.
+    let path = std::path::absolute(path).map_err(unreadable)?;
+    let folder = path.parent().unwrap_or(Path::new("/"));
+    cluster.fill(flags, folder);
+    let wrong = |problem: String| CommandError::usage(format!("{called}: {problem}"), PAGE);
+    let instance = instance.map_or_else(host_name, Ok)?;
+    if !(1..=INSTANCE_BYTES).contains(&instance.len()) || !instance.chars().all(|c| c.is_ascii_graphic()) {
+        return Err(wrong(format!(
+            "write an `instance` of up to {INSTANCE_BYTES} ASCII characters, without spaces"
+        )));
+    }
+    let keep = keep.map_or(KEEP, |span| Duration::from_millis(span.0));
+    if keep.is_zero() {
+        return Err(wrong("`keep` is no time at all; leave it out, or write one such as `30d`".to_owned()));
+    }
+    let listeners = WrittenListener::check_all(listeners, folder, &read_secret).map_err(wrong)?;
+    Ok(Config { instance, state: folder.join(state), keep, listeners })
+}
+
+fn read_secret(path: &Path) -> Result<secrecy::SecretString, String> {
+    settings::read_secret(path).map_err(in_one_line)
+}
+
+/// With its next step.
+pub fn in_one_line(error: CommandError) -> String {
+    match error {
+        CommandError::Said { message, next, .. } if !next.is_empty() => format!("{message}; {next}"),
+        other @ (CommandError::Said { .. }
+        | CommandError::Client(_)
+        | CommandError::Output(_)
+        | CommandError::Other(_)) => other.chain(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+
+    use gate::config::{Callers, Limits, LoginSource};
+    use secrecy::ExposeSecret as _;
+
+    use super::*;
+
+    const TEXT: &str = "\
+cluster: {addr: [https://node-1:7800], tokenFile: gate.token}
+state: state
+listeners:
+  - name: orders
+    listen: 127.0.0.1:5432
+    credential: orders-db
+    password: {username: orders, file: old.password}
+    postgres:
+  - name: agents
+    listen: localhost:5433
+    lease: pg-main/readonly
+    limits: {rows: 100, bytes: 10MiB}
+    postgres: {judge: true}
+";
+
+    fn load_bytes(bytes: impl AsRef<[u8]>) -> Result<Config, CommandError> {
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name: &str, bytes: &[u8], mode| {
+            fs::write(folder.path().join(name), bytes).unwrap();
+            fs::set_permissions(folder.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
+        };
+        let pair = || rcgen::generate_simple_self_signed(["gate.example".to_owned()]).unwrap();
+        let (own, other) = (pair(), pair());
+        write("gate.pem", own.cert.pem().as_bytes(), 0o644);
+        write("gate.key", own.signing_key.serialize_pem().as_bytes(), 0o600);
+        write("other.key", other.signing_key.serialize_pem().as_bytes(), 0o600);
+        write("old.password", "\u{feff}in the code\r\n".as_bytes(), 0o600);
+        write("open.password", b"in the code", 0o644);
+        write("gate.yaml", bytes.as_ref(), 0o644);
+        load(&folder.path().join("gate.yaml"), &mut Flags::default())
+    }
+
+    #[test]
+    fn a_file_means_the_same_however_it_was_saved() {
+        let windows = format!("\u{feff}{}", TEXT.replace('\n', "\r\n"));
+        let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [TEXT.as_bytes(), windows.as_bytes(), &utf16] {
+            let config = load_bytes(bytes).unwrap();
+            let [(orders, _), (agents, _)] = config.listeners.as_slice() else { panic!("{config:?}") };
+            let Callers::Password { password, .. } = &orders.callers else { panic!("{orders:?}") };
+            assert_eq!(password.expose_secret(), "in the code");
+            assert!(!format!("{config:?}").contains("in the code"));
+            assert_eq!((orders.max_stale, agents.max_stale), (None, Some(Duration::from_secs(300))));
+            assert_eq!(
+                agents.login,
+                LoginSource::Lease { target: "pg-main".into(), role: "readonly".into() }
+            );
+            assert_eq!(
+                agents.limits,
+                Limits { rows: Some(100), bytes: Some(10 << 20), requests_per_minute: None }
+            );
+        }
+    }
+
+    #[test]
+    fn the_example_is_understood() {
+        let config = load_bytes(include_str!("../../../../deploy/gate/gate.yaml")).unwrap();
+        assert_eq!(config.listeners.len(), 2);
+    }
+
+    #[test]
+    fn what_would_do_harm_or_nothing_is_refused_by_file_listener_and_field() {
+        let limits = "limits: {rows: 100, bytes: 10MiB}";
+        for (from, to, said) in [
+            ("lease:", "leese:", ":11:5: unknown field `leese`; did you mean `lease`?"),
+            ("state: state\n", "", "`state` is missing"),
+            ("state: state", "state: state\nkeep: 0s", "`keep` is no time"),
+            ("state: state", "state: state\ninstance: tür", "`instance`"),
+            ("name: agents", "name: orders", "listener `orders`: another one has this `name`"),
+            ("name: agents", "name: My Agents", "small letters"),
+            ("localhost:5433", "127.0.0.1:5432", "`listen` is that of listener `orders`"),
+            ("localhost:5433", "5433", "write an IP address and a port"),
+            ("localhost:5433", "0.0.0.0:5433", "add `tls`, or `insecurePlaintext: true`"),
+            ("    listen: localhost:5433\n", "", "`listen` is missing"),
+            ("pg-main/readonly", "pg-main", "write TARGET/ROLE"),
+            ("lease: pg-main/readonly", "credential: orders-db", "add `identities`, or `password`"),
+            ("credential: orders-db", "lease: pg-main/readonly", "`password` needs `credential`"),
+            (
+                "credential: orders-db",
+                "credential: orders-db\n    identities: [a]",
+                "a listener of their own",
+            ),
+            (limits, "credential: orders-db", "keep one of `credential` and `lease`"),
+            ("old.password", "open.password", "everyone on this machine may read it; "),
+            ("old.password", "lost.password", "listener `orders`: `password.file`"),
+            ("    postgres:\n", "", "exactly one of `postgres`, `http` and `mcp`"),
+            ("10MiB", "1.5GB", "`limits.bytes` is `1.5GB`"),
+            ("rows: 100", "rows: 0", "`limits.rows` is 0"),
+            (limits, "maxStale: 100ms", "write `1s` or more"),
+            (limits, "tls: {cert: gate.pem, key: other.key}", "`key` does not belong to"),
+            (limits, "tls: {cert: gate.key, key: gate.key}", "there is no certificate in it"),
+            ("judge: true", "upstream: 'localhost:5433'", "itself"),
+        ] {
+            assert!(TEXT.contains(from), "{from}");
+            let fault = in_one_line(load_bytes(TEXT.replace(from, to)).unwrap_err());
+            assert!(fault.contains("gate.yaml") && fault.contains(said), "{to}: {fault}");
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! `revolve gate`: the process around the crate `gate`, with its configuration, its signals and its access to the cluster.
+
+mod check;
+pub mod config;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use anyhow::Context as _;
+use clap::Subcommand;
+use gate::{
+    Cause, Gate, GateError,
+    config::{Callers, Config},
+    session::Proof,
+};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use self::config::{PAGE, in_one_line};
+use crate::{
+    agent::keep_access,
+    app::{self, App},
+    exit::{CommandError, Exit, Outcome},
+    output::Output,
+    settings::{Flags, Settings},
+    systemd,
+};
+
+/// Let applications and agents use a login that they never see; `revolve help gate` has the configuration
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    /// The configuration of the gate
+    #[arg(long, value_name = "FILE", required = true)]
+    config: Option<PathBuf>,
+    /// Serve only this MCP listener, on standard input and output
+    #[arg(long, value_name = "LISTENER")]
+    stdio: Option<String>,
+    /// With --stdio: the file with the caller's own token
+    #[arg(long, value_name = "FILE", requires = "stdio")]
+    proof: Option<PathBuf>,
+    /// With --stdio: the caller's task
+    #[arg(long, value_name = "NAME", requires = "stdio")]
+    task: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Check a configuration, and that the cluster takes the gate and lets it hear of its credentials
+    Check {
+        /// The configuration of the gate
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        /// Check only the files
+        #[arg(long)]
+        offline: bool,
+    },
+}
+
+impl Args {
+    #[must_use]
+    pub const fn wants_log(&self) -> bool {
+        self.verb.is_none()
+    }
+}
+
+pub async fn run(flags: &Flags, args: Args) -> Outcome {
+    if let Some(Verb::Check { config, offline }) = &args.verb {
+        let (config, app) = read(flags, config)?;
+        return check::run(&app, &config, *offline).await;
+    }
+    prepare_process()?;
+    let (config, app) = read(flags, &args.config.unwrap_or_default())?;
+    // A mistake in the token's file keeps its own exit code.
+    app.client()?;
+    let (app, state, stop) = (Arc::new(app), config.state.clone(), CancellationToken::new());
+    let options = {
+        let app = Arc::clone(&app);
+        move || app.options(&app.settings.addresses).map_err(in_one_line)
+    };
+    let signals = Signals::listen()?;
+    let (gate, proof) = match &args.stdio {
+        Some(listener) => {
+            let proof = proof(&config, listener, args.proof.as_deref());
+            (Gate::for_stdio(config, listener, options).map_err(explain)?, Some(proof?))
+        }
+        None => (Gate::bind(config, options).await.map_err(explain)?, None),
+    };
+    let serving = async {
+        match proof {
+            Some(proof) => gate.run_stdio(proof, &args.task.unwrap_or_default(), stop.clone()).await,
+            None => gate.run(stop.clone()).await,
+        }
+    };
+    let attending = async {
+        let announcing = async {
+            gate.ready().await;
+            systemd::ready("letting callers in");
+        };
+        tokio::join!(
+            signals.obey(&gate, &stop),
+            announcing,
+            systemd::feed_watchdog(),
+            keep_access(&app, &state)
+        );
+    };
+    tokio::select! {
+        served = serving => served.map(|()| Exit::Done).map_err(explain),
+        () = attending => Ok(Exit::Done),
+    }
+}
+
+fn read(flags: &Flags, path: &Path) -> Result<(Config, App), CommandError> {
+    let mut flags = flags.clone();
+    let config = config::load(path, &mut flags)?;
+    let mut settings = Settings::gather(&flags)?;
+    settings.replacements = Some(config.state.clone());
+    Ok((config, App { output: Output::new(settings.format, app::now()), settings }))
+}
+
+/// Keeps logins out of core dumps and away from other processes of the same user. Each connection needs two descriptors.
+fn prepare_process() -> anyhow::Result<()> {
+    setrlimit(Resource::RLIMIT_CORE, 0, 0).context("core dumps cannot be switched off")?;
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_dumpable(false).context("the memory of the gate cannot be closed to others")?;
+    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
+    if let Err(error) = raised {
+        tracing::warn!(%error, "the limit of open files cannot be raised");
+    }
+    Ok(())
+}
+
+/// What the caller on standard input shows. It needs no password, because it can read the configuration.
+fn proof(config: &Config, listener: &str, file: Option<&Path>) -> Result<Proof, CommandError> {
+    let has_password = |(it, _): &(gate::config::Listener, _)| {
+        it.name == listener && matches!(it.callers, Callers::Password { .. })
+    };
+    if config.listeners.iter().any(has_password) {
+        return Ok(Proof::Password);
+    }
+    let Some(file) = file else {
+        return Err(CommandError::usage("`--stdio` needs the caller's token", "name its file in `--proof`"));
+    };
+    // Kubernetes lets everyone in the pod read it.
+    let token = server::text::read(file)
+        .map_err(|error| CommandError::usage(format!("`{}` cannot be read: {error}", file.display()), ""))?;
+    Ok(Proof::Token(token.trim().into()))
+}
+
+fn explain(error: GateError) -> CommandError {
+    match error {
+        GateError::Config(problem) => CommandError::usage(problem, PAGE),
+        GateError::Cluster(error) => error.into(),
+        GateError::Refused(refusal) => {
+            let exit = match refusal.cause {
+                Cause::Unproven | Cause::Forbidden => Exit::Denied,
+                Cause::Unavailable => Exit::Unreachable,
+                Cause::Malformed | Cause::NeedsApproval | Cause::Limit | Cause::Ended => Exit::Refused,
+            };
+            CommandError::Said { exit, message: refusal.message, next: refusal.remedy }
+        }
+        GateError::Listen { ref source, .. } => {
+            CommandError::failed(format!("{error}: {source}"), "stop what listens there, or change `listen`")
+        }
+        GateError::State { ref source, .. } => CommandError::failed(
+            format!("{error}: {source}"),
+            "name a folder in `state` that this user may write",
+        ),
+        GateError::Broken(_) => CommandError::failed(error.to_string(), "read the log, and start it again"),
+    }
+}
+
+struct Signals {
+    terminate: tokio::signal::unix::Signal,
+    interrupt: tokio::signal::unix::Signal,
+    hangup: tokio::signal::unix::Signal,
+}
+
+impl Signals {
+    fn listen() -> anyhow::Result<Self> {
+        Ok(Self {
+            terminate: signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?,
+            interrupt: signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?,
+            hangup: signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?,
+        })
+    }
+
+    /// Runs until dropped.
+    async fn obey(mut self, gate: &Gate, stop: &CancellationToken) {
+        loop {
+            tokio::select! {
+                _ = self.terminate.recv() => {}
+                _ = self.interrupt.recv() => {}
+                _ = self.hangup.recv() => {
+                    gate.reload();
+                    tracing::info!("the token and the certificates were read again; other changes need a restart");
+                    continue;
+                }
+            }
+            systemd::stopping();
+            stop.cancel();
+        }
+    }
+}

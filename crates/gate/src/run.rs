@@ -1,0 +1,235 @@
+//! Runs a gate: binds its listeners, keeps in touch with the cluster, and stops in order.
+
+use std::{
+    fs::DirBuilder, io, net::SocketAddr, os::unix::fs::DirBuilderExt as _, path::PathBuf, sync::Arc,
+    time::Duration,
+};
+
+use tokio::{net::TcpListener, task::JoinSet, time::timeout};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+use crate::{
+    Cause, Refusal,
+    config::{Config, Protocol},
+    http, mcp, postgres,
+    record::Recorder,
+    session::{self, Entrance, Link, Proof, Shared},
+};
+
+/// After the signal to stop: for transactions to finish, for cut connections to close, and for each of ending the leases and
+/// committing the records.
+const FINISH_WITHIN: Duration = Duration::from_secs(10);
+const CLOSE_WITHIN: Duration = Duration::from_secs(3);
+const LEAVE_WITHIN: Duration = Duration::from_secs(10);
+
+/// A gate whose listeners are bound. Clones share it.
+#[derive(Clone)]
+pub struct Gate(Arc<Inner>);
+
+struct Inner {
+    shared: Arc<Shared>,
+    listeners: Vec<(Entrance, Protocol)>,
+    /// Taken by the run.
+    sockets: std::sync::Mutex<Vec<(usize, TcpListener)>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum GateError {
+    /// What a person must mend in the configuration or its files.
+    #[error("{0}")]
+    Config(String),
+    #[error("listener `{listener}` cannot listen on {address}")]
+    Listen { listener: String, address: SocketAddr, source: io::Error },
+    #[error("the state folder `{}` cannot be used", path.display())]
+    State { path: PathBuf, source: io::Error },
+    /// The cluster does not take this gate.
+    #[error(transparent)]
+    Cluster(#[from] client::Error),
+    /// The caller on standard input is refused or cut.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error("a part of the gate has stopped: {0}")]
+    Broken(String),
+}
+
+impl Gate {
+    /// Binds the listeners. `options` says how to reach the cluster, and is asked again when the
+    /// token or the certificate is refused, since it may have been replaced.
+    pub async fn bind(
+        config: Config,
+        options: impl Fn() -> Result<client::Options, String> + Send + Sync + 'static,
+    ) -> Result<Self, GateError> {
+        let (mut listeners, mut sockets) = (Vec::new(), Vec::new());
+        for (mut listener, protocol) in config.listeners {
+            let Some(address) = listener.listen else { continue };
+            let failed = |source| GateError::Listen { listener: listener.name.clone(), address, source };
+            let socket = TcpListener::bind(address).await.map_err(failed)?;
+            let address = socket.local_addr().map_err(failed)?;
+            tracing::info!("`{}` listens on {address} for {}", listener.name, protocol.name());
+            listener.listen = Some(address);
+            sockets.push((listeners.len(), socket));
+            listeners.push((listener, protocol));
+        }
+        if listeners.is_empty() {
+            return Err(GateError::Config("no listener has `listen`: add it, or use `--stdio`".to_owned()));
+        }
+        Self::new(Config { listeners, ..config }, Link::new(options)?, true, sockets)
+    }
+
+    /// A gate for one caller of one MCP listener on standard input. It comes and goes with that caller, beside others of the
+    /// same configuration, so it acknowledges nothing.
+    pub fn for_stdio(
+        mut config: Config,
+        listener: &str,
+        options: impl Fn() -> Result<client::Options, String> + Send + Sync + 'static,
+    ) -> Result<Self, GateError> {
+        config.listeners.retain(|(it, protocol)| it.name == listener && matches!(protocol, Protocol::Mcp(_)));
+        let Some((only, _)) = config.listeners.first_mut() else {
+            return Err(GateError::Config(format!("no listener with `mcp` is named `{listener}`")));
+        };
+        (only.listen, only.tls) = (None, None);
+        Self::new(config, Link::new(options)?, false, Vec::new())
+    }
+
+    /// Commits the calls so far within a second, for somebody who is watching.
+    pub fn commit_soon(&self) {
+        self.0.shared.recorder.seal_soon();
+    }
+
+    /// Where a listener listens.
+    #[must_use]
+    pub fn address(&self, listener: &str) -> Option<SocketAddr> {
+        let mut all = self.0.listeners.iter().map(|(entrance, _)| entrance.listener());
+        all.find(|it| it.name == listener)?.listen
+    }
+
+    /// Resolves once a running gate has heard the cluster and asked for its credentials.
+    pub async fn ready(&self) {
+        self.0.shared.ready().await;
+    }
+
+    /// Reads the listeners' certificates, and what it needs to reach the cluster, again.
+    pub fn reload(&self) {
+        self.0.listeners.iter().for_each(|(entrance, _)| entrance.reload_certificate());
+        self.0.shared.link.reconnect();
+    }
+
+    /// Serves until `stop`. Then it lets transactions finish, ends the leases and commits the records.
+    pub async fn run(&self, stop: CancellationToken) -> Result<(), GateError> {
+        let mut serving = JoinSet::new();
+        let sockets = std::mem::take(&mut *self.0.sockets.lock().expect("nothing panics under this lock"));
+        for (index, socket) in sockets {
+            let (entrance, protocol) = self.0.listeners[index].clone();
+            serving.spawn(async move {
+                match protocol {
+                    Protocol::Postgres(settings) => postgres::serve(entrance, *settings, socket).await,
+                    Protocol::Http(settings) => http::serve(entrance, *settings, socket).await,
+                    Protocol::Mcp(settings) => mcp::serve(entrance, *settings, socket).await,
+                }
+                Err(GateError::Broken("a listener".to_owned()))
+            });
+        }
+        self.supervise(serving, stop).await
+    }
+
+    /// Serves the caller on standard input until it leaves or is cut, or until `stop`.
+    pub async fn run_stdio(
+        &self,
+        proof: Proof,
+        task: &str,
+        stop: CancellationToken,
+    ) -> Result<(), GateError> {
+        let Some((entrance, Protocol::Mcp(settings))) = self.0.listeners.first().cloned() else {
+            return Err(GateError::Config("only a listener with `mcp` serves standard input".to_owned()));
+        };
+        let (mut serving, task) = (JoinSet::new(), task.to_owned());
+        serving.spawn(async move {
+            let here = std::net::Ipv4Addr::LOCALHOST.into();
+            let session = entrance.admit(proof, &task, here, Duration::ZERO).await?;
+            Ok(mcp::serve_stdio(entrance, *settings, session).await?)
+        });
+        self.supervise(serving, stop).await
+    }
+
+    fn new(
+        config: Config,
+        link: Link,
+        acknowledges: bool,
+        sockets: Vec<(usize, TcpListener)>,
+    ) -> Result<Self, GateError> {
+        let Config { instance, state, keep, listeners } = config;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&state);
+        let recorder = made
+            .and_then(|()| Recorder::open(&state, keep))
+            .map_err(|source| GateError::State { path: state, source })?;
+        let credentials = listeners.iter().filter_map(|(listener, _)| listener.credential());
+        let shared = Shared::new(link, recorder, acknowledges.then_some(instance), credentials);
+        let mut entrances = Vec::new();
+        for (listener, protocol) in listeners {
+            let alpn = if matches!(protocol, Protocol::Postgres(_)) { "postgresql" } else { "http/1.1" };
+            entrances.push((Entrance::new(&shared, listener, alpn).map_err(GateError::Config)?, protocol));
+        }
+        Ok(Self(Arc::new(Inner { shared, listeners: entrances, sockets: sockets.into() })))
+    }
+
+    /// A gate that has lost a part stops: it would go on without hearing of revocations, or without records.
+    async fn supervise(
+        &self,
+        mut serving: JoinSet<Result<(), GateError>>,
+        stop: CancellationToken,
+    ) -> Result<(), GateError> {
+        let (shared, seal) = (&self.0.shared, CancellationToken::new());
+        let mut background = JoinSet::new();
+        background.spawn(session::review(Arc::clone(shared)));
+        background.spawn(session::follow(Arc::clone(shared)));
+        let mut recording = AbortOnDropHandle::new(tokio::spawn({
+            let (shared, seal) = (Arc::clone(shared), seal.clone());
+            async move { shared.recorder.run(|| Some(shared.link.client()), seal).await }
+        }));
+        let broken = |error: tokio::task::JoinError| GateError::Broken(error.to_string());
+        let (mut is_ready, mut is_recording) = (false, true);
+        let outcome = loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => break Ok(()),
+                Some(ended) = background.join_next() => break Err(ended.unwrap_or_else(broken)),
+                Some(ended) = serving.join_next() => break ended.map_err(broken).and_then(|outcome| outcome),
+                _ = &mut recording => {
+                    is_recording = false;
+                    break Err(GateError::Broken("the records".to_owned()));
+                }
+                () = self.ready(), if !is_ready => {
+                    is_ready = true;
+                    tracing::info!("the gate is ready");
+                }
+            }
+        };
+        self.drain(serving, if outcome.is_ok() { FINISH_WITHIN } else { Duration::ZERO }).await;
+        seal.cancel();
+        let committed = async { !is_recording || timeout(LEAVE_WITHIN, recording).await.is_ok() };
+        let (ended, committed) = tokio::join!(timeout(LEAVE_WITHIN, shared.leases_ended()), committed);
+        if ended.is_err() {
+            tracing::warn!("some leases could not be ended, and end by themselves");
+        }
+        if !committed {
+            tracing::warn!("the last records are committed at the next start");
+        }
+        outcome
+    }
+
+    async fn drain(&self, mut serving: JoinSet<Result<(), GateError>>, patience: Duration) {
+        tracing::info!("stopping: no more callers are let in");
+        self.0.shared.stopping.cancel();
+        if timeout(patience, finished(&mut serving)).await.is_err() && !patience.is_zero() {
+            tracing::warn!("cutting the connections that have not finished within {patience:?}");
+        }
+        self.0.shared.cut_all(&Refusal::new(Cause::Ended, "the gate is stopping", "connect again"));
+        if timeout(CLOSE_WITHIN, finished(&mut serving)).await.is_err() {
+            serving.shutdown().await;
+        }
+    }
+}
+
+async fn finished(serving: &mut JoinSet<Result<(), GateError>>) {
+    while serving.join_next().await.is_some() {}
+}

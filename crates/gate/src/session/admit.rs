@@ -1,0 +1,256 @@
+//! Lets a caller in: into the session that it has already, by its fixed password, or by asking the cluster.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use api::v1;
+use client::Error;
+use secrecy::ExposeSecret as _;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    Proof, Session, Shared,
+    end::End,
+    lease, lock,
+    login::{Fields, Version},
+    registry::{Admitted, Key},
+};
+use crate::{
+    Caller, Cause, Refusal,
+    config::{Callers, Listener, LoginSource},
+};
+
+/// How long a caller waits for a gate that is starting, and for its turn to have the cluster asked.
+const WAIT: Duration = Duration::from_secs(10);
+const TASK_BYTES: usize = 128;
+/// The cluster takes a proof a little longer than it says, and is not to be asked for each request then.
+const PROOF_TTL_MIN: Duration = Duration::from_secs(1);
+
+pub(super) async fn admit(
+    gate: &Arc<Shared>,
+    listener: &Arc<Listener>,
+    proof: Proof,
+    task: &str,
+    from: IpAddr,
+    linger: Duration,
+) -> Result<Session, Refusal> {
+    let key = key(listener, &proof, task, from)?;
+    if gate.standing.borrow().is_none() {
+        // The check below says why, if it has not come.
+        gate.stopping.run_until_cancelled(timeout(WAIT, gate.reviewed())).await;
+    }
+    gate.check_standing(listener)?;
+    let mut answer = {
+        let mut sessions = gate.sessions();
+        if let Some(answer) = sessions.asking.get(&key) {
+            answer.clone()
+        } else if let Some(admitted) = sessions.join(&key, linger) {
+            return Ok(Session::counted(admitted, gate));
+        } else {
+            sessions.check_room()?;
+            let (sender, answer) = watch::channel(None);
+            sessions.asking.insert(key.clone(), answer.clone());
+            let entry = Entry { gate: Arc::clone(gate), listener: Arc::clone(listener), key, linger };
+            // It goes on when the caller hangs up: dropping the session then ends the lease.
+            gate.leases.spawn(async move {
+                let session = entry.open(proof).await;
+                drop(entry);
+                sender.send_replace(Some(session));
+            });
+            answer
+        }
+    };
+    let answer = answer.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone());
+    answer.unwrap_or_else(|| Err(stopping()))
+}
+
+fn key(listener: &Listener, proof: &Proof, task: &str, from: IpAddr) -> Result<Key, Refusal> {
+    let has_password = matches!(listener.callers, Callers::Password { .. });
+    if has_password != matches!(proof, Proof::Password) {
+        let wanted = if has_password { "its password" } else { "a token or a client certificate" };
+        let message = format!("listener `{}` does not take {proof:?}", listener.name);
+        return Err(Refusal::new(Cause::Unproven, message, format!("show {wanted}")));
+    }
+    proof.check_size()?;
+    let digest = proof.digest();
+    let task = match task {
+        _ if has_password => listener.name.clone(),
+        "" => format!("{}-{}", listener.name, hex::encode(&digest[..4])),
+        _ if task.len() > TASK_BYTES || task.contains(char::is_control) => {
+            let message = format!("the name of the task has a control character, or over {TASK_BYTES} bytes");
+            return Err(Refusal::new(Cause::Malformed, message, "write one such as `nightly-2031`"));
+        }
+        _ => task.to_owned(),
+    };
+    Ok(Key { listener: listener.name.clone(), proof: digest, task, from })
+}
+
+/// A caller on its way in. Others with its key wait for the same answer.
+struct Entry {
+    gate: Arc<Shared>,
+    listener: Arc<Listener>,
+    key: Key,
+    linger: Duration,
+}
+
+impl Entry {
+    async fn open(&self, proof: Proof) -> Result<Session, Refusal> {
+        let Self { gate, listener, key, linger } = self;
+        if gate.stopping.is_cancelled() {
+            return Err(stopping());
+        }
+        let (consumer, credential) = self.standing()?;
+        let mut answer = match &listener.callers {
+            Callers::Password { .. } => self.by_password(&credential.identity)?,
+            Callers::Proven { identities } => self.ask(&proof, identities).await?,
+        };
+        let (identity, expires_ms) = (answer.identity.take(), answer.expires_ms);
+        let proof_ttl = Some(answer.proof_expires_ms).filter(|expires| *expires > 0);
+        let proof_ttl =
+            proof_ttl.map(|at| Duration::from_millis(at.saturating_sub(gate.now_ms())).max(PROOF_TTL_MIN));
+        let admitted = Arc::new(self.admitted(answer, consumer, credential));
+        gate.sessions().insert(key.clone(), &admitted, *linger, proof_ttl);
+        let session = Session::counted(Arc::clone(&admitted), gate);
+        gate.update_rules(None, identity.into_iter().collect());
+        if admitted.lease.is_some() {
+            gate.leases.spawn(lease::keep(Arc::clone(gate), Arc::clone(&admitted), expires_ms));
+        }
+        if gate.stopping.is_cancelled() {
+            gate.cut(session.id(), stopping());
+        }
+        let Caller { identity, task, lease, address, .. } = &*admitted.caller;
+        tracing::debug!(listener = listener.name, identity, task, lease, %address, "a caller is let in");
+        session.is_open().map(|()| session)
+    }
+
+    /// The gate's consumer, and what is known of the listener's credential.
+    fn standing(&self) -> Result<(String, v1::GateCredential), Refusal> {
+        let standing = self.gate.standing.borrow();
+        let standing = standing.as_ref().ok_or_else(stopping)?;
+        let credential = match self.listener.credential() {
+            Some(name) => {
+                let found = standing.credentials.iter().find(|it| it.name == name);
+                found.cloned().ok_or_else(|| super::credential::not_covered(name))?
+            }
+            None => v1::GateCredential { target: self.listener.name.clone(), ..Default::default() },
+        };
+        Ok((standing.gate.clone(), credential))
+    }
+
+    /// Asks nobody, so that it works without the cluster.
+    fn by_password(&self, identity: &str) -> Result<v1::AdmitResponse, Refusal> {
+        if self.gate.rules().identities().get(identity).is_none_or(|it| it.locked) {
+            let remedy = format!("see `revolve identity get {identity}`");
+            return Err(Refusal::new(Cause::Forbidden, format!("identity `{identity}` is locked"), remedy));
+        }
+        let session = v1::GateSession { identity: identity.to_owned(), ..Default::default() };
+        Ok(v1::AdmitResponse { session: Some(session), proof: "password".to_owned(), ..Default::default() })
+    }
+
+    async fn ask(&self, proof: &Proof, identities: &[String]) -> Result<v1::AdmitResponse, Refusal> {
+        let Self { gate, listener, key, .. } = self;
+        let wait = lock(&gate.throttle).turn(key, Instant::now())?;
+        if !wait.is_zero() {
+            sleep(wait).await;
+        }
+        let busy = || Refusal::new(Cause::Unavailable, "the gate is busy letting others in", "try again");
+        let _turn =
+            timeout(WAIT, gate.admissions.acquire()).await.map_err(|_| busy())?.map_err(|_| busy())?;
+        let mut request = v1::AdmitRequest {
+            identities: identities.to_vec(),
+            task: key.task.clone(),
+            address: key.from.to_string(),
+            listener: listener.name.clone(),
+            ..Default::default()
+        };
+        match proof {
+            Proof::Password => {}
+            Proof::Token(token) => token.expose_secret().clone_into(&mut request.token),
+            Proof::Certificate(chain) => request.certificates = chain.iter().map(|it| it.to_vec()).collect(),
+        }
+        if let LoginSource::Lease { target, role } = &listener.login {
+            (request.target, request.role) = (target.clone(), role.clone());
+        }
+        match gate.link.client().admit(request).await {
+            Ok(answer) => {
+                lock(&gate.throttle).note_accepted(key, Instant::now());
+                Ok(answer)
+            }
+            Err(error) => {
+                let refusal = self.refusal(&error);
+                if refusal.cause != Cause::Unavailable {
+                    lock(&gate.throttle).note_refused(key, &refusal, Instant::now());
+                }
+                Err(refusal)
+            }
+        }
+    }
+
+    /// The addresses and troubles of the cluster are for the log, not for the caller.
+    fn refusal(&self, error: &Error) -> Refusal {
+        let is_unproven = error.refused().is_some_and(|refused| refused.code == "invalid_proof");
+        let is_of_the_gate =
+            error.is_transient() || (matches!(error, Error::Unauthenticated(_)) && !is_unproven);
+        if let Some(refused) = error.refused().filter(|_| !is_of_the_gate) {
+            let cause = if is_unproven { Cause::Unproven } else { Cause::Forbidden };
+            return Refusal::new(cause, &refused.message, &refused.remedy);
+        }
+        if self.gate.logged.is_news(None, "admit") {
+            tracing::warn!(listener = self.listener.name, %error, "the cluster cannot let a caller in");
+        }
+        Refusal::new(
+            Cause::Unavailable,
+            "the gate's cluster cannot check callers just now",
+            "try again later",
+        )
+    }
+
+    fn admitted(
+        &self,
+        answer: v1::AdmitResponse,
+        consumer: String,
+        credential: v1::GateCredential,
+    ) -> Admitted {
+        let Self { gate, listener, key, .. } = self;
+        let wire = v1::GateSession { id: gate.next_session(), ..answer.session.unwrap_or_default() };
+        let usage = lock(&gate.tasks).of(&wire.identity, &key.task, Instant::now());
+        usage.raise_to(answer.used_rows, answer.used_bytes);
+        let (target, provider, role, lease) = match &listener.login {
+            LoginSource::Lease { target, role } => {
+                let v1::AdmitResponse { username, password, connection, .. } = answer;
+                let fields = Fields { username, password: password.into(), connection, secrets: [].into() };
+                (target.clone(), answer.provider, role.clone(), Some(Version::new(0, fields, Arc::default())))
+            }
+            LoginSource::Credential(_) | LoginSource::None => {
+                (credential.target, credential.provider, String::new(), None)
+            }
+        };
+        let caller = Arc::new(Caller {
+            identity: wire.identity.clone(),
+            task: key.task.clone(),
+            step: answer.step,
+            on_behalf_of: answer.on_behalf_of,
+            proof: answer.proof,
+            address: key.from,
+            gate: consumer,
+            listener: listener.name.clone(),
+            target,
+            provider,
+            role,
+            lease: wire.lease.clone(),
+        });
+        Admitted { wire, caller, listener: Arc::clone(listener), lease, usage, end: End::default() }
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.gate.sessions().asking.remove(&self.key);
+    }
+}
+
+fn stopping() -> Refusal {
+    Refusal::new(Cause::Unavailable, "the gate is stopping", "connect again")
+}

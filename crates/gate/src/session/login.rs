@@ -1,0 +1,169 @@
+//! A login for the upstream, and who holds it.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use secrecy::{ExposeSecret as _, SecretString};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::{end::End, lock};
+use crate::{Caller, Cause, Refusal};
+
+/// While a clone of it lives, the rotation that replaces it is not acknowledged. Hold it for as long as the upstream uses it.
+#[derive(Clone)]
+pub struct Login(Arc<Hold>);
+
+struct Hold {
+    id: u64,
+    version: Arc<Version>,
+}
+
+/// One version of a credential, or the login of a lease.
+pub(super) struct Version {
+    /// 0 for a lease.
+    pub number: u32,
+    fields: Fields,
+    pub superseded: CancellationToken,
+    pub end: End,
+    holders: Mutex<BTreeMap<u64, Arc<Caller>>>,
+    next_holder: AtomicU64,
+    /// Woken when the last holder lets go of it after its time.
+    released: Arc<Notify>,
+}
+
+pub(super) struct Fields {
+    pub username: String,
+    pub password: SecretString,
+    /// Host, port and the like.
+    pub connection: BTreeMap<String, String>,
+    pub secrets: BTreeMap<String, SecretString>,
+}
+
+impl Login {
+    #[must_use]
+    pub fn username(&self) -> &str {
+        &self.0.version.fields.username
+    }
+
+    #[must_use]
+    pub fn password(&self) -> &SecretString {
+        &self.0.version.fields.password
+    }
+
+    /// Also `host`, `port`, `dbname`, `engine`, and further secrets.
+    #[must_use]
+    pub fn field(&self, name: &str) -> Option<&str> {
+        self.0.version.fields.all().find(|(known, _)| *known == name).map(|(_, text)| text)
+    }
+
+    /// The password and the further secrets, which must not reach a caller.
+    pub fn secrets(&self) -> impl Iterator<Item = &SecretString> {
+        let Fields { password, secrets, .. } = &self.0.version.fields;
+        std::iter::once(password).chain(secrets.values()).filter(|it| !it.expose_secret().is_empty())
+    }
+
+    /// Whether both are the same version, or the same lease.
+    #[must_use]
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        self.is_of(&other.0.version)
+    }
+
+    /// Whether a newer one is ready: move when idle.
+    #[must_use]
+    pub fn is_superseded(&self) -> bool {
+        self.0.version.superseded.is_cancelled()
+    }
+
+    pub async fn superseded(&self) {
+        self.0.version.superseded.cancelled().await;
+    }
+
+    /// Resolves when it is revoked, held or retired: cut what uses it.
+    pub async fn ended(&self) -> Refusal {
+        self.0.version.end.reached().await
+    }
+
+    /// Replaces `{{field}}`, `{{field|url}}`, `{{field|json}}`, and `{{basic}}` for base64 of `username:password`.
+    pub fn fill(&self, template: &str) -> Result<SecretString, Refusal> {
+        let field = |name: &str| match self.field(name) {
+            Some(text) => Ok(text.to_owned()),
+            None if name == "basic" => {
+                Ok(STANDARD.encode(format!("{}:{}", self.username(), self.password().expose_secret())))
+            }
+            None => {
+                let known: Vec<&str> = self.0.version.fields.all().map(|(name, _)| name).collect();
+                Err(format!("the login has no field `{name}`; it has {}", known.join(", ")))
+            }
+        };
+        let wrong = |why| Refusal::new(Cause::Unavailable, why, "mend the configuration of the gate");
+        api::placeholder::fill(template, field).map(SecretString::from).map_err(wrong)
+    }
+
+    pub(super) fn is_of(&self, version: &Arc<Version>) -> bool {
+        Arc::ptr_eq(&self.0.version, version)
+    }
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a login of `{}`", self.username())
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let version = &self.version;
+        let mut holders = lock(&version.holders);
+        holders.remove(&self.id);
+        if holders.is_empty() && (version.end.why().is_some() || version.superseded.is_cancelled()) {
+            version.released.notify_one();
+        }
+    }
+}
+
+impl Version {
+    pub fn new(number: u32, fields: Fields, released: Arc<Notify>) -> Arc<Self> {
+        Arc::new(Self {
+            number,
+            fields,
+            superseded: CancellationToken::new(),
+            end: End::default(),
+            holders: Mutex::default(),
+            next_holder: AtomicU64::new(0),
+            released,
+        })
+    }
+
+    pub fn lend(self: &Arc<Self>, caller: &Arc<Caller>) -> Login {
+        let id = self.next_holder.fetch_add(1, Ordering::Relaxed);
+        lock(&self.holders).insert(id, Arc::clone(caller));
+        Login(Arc::new(Hold { id, version: Arc::clone(self) }))
+    }
+
+    /// How many hold it, and the one who has held it longest.
+    pub fn holders(&self) -> Option<(usize, Arc<Caller>)> {
+        let holders = lock(&self.holders);
+        holders.values().next().map(|first| (holders.len(), Arc::clone(first)))
+    }
+
+    pub fn is(&self, number: u32, fields: &Fields) -> bool {
+        self.number == number && self.fields.all().eq(fields.all())
+    }
+}
+
+impl Fields {
+    fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+        let password = Some(("password", self.password.expose_secret())).filter(|(_, text)| !text.is_empty());
+        let connection = self.connection.iter().map(|(name, text)| (name.as_str(), text.as_str()));
+        let secrets = self.secrets.iter().map(|(name, text)| (name.as_str(), text.expose_secret()));
+        std::iter::once(("username", self.username.as_str())).chain(password).chain(connection).chain(secrets)
+    }
+}

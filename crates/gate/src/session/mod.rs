@@ -1,0 +1,189 @@
+//! Lets callers in, lends them logins, and cuts them when the cluster says so. It knows no protocol.
+
+mod admit;
+mod credential;
+mod end;
+mod entrance;
+mod feed;
+mod lease;
+mod link;
+mod login;
+mod proof;
+mod registry;
+mod review;
+mod shared;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+mod throttle;
+mod tls;
+mod usage;
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::{sync::watch, time::Instant};
+
+pub(crate) use self::tls::Certificate;
+pub use self::tls::upstream_tls;
+pub use crate::config::Limits;
+pub use entrance::Entrance;
+pub(crate) use feed::follow;
+pub(crate) use link::Link;
+pub use login::Login;
+pub use proof::Proof;
+pub(crate) use review::review;
+pub(crate) use shared::Shared;
+
+use self::registry::Admitted;
+use crate::{Caller, Cause, Refusal, Request, judge::Rules, record};
+
+/// How long a caller waits for a login. Under `single-user` there is none between the change at the target and its publication.
+const LOGIN_WITHIN: Duration = Duration::from_secs(15);
+
+/// A caller that was let in. Its lease ends some time after the last handle is dropped.
+#[derive(Clone)]
+pub struct Session(Arc<Handle>);
+
+struct Handle {
+    admitted: Arc<Admitted>,
+    gate: Arc<Shared>,
+}
+
+impl Session {
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.0.admitted.wire.id
+    }
+
+    #[must_use]
+    pub fn caller(&self) -> &Arc<Caller> {
+        &self.0.admitted.caller
+    }
+
+    /// The current one, which it waits for if there is none just now. None for a listener without a login.
+    pub async fn login(&self) -> Result<Option<Login>, Refusal> {
+        self.is_open()?;
+        let admitted = &self.0.admitted;
+        match (&admitted.lease, admitted.listener.credential()) {
+            (Some(lease), _) => Ok(Some(lease.lend(self.caller()))),
+            (None, Some(credential)) => self.login_of(credential, None).await.map(Some),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Waits for a newer login than one that the upstream has refused.
+    pub async fn login_after(&self, refused: &Login) -> Result<Login, Refusal> {
+        self.is_open()?;
+        match self.0.admitted.listener.credential() {
+            Some(credential) => self.login_of(credential, Some(refused)).await,
+            None => Err(Refusal::new(
+                Cause::Unavailable,
+                format!("the upstream refuses the login of {}", self.caller().lease),
+                "see whether the listener's upstream is the target of the lease",
+            )),
+        }
+    }
+
+    /// Resolves when the session is cut.
+    pub async fn ended(&self) -> Refusal {
+        self.0.admitted.end.reached().await
+    }
+
+    /// Counts a request and has the policies judge it.
+    pub fn check(&self, request: &Request<'_>) -> Result<(), Refusal> {
+        self.count_request()?;
+        self.judge(request)
+    }
+
+    /// Refuses if the session is cut, records cannot be written, or the task asks too often.
+    pub fn count_request(&self) -> Result<(), Refusal> {
+        self.is_open()?;
+        self.0.gate.recorder.ready()?;
+        self.0.admitted.usage.count_request(&self.0.admitted.listener, Instant::now())
+    }
+
+    /// The policies alone: for what is under way when the rules change.
+    pub fn judge(&self, request: &Request<'_>) -> Result<(), Refusal> {
+        self.0.gate.rules().judge(self.id(), self.caller(), request, false, self.now_ms())
+    }
+
+    /// Changes only when policies or identities have.
+    #[must_use]
+    pub fn rules(&self) -> watch::Receiver<Arc<Rules>> {
+        self.0.gate.watch_rules()
+    }
+
+    /// By the cluster's clock.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.0.gate.now_ms()
+    }
+
+    /// Counts rows and bytes before they are sent on. Refuses, and does not count, what would pass the task's limit.
+    pub fn spend(&self, rows: u64, bytes: u64) -> Result<(), Refusal> {
+        self.0.admitted.usage.spend(&self.0.admitted.listener, rows, bytes)
+    }
+
+    #[must_use]
+    pub fn left(&self) -> Limits {
+        self.0.admitted.usage.left(self.0.admitted.listener.limits, Instant::now())
+    }
+
+    pub fn record(&self, call: record::Call) {
+        self.0.gate.recorder.record(self.caller(), call);
+    }
+
+    /// A client with the gate's own token.
+    pub fn client(&self) -> Result<client::Client, Refusal> {
+        self.is_open()?;
+        Ok(self.0.gate.link.client())
+    }
+
+    /// The session does not linger after its last handle.
+    pub fn close(&self) {
+        self.0.gate.sessions().close(self.id());
+    }
+
+    /// The registry has counted this handle.
+    fn counted(admitted: Arc<Admitted>, gate: &Arc<Shared>) -> Self {
+        Self(Arc::new(Handle { admitted, gate: Arc::clone(gate) }))
+    }
+
+    fn is_open(&self) -> Result<(), Refusal> {
+        self.0.admitted.end.why().map_or(Ok(()), |why| Err(why.clone()))
+    }
+
+    async fn login_of(&self, credential: &str, refused: Option<&Login>) -> Result<Login, Refusal> {
+        let credential = self.0.gate.credential(credential);
+        tokio::select! {
+            biased;
+            login = credential.lend(self.caller(), refused, LOGIN_WITHIN) => login,
+            why = self.ended() => Err(why),
+        }
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "session {} of `{}`", self.id(), self.caller().identity)
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        let is_over = self.gate.sessions().release(self.admitted.wire.id);
+        if is_over {
+            self.gate.finish(&self.admitted, registry::left());
+        }
+    }
+}
+
+/// What is kept under these locks stays consistent when a holder panics.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

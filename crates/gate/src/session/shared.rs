@@ -1,0 +1,241 @@
+//! What all listeners of a gate share: the cluster's last word, the credentials and the sessions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use api::{document::Span, v1};
+use arc_swap::ArcSwap;
+use tokio::{
+    sync::{Notify, Semaphore, watch},
+    time::Instant,
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{
+    Link,
+    credential::Credential,
+    lock,
+    registry::{self, Admitted, Registry},
+    throttle::Throttle,
+    usage::Tasks,
+};
+use crate::{
+    Cause, Refusal,
+    config::Listener,
+    judge::{Policies, Rules},
+    record::Recorder,
+};
+
+/// How many calls that let callers in, and how many about leases, may be under way.
+const CALLS: usize = 32;
+/// The feed says less often than a review that it is complete.
+const FEED_SLACK: Duration = Duration::from_secs(10);
+
+pub(crate) struct Shared {
+    pub link: Link,
+    pub recorder: Recorder,
+    pub stopping: CancellationToken,
+    /// None for a gate that acknowledges nothing.
+    pub(super) instance: Option<String>,
+    pub(super) credentials: BTreeMap<String, Credential>,
+    /// Woken when an event may have become enforced.
+    pub(super) progress: Arc<Notify>,
+    /// None before the first review.
+    pub(super) standing: watch::Sender<Option<Standing>>,
+    pub(super) feed_heard_at: Mutex<Instant>,
+    pub(super) tasks: Mutex<Tasks>,
+    pub(super) throttle: Mutex<Throttle>,
+    /// Keeps refused callers from filling the log.
+    pub(super) logged: tls::Throttle,
+    pub(super) admissions: Semaphore,
+    pub(super) lease_calls: Semaphore,
+    /// What asks for a lease, keeps one or ends one.
+    pub(super) leases: TaskTracker,
+    sessions: Mutex<Registry>,
+    next_session: AtomicU64,
+    rules: watch::Sender<Arc<Rules>>,
+    /// The same, for the path of every request.
+    rules_now: ArcSwap<Rules>,
+    started: Instant,
+    /// What the cluster's clock said then.
+    started_ms: AtomicU64,
+}
+
+/// What the last review has said.
+pub(super) struct Standing {
+    pub asked_at: Instant,
+    pub gate: String,
+    pub credentials: Vec<v1::GateCredential>,
+    /// Why the cluster does not take the gate any more.
+    pub dismissed: Option<Refusal>,
+}
+
+impl Shared {
+    pub fn new<'a>(
+        link: Link,
+        recorder: Recorder,
+        instance: Option<String>,
+        credentials: impl Iterator<Item = &'a str>,
+    ) -> Arc<Self> {
+        let progress = Arc::new(Notify::new());
+        // No session exists before the first review has replaced these.
+        let rules = Arc::new(Rules::new(Arc::new(Policies::read(&BTreeMap::new())), BTreeMap::new()));
+        Arc::new(Self {
+            link,
+            recorder,
+            stopping: CancellationToken::new(),
+            instance,
+            credentials: credentials
+                .map(|name| (name.to_owned(), Credential::new(name, &progress)))
+                .collect(),
+            progress,
+            standing: watch::Sender::new(None),
+            feed_heard_at: Mutex::new(Instant::now()),
+            tasks: Mutex::default(),
+            throttle: Mutex::default(),
+            logged: tls::Throttle::default(),
+            admissions: Semaphore::new(CALLS),
+            lease_calls: Semaphore::new(CALLS),
+            leases: TaskTracker::new(),
+            sessions: Mutex::default(),
+            next_session: AtomicU64::new(1),
+            rules_now: ArcSwap::new(Arc::clone(&rules)),
+            rules: watch::Sender::new(rules),
+            started: Instant::now(),
+            started_ms: AtomicU64::new(0),
+        })
+    }
+
+    pub async fn ready(&self) {
+        self.reviewed().await;
+        for credential in self.credentials.values() {
+            credential.asked().await;
+        }
+    }
+
+    pub fn cut_all(&self, why: &Refusal) {
+        self.cut_where(|_| Some(why.clone()));
+    }
+
+    pub async fn leases_ended(&self) {
+        self.leases.close();
+        self.leases.wait().await;
+    }
+
+    pub(super) async fn reviewed(&self) {
+        drop(self.standing.subscribe().wait_for(Option::is_some).await);
+    }
+
+    pub(super) fn sessions(&self) -> MutexGuard<'_, Registry> {
+        lock(&self.sessions)
+    }
+
+    pub(super) fn next_session(&self) -> u64 {
+        self.next_session.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn credential(&self, name: &str) -> &Credential {
+        self.credentials.get(name).expect("the gate was made with the credentials of its listeners")
+    }
+
+    pub(super) fn rules(&self) -> arc_swap::Guard<Arc<Rules>> {
+        self.rules_now.load()
+    }
+
+    pub(super) fn watch_rules(&self) -> watch::Receiver<Arc<Rules>> {
+        self.rules.subscribe()
+    }
+
+    /// Publishes new rules if there is news. Identities that nothing uses any more are dropped then.
+    pub(super) fn update_rules(&self, policies: Option<Arc<Policies>>, identities: Vec<v1::GateIdentity>) {
+        self.rules.send_if_modified(|rules| {
+            if policies.is_none() && identities.iter().all(|it| rules.identities().get(&it.name) == Some(it))
+            {
+                return false;
+            }
+            let mut used: BTreeSet<String> =
+                self.sessions().all().iter().map(|it| it.wire.identity.clone()).collect();
+            let standing = self.standing.borrow();
+            used.extend(standing.iter().flat_map(|it| &it.credentials).map(|it| it.identity.clone()));
+            let mut all = rules.identities().clone();
+            all.retain(|name, _| used.contains(name));
+            all.extend(identities.into_iter().map(|it| (it.name.clone(), it)));
+            *rules = Arc::new(Rules::new(policies.unwrap_or_else(|| Arc::clone(rules.policies())), all));
+            self.rules_now.store(Arc::clone(rules));
+            true
+        });
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.started_ms.load(Ordering::Relaxed).saturating_add(self.running_ms())
+    }
+
+    pub(super) fn set_now_ms(&self, now_ms: u64) {
+        self.started_ms.store(now_ms.saturating_sub(self.running_ms()), Ordering::Relaxed);
+    }
+
+    /// Whether what the gate has heard of the cluster is recent enough for a listener.
+    pub(super) fn check_standing(&self, listener: &Listener) -> Result<(), Refusal> {
+        let away =
+            |message| Err(Refusal::new(Cause::Unavailable, message, "try again when the cluster is back"));
+        let mut age = match &*self.standing.borrow() {
+            None => return away("the gate has not reached its cluster yet".to_owned()),
+            Some(Standing { dismissed: Some(why), .. }) => return Err(why.clone()),
+            Some(standing) => standing.asked_at.elapsed(),
+        };
+        if listener.credential().is_some() {
+            age = age.max(lock(&self.feed_heard_at).elapsed().saturating_sub(FEED_SLACK));
+        }
+        match listener.max_stale {
+            Some(most) if age > most => away(format!(
+                "the gate has not heard its cluster for {} (`maxStale` of listener `{}`)",
+                Span(u64::try_from(most.as_millis()).unwrap_or(u64::MAX)),
+                listener.name
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Ends the sessions that have lingered for their time, or may not go on without the cluster.
+    pub(super) fn sweep(&self) {
+        let idle = self.sessions().remove_idle();
+        idle.iter().for_each(|admitted| self.finish(admitted, registry::left()));
+        self.cut_where(|admitted| self.check_standing(&admitted.listener).err());
+        lock(&self.throttle).sweep(Instant::now());
+    }
+
+    pub(super) fn cut_where(&self, why: impl Fn(&Admitted) -> Option<Refusal>) {
+        let all = self.sessions().all();
+        for admitted in all {
+            if let Some(why) = why(&admitted) {
+                self.cut(admitted.wire.id, why);
+            }
+        }
+    }
+
+    pub(super) fn cut(&self, id: u64, why: Refusal) {
+        let Some(admitted) = self.sessions().remove(id) else { return };
+        let crate::Caller { listener, identity, task, .. } = &*admitted.caller;
+        tracing::info!(listener, identity, task, "a session is cut: {why}");
+        self.finish(&admitted, why);
+    }
+
+    /// For a session that has left the registry. What keeps its lease then ends it.
+    pub(super) fn finish(&self, admitted: &Admitted, why: Refusal) {
+        admitted.end.set(why.clone());
+        if let Some(lease) = &admitted.lease {
+            lease.end.set(why);
+        }
+        self.recorder.session_ended(&admitted.caller);
+    }
+
+    fn running_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+}

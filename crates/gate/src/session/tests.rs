@@ -1,0 +1,237 @@
+use std::time::Duration;
+
+use api::v1::{
+    self,
+    EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated, HoldLifted},
+};
+use futures::FutureExt as _;
+use secrecy::ExposeSecret as _;
+
+use super::{
+    Login, Proof, Session,
+    feed::Owed,
+    review::Reviewer,
+    testing::{CREDENTIAL, IDENTITY, Scene, event, listener, review, secret},
+};
+use crate::{Cause, Request, config::Listener};
+
+const GET: Request<'static> = Request::Http { method: "GET", path: "/" };
+
+async fn login(session: &Session) -> Login {
+    session.login().await.unwrap().unwrap()
+}
+
+/// Acknowledges all that can be.
+fn acknowledged(owed: &mut Owed, scene: &Scene) -> Vec<(u64, u64)> {
+    let next = || owed.enforced(&scene.gate).inspect(|revisions| owed.settle(revisions));
+    std::iter::from_fn(next).map(|revisions| revisions.into_inner()).collect()
+}
+
+#[tokio::test]
+async fn a_rotation_is_acknowledged_once_the_last_old_login_is_dropped_and_holds_up_no_other_event() {
+    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+    let session = scene.admit().await.unwrap();
+    let old = login(&session).await;
+    let other = |revision| v1::Event { credential: "other".into(), ..event(revision, CredentialRevoked, 1) };
+    for event in [other(2), event(5, CredentialRotated, 2), other(6), other(9)] {
+        owed.observe(&scene.gate, &event);
+    }
+    assert_eq!(acknowledged(&mut owed, &scene), [(1, 2), (6, 9)]);
+    assert!(!old.is_superseded(), "the newer one is not ready");
+
+    scene.fetch(2).await;
+    let (new, clone) = (login(&session).await, old.clone());
+    assert_eq!((old.is_superseded(), new.username()), (true, "app_2"));
+    assert!(old.ended().now_or_never().is_none());
+    drop(old);
+    assert_eq!(acknowledged(&mut owed, &scene), []);
+    drop(clone);
+    assert_eq!(acknowledged(&mut owed, &scene), [(3, 5)]);
+}
+
+#[tokio::test]
+async fn events_that_come_during_an_acknowledgement_are_not_taken_for_acknowledged() {
+    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+    owed.observe(&scene.gate, &event(1, CredentialRevoked, 7));
+    let sent = owed.enforced(&scene.gate).unwrap();
+    owed.observe(&scene.gate, &v1::Event { revision: 2, ..Default::default() });
+    owed.settle(&sent);
+    assert_eq!(acknowledged(&mut owed, &scene), [(2, 2)]);
+}
+
+#[tokio::test]
+async fn a_hold_ends_logins_at_once_and_an_answer_from_before_it_does_not_bring_them_back() {
+    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+    let (session, credential) = (scene.admit().await.unwrap(), scene.gate.credential(CREDENTIAL));
+    let held = login(&session).await;
+    credential.doubt();
+    let mark = credential.unsettled().await;
+    let hold = v1::Event {
+        revocation: "rev-3".into(),
+        reason_code: "hold".into(),
+        ..event(1, CredentialRevoked, 1)
+    };
+    owed.observe(&scene.gate, &hold);
+    assert_eq!(held.ended().now_or_never().unwrap().message, "version 1 of `orders-db` is on hold (rev-3)");
+    credential.take(mark, secret(1));
+    let refusal = credential.lend(session.caller(), None, Duration::ZERO).await.unwrap_err();
+    assert!(refusal.message.contains("on hold"), "{refusal}");
+    assert_eq!(acknowledged(&mut owed, &scene), []);
+    drop(held);
+    assert_eq!(acknowledged(&mut owed, &scene), [(1, 1)]);
+
+    owed.observe(&scene.gate, &event(2, HoldLifted, 1));
+    assert_eq!(acknowledged(&mut owed, &scene), []);
+    scene.fetch(1).await;
+    assert!(login(&session).await.ended().now_or_never().is_none());
+    assert_eq!(acknowledged(&mut owed, &scene), [(2, 2)]);
+}
+
+#[tokio::test]
+async fn a_rotation_that_is_rolled_back_leaves_the_old_version_in_use() {
+    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+    let session = scene.admit().await.unwrap();
+    let first = login(&session).await;
+    owed.observe(&scene.gate, &event(1, CredentialRotated, 2));
+    scene.fetch(2).await;
+    let second = login(&session).await;
+    owed.observe(&scene.gate, &event(2, CredentialRevoked, 2));
+    owed.observe(&scene.gate, &event(3, CredentialRestored, 1));
+    scene.fetch(1).await;
+    assert!(second.ended().now_or_never().is_some() && first.ended().now_or_never().is_none());
+    assert_eq!(login(&session).await.username(), "app_1");
+    drop((first, second));
+    assert_eq!(acknowledged(&mut owed, &scene), [(1, 3)]);
+}
+
+#[tokio::test]
+async fn a_snapshot_ends_what_it_does_not_list_and_is_acknowledged_once_all_have_moved() {
+    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+    let session = scene.admit().await.unwrap();
+    let first = login(&session).await;
+    owed.observe(&scene.gate, &event(1, CredentialRotated, 2));
+    scene.fetch(2).await;
+    let second = login(&session).await;
+    let row = |version, state: &str| v1::VersionStanding {
+        credential: CREDENTIAL.into(),
+        version,
+        state: state.into(),
+    };
+    owed.observe_snapshot(
+        &scene.gate,
+        &v1::Snapshot { revision: 90, versions: vec![row(2, "tainted"), row(3, "active")] },
+    );
+    assert!(first.ended().now_or_never().is_some() && second.ended().now_or_never().is_none());
+    drop(first);
+    scene.fetch(3).await;
+    assert_eq!(acknowledged(&mut owed, &scene), [(1, 1)]);
+    drop(second);
+    assert_eq!(acknowledged(&mut owed, &scene), [(2, 90)]);
+}
+
+#[tokio::test]
+async fn a_refused_login_is_followed_by_the_next_version_once_that_is_published() {
+    let scene = Scene::ready(listener()).await;
+    let session = scene.admit().await.unwrap();
+    let refused = login(&session).await;
+    let mut next = Box::pin(session.login_after(&refused));
+    assert!((&mut next).now_or_never().is_none());
+    Owed::default().observe(&scene.gate, &event(1, CredentialRotated, 2));
+    scene.fetch(2).await;
+    assert_eq!(next.await.unwrap().username(), "app_2");
+}
+
+#[tokio::test]
+async fn a_login_fills_templates_and_shows_no_secret() {
+    let scene = Scene::ready(listener()).await;
+    let login = login(&scene.admit().await.unwrap()).await;
+    let filled = login.fill("{{username}} {{password|url}} {{ password | json }} {{basic}}").unwrap();
+    assert_eq!(filled.expose_secret(), r#"app_1 p%40ss%20%221%22 "p@ss \"1\"" YXBwXzE6cEBzcyAiMSI="#);
+    let wrong = login.fill("{{password}}{{pasword}}").unwrap_err();
+    assert!(wrong.message.ends_with("no field `pasword`; it has username, password"), "{wrong}");
+    assert!(!format!("{login:?}").contains("p@ss"));
+}
+
+#[tokio::test]
+async fn nobody_is_let_in_before_the_first_review() {
+    let scene = Scene::new(listener());
+    let mut admission = Box::pin(scene.admit());
+    assert!((&mut admission).now_or_never().is_none());
+    assert!(scene.gate.check_standing(&listener()).is_err());
+    scene.hear(review()).await;
+    let caller = admission.await.unwrap().caller().clone();
+    assert_eq!((&*caller.identity, &*caller.task, &*caller.proof), (IDENTITY, "orders", "password"));
+    let token = scene.entrance.admit(Proof::Token("old".into()), "", caller.address, Duration::ZERO).await;
+    assert_eq!(token.unwrap_err().cause, Cause::Unproven);
+}
+
+#[tokio::test]
+async fn callers_share_a_session_which_lingers_unless_it_is_closed() {
+    let scene = Scene::ready(listener()).await;
+    let lingering =
+        || scene.entrance.admit(Proof::Password, "", [127, 0, 0, 1].into(), Duration::from_secs(600));
+    let (one, other) = tokio::join!(lingering(), lingering());
+    let id = one.unwrap().id();
+    assert_eq!(other.unwrap().id(), id);
+    scene.gate.sweep();
+    let again = lingering().await.unwrap();
+    assert_eq!(again.id(), id);
+    again.close();
+    drop(again);
+    assert_ne!(lingering().await.unwrap().id(), id);
+}
+
+#[tokio::test]
+async fn a_review_changes_the_rules_only_with_news_and_an_overtaken_one_changes_nothing() {
+    let scene = Scene::new(listener());
+    let mut reviewer = Reviewer::new(&scene.gate);
+    reviewer.take(&reviewer.question(0).0, review()).await;
+    let session = scene.admit().await.unwrap();
+    let rules = session.rules();
+    reviewer.take(&reviewer.question(0).0, review()).await;
+    assert!(!rules.has_changed().unwrap());
+    session.judge(&GET).unwrap();
+
+    let (slow, _) = reviewer.question(0);
+    let forbid = r#"forbid (principal, action == Action::"request", resource);"#;
+    let policies = [("closed".to_owned(), forbid.to_owned())].into();
+    let newer = v1::ReviewResponse { policy_version: "2".into(), policies, ..review() };
+    reviewer.take(&reviewer.question(0).0, newer).await;
+    reviewer.take(&slow, v1::ReviewResponse { policy_version: "0".into(), ..review() }).await;
+    assert!(rules.has_changed().unwrap());
+    assert!(session.judge(&GET).unwrap_err().message.contains("closed"));
+}
+
+#[tokio::test]
+async fn a_lock_keeps_a_fixed_password_out_and_a_lost_subscription_ends_its_logins() {
+    let scene = Scene::ready(listener()).await;
+    let session = scene.admit().await.unwrap();
+    let held = login(&session).await;
+    let mut locked = review();
+    locked.identities[0].locked = true;
+    locked.ended.insert(session.id(), "identity `orders-service` is locked".into());
+    scene.hear(locked).await;
+    assert_eq!(session.count_request().unwrap_err().cause, Cause::Ended);
+    assert!(scene.admit().await.unwrap_err().message.contains("is locked"));
+
+    scene.hear(review()).await;
+    let session = scene.admit().await.unwrap();
+    scene.hear(v1::ReviewResponse { credentials: Vec::new(), ..review() }).await;
+    assert!(held.ended().now_or_never().is_some() && session.ended().now_or_never().is_some());
+    assert!(scene.admit().await.unwrap_err().message.contains("does not subscribe"));
+}
+
+#[tokio::test]
+async fn a_listener_past_its_max_stale_lets_nobody_in() {
+    let scene = Scene::ready(Listener { max_stale: Some(Duration::from_secs(30)), ..listener() }).await;
+    let session = scene.admit().await.unwrap();
+    scene.gate.standing.send_modify(|it| it.as_mut().unwrap().asked_at -= Duration::from_secs(31));
+    scene.gate.sweep();
+    assert!(session.ended().now_or_never().unwrap().message.contains("for 30s (`maxStale`"));
+    assert_eq!(scene.admit().await.unwrap_err().cause, Cause::Unavailable);
+
+    scene.hear(review()).await;
+    scene.admit().await.unwrap();
+    *super::lock(&scene.gate.feed_heard_at) -= Duration::from_secs(41);
+    assert!(scene.admit().await.is_err(), "reviews do not tell of revoked versions");
+}
