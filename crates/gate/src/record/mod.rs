@@ -115,6 +115,11 @@ impl Recorder {
         self.0.queue.push_end(caller);
     }
 
+    /// What is written so far is committed within a second.
+    pub fn seal_soon(&self) {
+        lock(&self.0.writer).seal_soon(Instant::now());
+    }
+
     /// Commits segments as they are sealed, and removes old ones. After `stop` it seals and tries to commit once more.
     pub async fn run(
         &self,

@@ -214,6 +214,12 @@ impl Writer {
         }
     }
 
+    pub(super) fn seal_soon(&mut self, now: Instant) {
+        if self.filling().is_some() {
+            self.hasten(now);
+        }
+    }
+
     fn hasten(&mut self, now: Instant) {
         let draft = self.draft(now);
         draft.due = draft.due.min(now + SEALED_SOON);
