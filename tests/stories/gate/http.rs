@@ -138,6 +138,8 @@ async fn the_upstream_gets_what_was_judged(upstream: &Upstream, app: &Curl) {
     app.with(&["--request-target", "http://localhost/orders"]).refused("/", 400, "proxy").await;
     app.header("Host: rebound.example").refused("/orders", 403, "callers.hosts").await;
     app.header("Origin: https://page.example").refused("/orders", 403, "callers.origins").await;
+    let large = app.header(&format!("X-Large: {}", "x".repeat(66_000))).call("/orders").await;
+    assert!(matches!(large.status, 0 | 431), "{large:?}");
     assert_eq!(upstream.seen().len(), before);
 
     let headers =

@@ -32,6 +32,7 @@ const POLICY: &str = "demo-keep-orders";
 const READY_WITHIN: Duration = Duration::from_secs(30);
 
 pub struct DemoGate {
+    gate: Gate,
     address: SocketAddr,
     state: PathBuf,
     stop: CancellationToken,
@@ -61,7 +62,7 @@ impl DemoGate {
             ended = &mut running => return Err(failure(ended?)),
             ready = timeout(READY_WITHIN, gate.ready()) => ready.context("the gate is not ready; run with --log to see why")?,
         }
-        Ok(Self { address, state, stop, running: Some(running) })
+        Ok(Self { gate, address, state, stop, running: Some(running) })
     }
 
     pub fn commands(&self) -> String {
@@ -76,8 +77,9 @@ impl DemoGate {
         .join("\n")
     }
 
-    /// Fails if the gate has stopped by itself.
+    /// Has its calls committed, so that the printed command finds them. Fails if the gate has stopped by itself.
     pub async fn check(&mut self) -> anyhow::Result<()> {
+        self.gate.commit_soon();
         match self.running.take_if(|running| running.is_finished()) {
             Some(running) => Err(failure(running.await?)),
             None => Ok(()),

@@ -120,7 +120,8 @@ impl Connection {
             }
         });
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(NEXT_REQUEST_WITHIN).max_buf_size(HEAD_BYTES);
+        builder.timer(TokioTimer::new()).header_read_timeout(NEXT_REQUEST_WITHIN);
+        builder.max_header_size(HEAD_BYTES).max_buf_size(HEAD_BYTES);
         let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));
         let silent = async {
             sleep_until(deadline).await;
