@@ -137,6 +137,8 @@ async fn servers_follow_a_rotation_between_calls_and_cannot_tell_their_login() {
     let (first_process, first_user, environment) = blab(&mut agents[0], &gate).await;
     assert_eq!(environment.replace("LC_CTYPE,", ""), "PATH,PGHOST,PGPASSWORD,PGPORT,PGUSER");
 
+    gate.logged("blabbed").await;
+
     // It settles only when no idle process or open stream holds the old login.
     scene.rotate().await;
     assert!(!runs(&first_process));
@@ -158,7 +160,6 @@ async fn servers_follow_a_rotation_between_calls_and_cannot_tell_their_login() {
     let last_process = blab(&mut agents[0], &gate).await.0;
     agents[0].leave().await;
     eventually("the process to end with its session", WITHIN, async || !runs(&last_process)).await;
-    gate.logged("blabbed").await;
     let log = gate.log();
     for password in events(&gate).lines().filter_map(|event| event.strip_prefix("password ")) {
         assert!(!log.contains(&password[..6]), "{log}");
@@ -171,7 +172,8 @@ async fn the_conformance_suite_passes_through_the_gate_as_it_does_without() {
     let (scene, port) = (Scene::start().await, port::free());
     let (callers, remote) =
         (format!("identities: [{AGENT}]"), format!("{{url: 'http://127.0.0.1:{port}/mcp'}}"));
-    let mut gate = unstarted_gate(&scene, &[("remote", &callers, &remote)]);
+    let child = "{command: [node, examinee.mjs]}";
+    let mut gate = unstarted_gate(&scene, &[("remote", &callers, &remote), ("child", &callers, child)]);
     let _examinee = listening(&gate, Command::new("node"), "examinee.mjs", port).await;
     gate.start().await;
     let summary = async |port: u16, token: &str| {
@@ -183,6 +185,15 @@ async fn the_conformance_suite_passes_through_the_gate_as_it_does_without() {
         tokio::join!(summary(port, ""), summary(gate.address("remote").port(), &scene.agent_token));
     assert!(direct.contains("Total: 44 passed, 0 failed"), "{direct}");
     assert_eq!(through, direct);
+    // Each scenario starts a process.
+    if std::env::var_os("REVOLVE_TEST_THOROUGH").is_some() {
+        assert_eq!(summary(gate.address("child").port(), &scene.agent_token).await, direct);
+    }
+
+    // The server closes the stream of this call, and the gate has to ask for the rest.
+    let mut agent = Agent::on_stdio(&scene, &gate, "remote", "stdio").await;
+    assert_eq!(agent.called("test_reconnection", &json!({})).await, "still here");
+    agent.leave().await;
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ use super::{
     MAX_CALLER_MESSAGE_BYTES,
     conversation::Conversation,
     has_media_type, headers,
-    message::{self, DISCOVER, INITIALIZE, Invocation, Message},
+    message::{self, DISCOVER, INITIALIZE, Invocation, Message, SUBSCRIBE},
     registry::Registry,
 };
 use crate::{
@@ -70,6 +70,11 @@ async fn post(registry: &Arc<Registry>, session: Session, headers: &HeaderMap, b
         return Ok(empty(StatusCode::ACCEPTED));
     };
     let (id, request) = (request.id, request.request);
+    let needs_session = [INITIALIZE, SUBSCRIBE].contains(&request.method.as_str());
+    if needs_session && says_stateless && request.meta(message::VERSION).is_some() {
+        let error = message::error(Some(id), ErrorCode::METHOD_NOT_FOUND, "this version has no such method");
+        return Ok(json(StatusCode::NOT_FOUND, &error));
+    }
     if request.method == INITIALIZE && !headers.contains_key(headers::SESSION) {
         let session_id = hex::encode(rand::random::<[u8; 16]>());
         return Ok(initialize(start(session, &session_id)?, &session_id, id, request).await);

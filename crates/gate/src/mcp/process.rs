@@ -10,7 +10,7 @@ use nix::{
 };
 use secrecy::ExposeSecret as _;
 use tokio::{
-    io::AsyncWriteExt as _,
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, ChildStderr, ChildStdin, ChildStdout, Command},
     sync::{OwnedSemaphorePermit, mpsc, watch},
     time::{Instant, timeout},
@@ -221,24 +221,26 @@ async fn write(mut stdin: ChildStdin, mut lines: mpsc::Receiver<String>) -> io::
 
 /// A line that is too long is left out as a whole: cut short, it could end in a part of a secret.
 async fn log(listener: &str, router: &Router, stderr: ChildStderr) {
-    let mut lines = FramedRead::new(stderr, LinesCodec::new_with_max_length(MAX_LOG_LINE_BYTES));
-    let (mut since, mut logged, mut failed) = (Instant::now(), 0, false);
-    loop {
-        let line = match lines.next().await {
-            Some(line) => line,
-            // After an error the stream ends once, and then goes on.
-            None if std::mem::take(&mut failed) => continue,
-            None => return,
-        };
-        failed = line.is_err();
+    let (mut stderr, mut bytes) = (BufReader::new(stderr), Vec::new());
+    let (mut since, mut logged, mut is_too_long) = (Instant::now(), 0, false);
+    while let Ok(length @ 1..) =
+        (&mut stderr).take(MAX_LOG_LINE_BYTES as u64).read_until(b'\n', &mut bytes).await
+    {
+        let mut line = String::from_utf8_lossy(&std::mem::take(&mut bytes)).into_owned();
+        if length == MAX_LOG_LINE_BYTES && !line.ends_with('\n') {
+            is_too_long = true;
+            continue;
+        }
+        if std::mem::take(&mut is_too_long) {
+            line = format!("(a line of more than {MAX_LOG_LINE_BYTES} bytes)");
+        }
         if since.elapsed() > Duration::from_secs(60) {
             (since, logged) = (Instant::now(), 0);
         }
         if logged < LOG_LINES_A_MINUTE {
             logged += 1;
-            let mut line = line.unwrap_or_else(|_| "(a line that is too long, or no text)".to_owned());
             router.secrets.remove_from_text(&mut line);
-            tracing::info!(listener, ?line, "the server logs");
+            tracing::info!(listener, line = ?line.trim_end(), "the server logs");
         }
     }
 }

@@ -7,10 +7,14 @@ import sys
 import anyio
 import httpx2
 from mcp import Client
+from mcp.client import session
 from mcp.client.context import ClientRequestContext
 from mcp.client.streamable_http import streamable_http_client
 from mcp.client.subscriptions import SubscriptionLost
 from mcp_types import ElicitRequestParams, ElicitResult, TextContent
+
+# On a busy machine a server takes longer to start, and the client would fall back to an older version.
+session.DISCOVER_TIMEOUT_SECONDS = 120
 
 
 def say(**fields: object) -> None:

@@ -1,6 +1,11 @@
 //! Drives `agent.py` and `agent.mjs`.
 
-use std::{net::SocketAddr, process::Stdio};
+use std::{
+    fs::{self, File},
+    net::SocketAddr,
+    path::PathBuf,
+    process::Stdio,
+};
 
 use harness::{gate::Gate, surroundings};
 use serde_json::{Value, json};
@@ -16,6 +21,7 @@ pub struct Agent {
     pub task: &'static str,
     pub version: Value,
     process: Child,
+    log: PathBuf,
     output: Lines<BufReader<ChildStdout>>,
     /// What it has said that nobody has asked for yet.
     unheard: Vec<Value>,
@@ -68,7 +74,8 @@ impl Agent {
                 return self.unheard.remove(index)[key].take();
             }
             let Ok(Ok(Some(line))) = timeout(WITHIN, self.output.next_line()).await else {
-                panic!("`{}` has not said `{key}`, but {:?}", self.task, self.unheard);
+                let log = fs::read_to_string(&self.log).unwrap();
+                panic!("`{}` has not said `{key}`, but {:?}\n{log}", self.task, self.unheard);
             };
             self.unheard.push(serde_json::from_str(&line).unwrap());
         }
@@ -81,9 +88,11 @@ impl Agent {
 
     async fn start(mut command: Command, scene: &Scene, gate: &Gate, task: &'static str) -> Self {
         command.current_dir(gate.folder()).env("TOKEN", &scene.agent_token).kill_on_drop(true);
+        let log = gate.folder().join(format!("{task}.stderr"));
+        command.stderr(File::create(&log).unwrap());
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap()).lines();
-        let mut agent = Self { task, version: Value::Null, process, output, unheard: Vec::new() };
+        let mut agent = Self { task, version: Value::Null, process, log, output, unheard: Vec::new() };
         agent.version = agent.heard("version").await;
         agent
     }

@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{AGENT, SHOP_ON_STDIO, Scene, WITHIN, events, forbid_tool, unstarted_gate};
+use super::{AGENT, CREDENTIAL, SHOP_ON_STDIO, Scene, WITHIN, events, forbid_tool, unstarted_gate};
 
 const NO_LEDGER: &str = r#"forbid (principal, action == Action::"call", resource)
     when { context.tool == "shop://books/ledger" || context.method like "*vendor/*" };"#;
@@ -108,6 +108,39 @@ async fn a_server_that_hangs_floods_or_ends_is_told_of_and_ended_with_its_childr
     let status = format!("/proc/{}/status", events(&gate).trim().parse::<u32>().unwrap());
     let runs = || std::fs::read_to_string(&status).is_ok_and(|status| !status.contains("zombie"));
     eventually("the child of the server to end", WITHIN, async || !runs()).await;
+}
+
+#[tokio::test]
+async fn a_new_process_takes_up_the_session_and_a_revocation_cuts_the_open_call() {
+    let scene = Scene::start().await;
+    let callers = format!("credential: {CREDENTIAL}\n    identities: [{AGENT}]");
+    let overheard = r#"{command: [sh, -c, "tee -a events | node examinee.mjs"], env: {KEY: "{{password}}"}}"#;
+    let mut gate = unstarted_gate(&scene, &[("tools", &callers, overheard)]);
+    gate.start().await;
+    let mut caller = Caller::new(&scene, &gate, "tools", "try");
+    caller.initialize().await;
+    caller.request("resources/subscribe", &json!({"uri": "test://watched"})).await;
+    let heard = async |text: &str, times: usize| {
+        eventually(format!("the server to get `{text}`"), WITHIN, async || {
+            events(&gate).matches(text).count() == times
+        })
+        .await;
+    };
+    scene.rotate().await;
+    heard("test://watched", 2).await;
+
+    // The server waits for a sample, which never comes.
+    let call = json!({"name": "test_sampling", "ofTomorrow": {"kept": true}});
+    let revoke = async {
+        heard(r#""ofTomorrow":{"kept":true}"#, 1).await;
+        scene.run(&format!(
+            "revocation create credential {CREDENTIAL} --reason-code key-compromise --reason drill --yes"
+        ));
+    };
+    let (answer, ()) = tokio::join!(caller.request("tools/call", &call), revoke);
+    assert!(answer.contains("was cut") && answer.contains("revoked"), "{answer}");
+    heard("test://watched", 3).await;
+    assert!(caller.request("tools/call", &json!({"name": "test_simple_text"})).await.contains("some words"));
 }
 
 impl Caller {
