@@ -22,6 +22,17 @@ use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, Scene, WITHIN};
 const ORDER: &str = "INSERT INTO shop.orders (customer, item, amount) VALUES (1, 'load', $1)";
 const NO_CUSTOMERS: &str = r#"@remedy("ask the owner of the shop")
     forbid (principal, action == Action::"query", resource) when { context.tables.contains("shop.customers") };"#;
+const SINGLE_USER: &str = "
+apiVersion: revolve/v1
+kind: Credential
+metadata: {name: single}
+spec: {identity: orders-service, target: pg-main, strategy: single-user, usernames: [app]}
+---
+apiVersion: revolve/v1
+kind: Schedule
+metadata: {name: single}
+spec: {credential: single, timing: {every: 365d}}
+";
 /// A cut is promised within a second; a busy machine gets more.
 const CUT_WITHIN: Duration = Duration::from_secs(5);
 
@@ -129,6 +140,21 @@ async fn a_session_takes_its_state_to_the_new_login_and_stays_while_it_cannot() 
 }
 
 #[tokio::test]
+async fn a_silent_connection_outlives_the_cut_that_ends_the_rotation_of_a_single_user() {
+    let scene = Scene::start().await;
+    scene.apply(SINGLE_USER);
+    scene.reached(&scene.trigger("single").await, "settled").await;
+    let gate =
+        scene.gate(&format!("listeners:\n{}", fixed("single", "").replace(CREDENTIAL, "single"))).await;
+    let caller = program(gate.address("single")).await;
+    caller.batch_execute("SET app.tenant = '7'").await.unwrap();
+    scene.reached(&scene.trigger("single").await, "settled").await;
+
+    assert!(scene.postgres.logged("terminating connection") > 0);
+    assert_eq!(value(&caller, "SHOW app.tenant").await, "7");
+}
+
+#[tokio::test]
 async fn an_agent_reads_what_it_may_up_to_its_limit_and_is_cut_by_a_policy_and_a_lock() {
     let scene = Scene::start().await;
     scene.policy("no-customers", NO_CUSTOMERS);
@@ -164,7 +190,7 @@ async fn an_agent_reads_what_it_may_up_to_its_limit_and_is_cut_by_a_policy_and_a
         r#"forbid (principal, action == Action::"query", resource) when { context.task == "sleeper" };"#;
     let cut = cut_by(&scene, address, "sleeper", || scene.policy("no-sleep", no_sleep)).await;
     assert!(cut.contains("no-sleep"), "{cut}");
-    let lock = || drop(scene.run(&format!("identity lock {AGENT} --reason misuse")));
+    let lock = || drop(scene.run(&format!("identity lock {AGENT} --reason misuse --yes")));
     let cut = cut_by(&scene, address, "locked", lock).await;
     assert!(cut.contains("lock"), "{cut}");
 }
@@ -244,7 +270,8 @@ async fn take_orders(address: SocketAddr, is_over: &AtomicBool) -> u64 {
     let mut lasting = program(address).await;
     let (order, mut taken) = (lasting.prepare(ORDER).await.unwrap(), 0);
     // It leaves the processor to the rotations.
-    let mut pace = tokio::time::interval(Duration::from_millis(50));
+    let mut pace = tokio::time::interval(Duration::from_millis(200));
+    pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !is_over.load(Ordering::Relaxed) {
         let transaction = lasting.transaction().await.unwrap();
         taken += transaction.execute(&order, &[&1_i32]).await.unwrap();
@@ -263,7 +290,7 @@ fn pgbench(scene: &Scene, mode: &str, address: SocketAddr) -> Child {
     fs::write(&script, "BEGIN;\nSELECT item -- pgbench\nFROM shop.orders WHERE id = :client_id;\nCOMMIT;\n")
         .unwrap();
     let mut command = Command::new(postgres_bin().join("pgbench"));
-    command.args(["-n", "-c1", "-T600", "-R100", "-Uorders", "-h127.0.0.1", "-M", mode]);
+    command.args(["-n", "-c1", "-T600", "-R50", "-Uorders", "-h127.0.0.1", "-M", mode]);
     command
         .arg(format!("-p{}", address.port()))
         .arg("-f")
@@ -282,6 +309,7 @@ fn psql(address: SocketAddr, options: &str, password: &str, sql: &str) -> String
 }
 
 /// The message that a long query ends with after `change`.
+#[expect(clippy::print_stdout, reason = "the times are for the reader of the test")]
 async fn cut_by(scene: &Scene, address: SocketAddr, task: &str, change: impl FnOnce()) -> String {
     let agent = scene.connect_agent(address, task).await.unwrap();
     let change = async {

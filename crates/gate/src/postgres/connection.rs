@@ -19,7 +19,7 @@ use super::{
     buffer::{BATCH_BYTES, Peer},
     carry::State,
     lock, login,
-    relay::{Pause, Relay, Stop},
+    relay::{Pause, Relay, Standing, Stop},
     upstream::{Upstream, UpstreamError},
     wire::SqlError,
 };
@@ -75,6 +75,8 @@ pub(super) struct Connection {
     events: Events,
     /// Those that end with the present login.
     login_events: Events,
+    /// What the last move has taken along.
+    carried: Option<State>,
     failed_moves: usize,
     /// Why it has not moved, as last logged.
     stays: String,
@@ -108,6 +110,7 @@ impl Connection {
             login,
             upstream,
             events,
+            carried: None,
             failed_moves: 0,
             stays: String::new(),
         }
@@ -124,7 +127,12 @@ impl Connection {
             }
             outcome = Ok(());
             match poll_fn(|context| self.poll(context)).await {
-                Event::Over(end) => break end,
+                Event::Over(end) => match (self.carried.take(), &end, self.relay.standing) {
+                    (Some(state), End::Lost(_), Standing::Terminated) => {
+                        outcome = Box::pin(self.reconnect(state)).await
+                    }
+                    _ => break end,
+                },
                 Event::Stopped(Stop::Left) => break End::Left,
                 Event::Stopped(Stop::Paused) if self.relay.pause == Pause::ToStop => {
                     break End::Cut(stopped().into());
@@ -270,6 +278,23 @@ impl Connection {
             }
             Err(error) => return Err(End::Lost(error)),
         };
+        match self.take_along(state).await? {
+            Ok(()) => Ok(Ok(())),
+            Err(error) => Ok(Err(self.failed(&error.to_string()))),
+        }
+    }
+
+    /// A rotation of a single user ends with all its sessions cut, also those that have just moved.
+    async fn reconnect(&mut self, state: State) -> Result<(), End> {
+        let session = self.relay.guard.session.clone();
+        tokio::select! {
+            moved = self.take_along(state) => moved?.map_err(End::Lost),
+            why = session.ended() => Err(End::Cut(why.into())),
+        }
+    }
+
+    /// Replaces the upstream by one with the current login and `state`. After the inner error nothing has changed.
+    async fn take_along(&mut self, state: State) -> Result<Result<(), UpstreamError>, End> {
         let Visit { shared, session, database, .. } = &self.relay.guard;
         let prepare = timeout(MOVE_TIMEOUT, async {
             let login = login(session).await.map_err(io::Error::other)?;
@@ -280,7 +305,7 @@ impl Connection {
         let (login, new, missing) =
             match prepare.await.unwrap_or_else(|late| Err(UpstreamError::Io(late.into()))) {
                 Ok(prepared) => prepared,
-                Err(error) => return Ok(Err(self.failed(&error.to_string()))),
+                Err(error) => return Ok(Err(error)),
             };
         if state.listens {
             // Both listen now. What only the old one has heard is fetched, so a notification is doubled rather than lost.
@@ -294,6 +319,9 @@ impl Connection {
         std::mem::replace(&mut self.upstream, new).close().await;
         (self.login_events, self.login) = (events_of(&login), login);
         (self.failed_moves, self.stays) = (0, String::new());
+        // A listener would miss notifications between two connections, and must know.
+        self.relay.standing = if state.listens { Standing::Used } else { Standing::AsMoved };
+        self.carried = Some(state);
         self.use_upstream().map(Ok)
     }
 

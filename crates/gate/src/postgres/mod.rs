@@ -137,7 +137,7 @@ impl Shared {
         if readers.len() >= DATABASES {
             readers.retain(|_, reader| Arc::strong_count(reader) > 1);
         }
-        Arc::clone(readers.entry(database.to_owned()).or_default())
+        Arc::clone(readers.entry(database.to_owned()).or_insert_with(|| Arc::new(Reader::watched())))
     }
 }
 

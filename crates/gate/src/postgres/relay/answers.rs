@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Batch, Guard, Pending, Portal, Relay, Rest, call};
+use super::{Batch, Guard, Pending, Portal, Relay, Rest, Standing, call};
 use crate::{
     postgres::{
         buffer::Buffer,
@@ -14,6 +14,8 @@ use crate::{
 /// How much of a message is looked at. A shorter one is sent on whole, so that an error can follow it.
 const START_BYTES: usize = 32 << 10;
 const PARAMETERS: usize = 256;
+/// What `pg_terminate_backend` ends a session with.
+const ADMIN_SHUTDOWN: &str = "57P01";
 const UNEXPECTED: Violation = Violation("the upstream sent a message that answers no request");
 
 impl<G: Guard> Relay<G> {
@@ -124,6 +126,10 @@ impl<G: Guard> Relay<G> {
 
     /// Whether the caller gets the upstream's error, and not a refusal in its place.
     fn error(&mut self, error: SqlError, output: &mut Buffer) -> bool {
+        if error.code == ADMIN_SHUTDOWN && self.standing == Standing::AsMoved {
+            self.standing = Standing::Terminated;
+            return false;
+        }
         self.is_copying_in = false;
         self.has_failed = error.is_fatal;
         let mut is_passed = true;

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     Cause, Refusal, Statement,
     record::{Call, Outcome},
+    sql::Lasting,
 };
 
 /// A session and the statements that its listener has read.
@@ -56,6 +57,17 @@ pub(super) enum Pause {
     No,
     ToMove,
     ToStop,
+}
+
+/// Whether the state of the upstream's session is known without asking.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// Any statement may have changed it unseen.
+    Used,
+    /// Nothing has been sent since a move.
+    AsMoved,
+    /// And the upstream has ended it, which the caller need not hear.
+    Terminated,
 }
 
 /// A statement of the extended protocol.
@@ -157,6 +169,7 @@ enum Reading {
 pub(super) struct Relay<G> {
     pub guard: G,
     pub pause: Pause,
+    pub standing: Standing,
     judges: bool,
     keeps_literals: bool,
 
@@ -178,6 +191,7 @@ pub(super) struct Relay<G> {
     pub statements: HashMap<Name, Arc<Prepared>>,
     statement_bytes: usize,
     portals: HashMap<Name, Portal>,
+    lasting: Lasting,
     /// A name in `statements` may be gone, or mean another statement.
     pub has_doubtful_names: bool,
     parameters: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -205,6 +219,7 @@ impl<G: Guard> Relay<G> {
         Self {
             guard,
             pause: Pause::No,
+            standing: Standing::Used,
             judges,
             keeps_literals: judges && keeps_literals,
             pending: VecDeque::new(),
@@ -221,6 +236,7 @@ impl<G: Guard> Relay<G> {
             statements: HashMap::new(),
             statement_bytes: 0,
             portals: HashMap::new(),
+            lasting: Lasting::default(),
             has_doubtful_names: false,
             parameters: BTreeMap::new(),
             lexing: Lexing::default(),
@@ -262,9 +278,18 @@ impl<G: Guard> Relay<G> {
                 && let Some((statement, _)) = &run.judged
             {
                 self.guard.judge(statement)?;
+                self.judge_resumed(statement)?;
             }
         }
         Ok(())
+    }
+
+    /// `EXECUTE` and `FETCH` reach the named statements and portals of the protocol too.
+    fn judge_resumed(&self, statement: &Statement) -> Result<(), Refusal> {
+        let named = self.statements.iter().filter(|(name, _)| **name != Name::UNNAMED).map(|(_, it)| it);
+        let prepared = named.chain(self.portals.values().map(|portal| &portal.prepared));
+        self.lasting
+            .judge(statement, prepared.filter_map(|it| it.statement.as_ref()), |it| self.guard.judge(it))
     }
 
     /// The new upstream has not taken this statement.

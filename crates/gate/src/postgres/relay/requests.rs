@@ -3,7 +3,7 @@
 use std::{fmt::Write as _, sync::Arc, time::Instant};
 
 use super::{
-    Batch, Guard, Pause, Pending, Portal, Prepared, Reading, Relay, Rest, Run, Stop, call,
+    Batch, Guard, Pause, Pending, Portal, Prepared, Reading, Relay, Rest, Run, Standing, Stop, call,
     lexing::{Lexing, SETTINGS},
 };
 use crate::{
@@ -112,7 +112,7 @@ impl<G: Guard> Relay<G> {
         if self.has_left {
             return Some(Stop::Left);
         }
-        if matches!(self.reading, Reading::Asked) {
+        if matches!(self.reading, Reading::Asked) || self.standing == Standing::Terminated {
             return Some(Stop::Waiting);
         }
         if self.pause == Pause::No || self.batch != Batch::Closed {
@@ -342,7 +342,10 @@ impl<G: Guard> Relay<G> {
         hints: Hints,
         literals: Option<String>,
     ) -> Result<Run, Unsent> {
-        if let Err(refusal) = self.guard.check(statement.as_ref()) {
+        let verdict = self.guard.check(statement.as_ref()).and_then(|()| {
+            statement.iter().try_for_each(|it| self.judge_resumed(it).and_then(|()| self.lasting.note(it)))
+        });
+        if let Err(refusal) = verdict {
             return Err(refused(refusal, statement.as_ref(), literals));
         }
         self.requests += 1;
@@ -411,6 +414,7 @@ impl<G: Guard> Relay<G> {
 
     fn expect(&mut self, pending: Pending, batch: Batch) {
         self.lexing.is_stale = true;
+        self.standing = Standing::Used;
         self.pending.push_back(pending);
         self.batch = batch;
         self.is_flushed = batch == Batch::Closed;

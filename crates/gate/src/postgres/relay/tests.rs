@@ -155,6 +155,16 @@ fn no_move_comes_between_an_insert_and_the_question_for_its_id() {
 }
 
 #[test]
+fn the_end_of_a_session_is_hidden_only_while_its_state_is_known() {
+    for (request, told) in [("", ""), ("Qa|", "E57P01")] {
+        let mut play = Play::new(false);
+        play.relay.standing = Standing::AsMoved;
+        play.caller(request);
+        assert_eq!(play.upstream("EVFATAL|C57P01||"), told);
+    }
+}
+
+#[test]
 fn what_cannot_be_judged_passes_only_where_nothing_is() {
     let text = format!("F||||, Q{}|", "x".repeat(crate::sql::MAX_TEXT_BYTES));
     assert_eq!(Play::new(true).caller(&text), "!!");
