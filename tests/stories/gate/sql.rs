@@ -7,8 +7,10 @@ use gate::{
     Statement,
     sql::{Catalog, Reader},
 };
-use harness::Postgres;
+use harness::{Postgres, eventually, postgres::connect};
 use tokio_postgres::{Client, SimpleQueryMessage, error::SqlState};
+
+use super::scene::{CREDENTIAL, OLD_PASSWORD, Scene, WITHIN, said};
 
 /// Each is put into each of [`PLACES`].
 const QUERIES: [&str; 6] = [
@@ -94,6 +96,36 @@ async fn the_catalog_shows_what_stands_behind_a_name_whatever_the_search_path() 
         let statement = read(&reader, &admin, text).await;
         assert!(statement.opaque.as_ref().is_some_and(|it| it.contains(reason)), "{statement:?}");
     }
+}
+
+#[tokio::test]
+async fn a_new_policy_reaches_what_was_prepared_or_declared_before() {
+    let scene = Scene::start().await;
+    let password = "{username: orders, file: old.password}";
+    let listener = format!(
+        "{{name: shop, listen: '127.0.0.1:0', credential: {CREDENTIAL}, password: {password}, postgres: {{}}}}"
+    );
+    let gate = scene.gate(&format!("listeners:\n  - {listener}\n")).await;
+    let caller = async || connect(gate.address("shop"), "orders", OLD_PASSWORD, "postgres").await.unwrap();
+    let (prepared, declared, parsed, other) =
+        (caller().await, caller().await, caller().await, caller().await);
+    prepared.batch_execute("PREPARE q AS TABLE shop.customers; EXECUTE q").await.unwrap();
+    declared.batch_execute("DECLARE c CURSOR WITH HOLD FOR TABLE shop.customers; FETCH c").await.unwrap();
+    other.batch_execute("PREPARE q AS TABLE shop.orders").await.unwrap();
+    let _kept = parsed.prepare("TABLE shop.customers").await.unwrap();
+    let name = "SELECT name FROM pg_prepared_statements WHERE statement = 'TABLE shop.customers'";
+    let by_name = format!("EXECUTE {}", parsed.query_one(name, &[]).await.unwrap().get::<_, &str>(0));
+    parsed.batch_execute(&by_name).await.unwrap();
+
+    let forbid = r#"forbid (principal, action == Action::"query", resource) when { context.tables.contains("shop.customers") };"#;
+    scene.policy("no-customers", forbid);
+    eventually("the policy", WITHIN, async || other.batch_execute("TABLE shop.customers").await.is_err())
+        .await;
+    for (caller, text) in [(&prepared, "EXECUTE q"), (&declared, "FETCH c"), (&parsed, by_name.as_str())] {
+        let refusal = said(&caller.batch_execute(text).await.unwrap_err());
+        assert!(refusal.contains("no-customers"), "{text}: {refusal}");
+    }
+    other.batch_execute(r"EXECUTE q; SELECT 'a' LIKE 'b' ESCAPE '\'").await.unwrap();
 }
 
 async fn start() -> (Postgres, Client) {
