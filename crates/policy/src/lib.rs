@@ -24,6 +24,8 @@ pub use ruling::{Denial, Ruling};
 
 /// The entities, actions and context that policies can use.
 pub const SCHEMA: &str = include_str!("schema.cedarschema");
+/// `context.proof` of a caller with a gate's fixed password.
+pub const PASSWORD_PROOF: &str = "password";
 const RELEASED_SCHEMA: &str = include_str!("released.cedarschema");
 
 /// Deeper expressions are refused: nobody writes them by hand, and each level takes room on the stack.

@@ -8,7 +8,7 @@ use cedar_policy::{
 };
 use serde_json::json;
 
-use super::{Action, Policies, PolicyEntity, PolicyError, PolicyRequest, names, request::ARGUMENTS};
+use super::{Action, PASSWORD_PROOF, Policies, PolicyEntity, PolicyError, PolicyRequest, names, request::ARGUMENTS};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ruling {
@@ -69,7 +69,10 @@ impl Policies {
             }
             lacking.push((is_permit, argument));
         }
-        let is_permitted = if question.action == Action::Execute && self.outline()?.reads_sql {
+        // By opaque SQL an agent could give its login a password that it knows, and go round the gate.
+        let needs_own_permit = question.action == Action::Execute
+            && (question.context.proof != PASSWORD_PROOF || self.outline()?.reads_sql);
+        let is_permitted = if needs_own_permit {
             permits.iter().any(|id| self.set.policy(id).is_some_and(|it| names(it, Action::Execute)))
         } else {
             is_allowed || !self.permitted.contains(&question.action)

@@ -157,11 +157,14 @@ async fn a_silent_connection_outlives_the_cut_that_ends_the_rotation_of_a_single
 #[tokio::test]
 async fn an_agent_reads_what_it_may_up_to_its_limit_and_is_cut_by_a_policy_and_a_lock() {
     let scene = Scene::start().await;
-    scene.policy("no-customers", NO_CUSTOMERS);
     let listener =
         "{name: shop, listen: 127.0.0.1:0, lease: pg-main/readonly, limits: {rows: 20}, postgres: {}}";
     let gate = scene.gate(&format!("listeners: [{listener}]")).await;
     let address = gate.address("shop");
+    let said = psql(address, "user=sly", &scene.agent_token, "ALTER ROLE CURRENT_USER PASSWORD 'mine'");
+    assert!(said.contains("no policy permits SQL"), "{said}");
+    scene.policy("no-customers", NO_CUSTOMERS);
+    gate.logged("the policies have changed").await;
     assert_eq!(refusal(connect(address, "report", "a guess", "postgres").await).code().code(), "28P01");
 
     let agent = scene.connect_agent(address, "report").await.unwrap();

@@ -115,7 +115,7 @@ impl Hearing<'_> {
         action: Action,
         fill: impl FnOnce(&mut PolicyContext),
     ) -> Result<Option<Denial>, Refusal> {
-        if !self.policies.governs(action) {
+        if action != Action::Execute && !self.policies.governs(action) {
             return Ok(None);
         }
         match self.policies.rule(&self.question(action, fill)) {

@@ -58,7 +58,9 @@ fn policies_see_the_caller_its_identity_and_the_request() {
 #[test]
 fn opaque_sql_needs_its_own_permit_and_gets_past_no_forbid() {
     let opaque = |tables| Statement { opaque: Some("it runs code".into()), ..select(tables) };
-    assert_eq!(query(&rules(&[]), opaque(&[])), Ok(()));
+    let (application, code) = (Caller { proof: "password".into(), ..caller() }, Arc::new(opaque(&[])));
+    assert_eq!(rules(&[]).judge(1, &application, &Request::Query(&code), false, NIGHT_MS), Ok(()));
+    assert!(query(&rules(&[]), opaque(&[])).unwrap_err().message.starts_with("no policy permits SQL"));
     let forbid = format!(r#"forbid {QUERY} when {{ context.tables.contains("shop.customers") }};"#);
     let refusal = query(&rules(&[&forbid]), opaque(&[])).unwrap_err();
     assert!(refusal.remedy.starts_with("it runs code; ask an admin for a `permit` of the action `execute`"));

@@ -57,7 +57,7 @@ fn whatever_is_new_needs_the_third_level() {
 
 #[test]
 fn opaque_sql_needs_a_permit_of_its_own_once_a_policy_reads_sql() {
-    let opaque = at_gate(Action::Execute, json!({}));
+    let opaque = at_gate(Action::Execute, json!({ "proof": "password" }));
     let all = ("all", "permit (principal, action, resource);");
     assert_eq!(read(&[all]).judge(&opaque), allowed("policy `all`"));
     for text in [
