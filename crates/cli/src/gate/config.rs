@@ -143,6 +143,19 @@ listeners:
     }
 
     #[test]
+    fn the_listeners_and_policies_of_the_guide_are_understood() {
+        let guide = include_str!("../../../../docs/guides/gate.md");
+        let blocks = || guide.split("```yaml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+        let listeners = blocks().filter(|block| block.contains("listeners:")).map(|block| {
+            let head = if block.contains("state:") { "" } else { "state: state\n" };
+            load_bytes(format!("{head}{block}")).unwrap().listeners.len()
+        });
+        assert_eq!(listeners.collect::<Vec<_>>(), [1, 3]);
+        let text = blocks().find_map(|block| Some(block.split_once("policy: |")?.1)).unwrap();
+        assert!(policy::Policies::read([("guide", text)]).unwrap().governs(policy::Action::Call));
+    }
+
+    #[test]
     fn what_would_do_harm_or_nothing_is_refused_by_file_listener_and_field() {
         let limits = "limits: {rows: 100, bytes: 10MiB}";
         for (from, to, said) in [
