@@ -36,6 +36,10 @@ impl Refusal {
     /// With its remedy, for protocols that have one text.
     #[must_use]
     pub fn line(&self) -> String {
-        if self.remedy.is_empty() { self.message.clone() } else { format!("{}: {}", self.message, self.remedy) }
+        if self.remedy.is_empty() {
+            self.message.clone()
+        } else {
+            format!("{}: {}", self.message, self.remedy)
+        }
     }
 }

@@ -8,7 +8,9 @@ use cedar_policy::{
 };
 use serde_json::json;
 
-use super::{Action, PASSWORD_PROOF, Policies, PolicyEntity, PolicyError, PolicyRequest, names, request::ARGUMENTS};
+use super::{
+    Action, PASSWORD_PROOF, Policies, PolicyEntity, PolicyError, PolicyRequest, names, request::ARGUMENTS,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ruling {

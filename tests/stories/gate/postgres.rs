@@ -17,22 +17,11 @@ use harness::{
 };
 use tokio_postgres::{Client, Error, NoTls, SimpleQueryMessage, error::DbError};
 
-use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, Scene, WITHIN};
+use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, SINGLE_USER, Scene, WITHIN};
 
 const ORDER: &str = "INSERT INTO shop.orders (customer, item, amount) VALUES (1, 'load', $1)";
 const NO_CUSTOMERS: &str = r#"@remedy("ask the owner of the shop")
     forbid (principal, action == Action::"query", resource) when { context.tables.contains("shop.customers") };"#;
-const SINGLE_USER: &str = "
-apiVersion: revolve/v1
-kind: Credential
-metadata: {name: single}
-spec: {identity: orders-service, target: pg-main, strategy: single-user, usernames: [app]}
----
-apiVersion: revolve/v1
-kind: Schedule
-metadata: {name: single}
-spec: {credential: single, timing: {every: 365d}}
-";
 /// A cut is promised within a second; a busy machine gets more.
 const CUT_WITHIN: Duration = Duration::from_secs(5);
 

@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use tokio::net::TcpStream;
 use tokio_postgres::Client;
 
-use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, Scene, WITHIN, said};
+use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, SINGLE_USER, Scene, WITHIN, said};
 
 const ORDERS: &str = "
 listeners:
@@ -23,17 +23,6 @@ const AGENTS: &str = "
 listeners:
   - {name: agents, listen: '127.0.0.1:0', lease: pg-main/readonly, limits: {rows: 5}, postgres: {}}
   - {name: shared, listen: '127.0.0.1:0', credential: orders-db, identities: [agent-7], postgres: {}}
-";
-const SINGLE: &str = "
-apiVersion: revolve/v1
-kind: Credential
-metadata: {name: single}
-spec: {identity: orders-service, target: pg-main, strategy: single-user, usernames: [app]}
----
-apiVersion: revolve/v1
-kind: Schedule
-metadata: {name: single}
-spec: {credential: single, timing: {every: 365d}}
 ";
 const READ: &str = "SELECT item FROM shop.orders";
 
@@ -90,7 +79,7 @@ async fn a_rotation_waits_for_a_transaction_outlives_a_killed_gate_and_a_hold_cu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_connections_are_carried_over_the_gap_of_a_single_user() {
     let scene = Scene::start().await;
-    scene.apply(SINGLE);
+    scene.apply(SINGLE_USER);
     let network = Proxy::start(scene.cluster.client_address(1).parse().unwrap()).await;
     let listeners = ORDERS.replace("orders-db", "single");
     let mut gate =

@@ -17,6 +17,18 @@ pub const CREDENTIAL: &str = "orders-db";
 pub const AGENT: &str = "agent-7";
 /// What the file `old.password` beside each gate's configuration holds.
 pub const OLD_PASSWORD: &str = "the-password-in-the-code";
+/// The credential `single` with its schedule, for the one role `app`.
+pub const SINGLE_USER: &str = "
+apiVersion: revolve/v1
+kind: Credential
+metadata: {name: single}
+spec: {identity: orders-service, target: pg-main, strategy: single-user, usernames: [app]}
+---
+apiVersion: revolve/v1
+kind: Schedule
+metadata: {name: single}
+spec: {credential: single, timing: {every: 365d}}
+";
 
 /// In the database `postgres`.
 const SHOP: &str = "

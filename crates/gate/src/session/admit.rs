@@ -146,7 +146,11 @@ impl Entry {
             return Err(Refusal::new(Cause::Forbidden, format!("identity `{identity}` is locked"), remedy));
         }
         let session = v1::GateSession { identity: identity.to_owned(), ..Default::default() };
-        Ok(v1::AdmitResponse { session: Some(session), proof: policy::PASSWORD_PROOF.to_owned(), ..Default::default() })
+        Ok(v1::AdmitResponse {
+            session: Some(session),
+            proof: policy::PASSWORD_PROOF.to_owned(),
+            ..Default::default()
+        })
     }
 
     async fn ask(&self, proof: &Proof, identities: &[String]) -> Result<v1::AdmitResponse, Refusal> {

@@ -100,7 +100,9 @@ impl Move {
                 crate::command::RecordUsage { credential: chosen(&CREDENTIALS, self.a), measured }.into()
             }
             39 if state.level() >= Level::THIRD => crate::apply::tests::approval::any_move(state, self.a),
-            33 if state.level() >= Level::THIRD => crate::apply::tests::calls::any_move(state, self.a, self.b),
+            33 if state.level() >= Level::THIRD => {
+                crate::apply::tests::calls::any_move(state, self.a, self.b)
+            }
             0..42 => self.work(state, now),
             42..50 => self.clock(state, now),
             50..58 => self.declare(state),
