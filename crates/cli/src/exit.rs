@@ -4,6 +4,7 @@ use std::{io, process::ExitCode};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use client::{CertificateProblem, OptionsError};
+use model::refusal::Code;
 use server::{
     config::ConfigError,
     node::{ServerError, StartError},
@@ -71,6 +72,16 @@ impl CommandError {
 
     pub fn failed(message: impl Into<String>, next: impl Into<String>) -> Self {
         Self::Said { exit: Exit::Failed, message: message.into(), next: next.into() }
+    }
+
+    /// Gives a refusal with this code a next step that only the command knows.
+    pub fn advising(mut error: client::Error, code: Code, next: &str) -> Self {
+        if let client::Error::Refused(refused) | client::Error::PermissionDenied(refused) = &mut error
+            && refused.code == code.as_str()
+        {
+            next.clone_into(&mut refused.remedy);
+        }
+        Self::Client(error)
     }
 
     /// Says what is wrong and what to do next, on stderr, and gives the exit code.

@@ -1,5 +1,6 @@
 //! Evaluates Cedar policies, which are validated strictly against [`SCHEMA`]. A policy that cannot be evaluated denies.
 
+mod names;
 mod request;
 mod ruling;
 mod syntax;
@@ -92,6 +93,15 @@ impl Policies {
                 .map_err(|PolicyError(why)| PolicyError(format!("policy `{name}`: {why}")))?;
         }
         policies.validate()?;
+        Ok(policies)
+    }
+
+    /// Like `read`, but also refuses names that can never match. Stored policies are not held to this.
+    pub fn read_declared<'a>(
+        texts: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Self, PolicyError> {
+        let policies = Self::read(texts)?;
+        policies.set.policies().try_for_each(names::check)?;
         Ok(policies)
     }
 

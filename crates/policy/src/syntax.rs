@@ -120,7 +120,7 @@ fn any(node: &Value, is_it: &dyn Fn(&Value) -> bool) -> bool {
     }
 }
 
-fn to_json(policy: &Policy) -> Result<Value, PolicyError> {
+pub(crate) fn to_json(policy: &Policy) -> Result<Value, PolicyError> {
     policy.to_json().map_err(|error| PolicyError::new(&error))
 }
 

@@ -14,6 +14,8 @@ use super::{
 };
 use crate::{app, command::lease::LeaseOptions, exit::CommandError};
 
+/// Why a step may hand out no login.
+pub const GATED: &str = "the logins of templates with `gates` are used through the gate";
 const PREFIX: &str = "lease";
 /// Minimum time between renewal attempts.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -103,10 +105,27 @@ fn environment(
         fields.iter().map(|(name, text)| (variable(PREFIX, name), text.as_str().into())).collect();
     for (name, field) in mappings {
         let text = fields.get(field).ok_or_else(|| {
+            if issued.is_empty() {
+                let message = format!("no login was handed out for the step, so there is no `{field}`");
+                return CommandError::usage(message, format!("leave out `--env`: {GATED}"));
+            }
             let known = fields.keys().cloned().collect::<Vec<_>>().join(", ");
             CommandError::usage(format!("a lease has no field `{field}`"), format!("it has {known}"))
         })?;
         variables.push((name.clone(), text.as_str().into()));
     }
     Ok(variables)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_without_logins_has_no_fields_and_points_to_the_gate() {
+        assert!(environment(&[], &[]).unwrap().is_empty());
+        let failure = environment(&[], &[("X".into(), "password".into())]).unwrap_err();
+        let CommandError::Said { message, next, .. } = failure else { panic!("{failure}") };
+        assert!(message.starts_with("no login was handed out") && next.ends_with(GATED), "{message}; {next}");
+    }
 }

@@ -10,7 +10,7 @@ mod flags;
 mod follow;
 mod installer;
 pub mod job;
-mod lease;
+pub mod lease;
 mod notify;
 mod pending;
 mod program;

@@ -131,7 +131,7 @@ fn declared(files: &[PathBuf]) -> Result<Vec<Policy>, CommandError> {
 fn test(app: &App, cases: &std::path::Path, files: &[PathBuf]) -> Outcome {
     let declared = declared(files)?;
     let texts = declared.iter().map(|it| (it.name.as_str(), it.policy.as_str()));
-    let policies = Policies::read(texts)
+    let policies = Policies::read_declared(texts)
         .map_err(|error| CommandError::usage(error.to_string(), "see `revolve policy schema`"))?;
     let place = cases.display();
     let text = server::text::read(cases)

@@ -15,7 +15,7 @@ use clap::Subcommand;
 
 use super::text;
 use crate::{
-    agent::proof::Door,
+    agent::{lease::GATED, proof::Door},
     app::App,
     exit::{CommandError, Exit, Outcome},
 };
@@ -165,8 +165,14 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         Verb::Step { name, step, proof } => {
             let client = proof.client(app).await?;
             let lent = client.enter_step(EnterStepRequest { task: name, step }).await?.logins;
-            app.output.note("these logins are shown once, now; they end with the step");
-            app.output.list(&lent.into_iter().map(LeaseIssued::from).collect::<Vec<_>>())?;
+            let lent: Vec<LeaseIssued> = lent.into_iter().map(LeaseIssued::from).collect();
+            if lent.is_empty() {
+                app.output.note(&format!("the step is entered, and no login was handed out; {GATED}"));
+                app.output.text(&lent, "")?;
+            } else {
+                app.output.note("these logins are shown once, now; they end with the step");
+                app.output.list(&lent)?;
+            }
         }
         Verb::Complete { name, reason, proof } => {
             let client = proof.client(app).await?;

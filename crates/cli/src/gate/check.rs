@@ -10,6 +10,7 @@ use crate::{
 };
 
 pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
+    gate::config::find_programs(&config.listeners).map_err(|problem| CommandError::usage(problem, ""))?;
     let client = app.client()?;
     let listeners = || config.listeners.iter().map(|(listener, _)| listener);
     let mut consumer = None;
@@ -17,7 +18,7 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
         let credentials: Vec<String> =
             listeners().filter_map(Listener::credential).map(str::to_owned).collect();
         let request = v1::ReviewRequest { credentials: credentials.clone(), ..Default::default() };
-        let review = client.review(request).await?;
+        let review = client.review(request).await.map_err(super::of_cluster)?;
         if let Some(name) =
             credentials.iter().find(|name| review.credentials.iter().all(|it| it.name != **name))
         {
@@ -46,6 +47,11 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
         Some(name) => format!("The cluster takes the gate as consumer `{name}`.\n"),
         None => "The cluster was not asked.\n".to_owned(),
     });
+    if consumer.is_some() && listeners().any(|it| matches!(it.callers, Callers::Proven { .. })) {
+        text.push_str(
+            "Not checked: `lease` and `identities` of the listeners. A mistake shows when a caller comes.\n",
+        );
+    }
     app.output.text(&json!({ "consumer": consumer, "listeners": rows }), &text)?;
     Ok(Exit::Done)
 }

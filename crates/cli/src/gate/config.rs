@@ -152,7 +152,7 @@ listeners:
         });
         assert_eq!(listeners.collect::<Vec<_>>(), [1, 3]);
         let text = blocks().find_map(|block| Some(block.split_once("policy: |")?.1)).unwrap();
-        assert!(policy::Policies::read([("guide", text)]).unwrap().governs(policy::Action::Call));
+        assert!(policy::Policies::read_declared([("guide", text)]).unwrap().governs(policy::Action::Call));
     }
 
     #[test]
@@ -186,6 +186,13 @@ listeners:
             (limits, "maxStale: 100ms", "write `1s` or more"),
             (limits, "tls: {cert: gate.pem, key: other.key}", "`key` does not belong to"),
             (limits, "tls: {cert: gate.key, key: gate.key}", "there is no certificate in it"),
+            (
+                "postgres: {judge: true}",
+                "mcp: {command: [a], env: {A: '{{host}}', B: {{password}}}}",
+                "put quotes",
+            ),
+            ("postgres: {judge: true}", "http:\n      headers:\n        Key: {{password}}", "put quotes"),
+            ("postgres: {judge: true}", "http: {headers: {Key: Bearer {{password}}}}", "put quotes"),
             ("judge: true", "upstream: 'localhost:5433'", "itself"),
         ] {
             assert!(TEXT.contains(from), "{from}");

@@ -15,6 +15,7 @@ use gate::{
     config::{Callers, Config},
     session::Proof,
 };
+use model::refusal::Code;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -156,7 +157,7 @@ fn proof(config: &Config, listener: &str, file: Option<&Path>) -> Result<Proof, 
 fn explain(error: GateError) -> CommandError {
     match error {
         GateError::Config(problem) => CommandError::usage(problem, PAGE),
-        GateError::Cluster(error) => error.into(),
+        GateError::Cluster(error) => of_cluster(error),
         GateError::Refused(refusal) => {
             let exit = match refusal.cause {
                 Cause::Unproven | Cause::Forbidden => Exit::Denied,
@@ -174,6 +175,12 @@ fn explain(error: GateError) -> CommandError {
         ),
         GateError::Broken(_) => CommandError::failed(error.to_string(), "read the log, and start it again"),
     }
+}
+
+fn of_cluster(error: client::Error) -> CommandError {
+    let next = "a gate needs the token of a consumer with `gate: true`: \
+                `revolve token issue NAME --role consumer --consumer NAME`";
+    CommandError::advising(error, Code::PermissionDenied, next)
 }
 
 struct Signals {

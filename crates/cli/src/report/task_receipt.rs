@@ -32,7 +32,7 @@ impl Screen for TaskReceipt {
         text.field("as of", &instant(self.made));
         let namers = if self.logins.is_empty() { "calls" } else { "leases" };
         match (self.declared, &self.origin) {
-            (true, Some(origin)) => text.origin("declared by", origin),
+            (true, Some(origin)) => text.origin("declared by", origin, "its declaration"),
             (true, None) => text.field("declared by", "not on record"),
             (false, _) => text.field("declared", &format!("no: {namers} only name it, and more may follow")),
         }
@@ -96,12 +96,13 @@ impl Text {
         }
     }
 
-    fn origin(&mut self, name: &str, origin: &ReceiptOrigin) {
+    fn origin(&mut self, name: &str, origin: &ReceiptOrigin, decided: &str) {
         self.field(name, &origin.by);
         self.field("proof", &origin.proof);
         self.field("claims", &pairs(&origin.claims));
         let policies = origin.policies.join(", ");
-        self.field("policies", if policies.is_empty() { "none decided" } else { &policies });
+        let none = format!("none decided on {decided}");
+        self.field("policies", if policies.is_empty() { &none } else { &policies });
     }
 
     fn login(&mut self, login: &ReceiptLogin, output: &Output) {
@@ -110,7 +111,7 @@ impl Text {
         self.line("");
         self.line(&format!("{} at {}{step}: {username}", login.lease, login.target));
         match &login.origin {
-            Some(origin) => self.origin("asked by", origin),
+            Some(origin) => self.origin("asked by", origin, "the issue of this login"),
             None => {
                 self.field("asked by", &format!("{}; proof and policies are not on record", login.requester))
             }

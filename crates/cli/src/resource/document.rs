@@ -11,6 +11,7 @@ use crate::exit::CommandError;
 const NODES: usize = 400;
 /// How alike a word must be to be suggested, from 0 to 1.
 const LIKENESS: f32 = 0.6;
+const QUOTE: &str = "put quotes around a text with a placeholder, as in \"{{password}}\"";
 
 /// A declared resource whose name knows its line.
 pub type Document = Declaration<Spanned<String>>;
@@ -59,9 +60,9 @@ fn explain(error: &serde_saphyr::Error, text: &str, file: &str, most: usize, wor
         Some(at) if at.line() > 0 => format!("{file}:{}:{}", at.line(), at.column()),
         Some(_) | None => file.to_owned(),
     };
+    let line = || text.lines().nth(usize::try_from(error.location()?.line()).ok()?.checked_sub(1)?);
     let field = || {
-        let at = error.location()?;
-        let line = text.lines().nth(usize::try_from(at.line()).ok()?.checked_sub(1)?)?;
+        let (at, line) = (error.location()?, line()?);
         let before: String =
             line.chars().take(usize::try_from(at.column()).ok()?.saturating_sub(1)).collect();
         let field = before.trim_end().strip_suffix(':')?.rsplit([' ', '{', ',']).next()?;
@@ -94,9 +95,15 @@ fn explain(error: &serde_saphyr::Error, text: &str, file: &str, most: usize, wor
                 let message = format!("{file}:{}: the line is indented with a tab", line + 1);
                 return CommandError::usage(message, "write spaces: YAML takes no tabs there");
             }
-            CommandError::usage(format!("{place}: {}{message}", field()), words.page)
+            let next = if line().is_some_and(has_bare_placeholder) { QUOTE } else { words.page };
+            CommandError::usage(format!("{place}: {}{message}", field()), next)
         }
     }
+}
+
+/// YAML takes braces outside of quotes for a mapping.
+fn has_bare_placeholder(line: &str) -> bool {
+    line.match_indices("{{").any(|(at, _)| line[..at].matches(['"', '\'']).count().is_multiple_of(2))
 }
 
 /// Maps the YAML library's messages to plain ones.

@@ -151,3 +151,30 @@ fn a_field_of_another_action_is_a_mistake_in_the_request() {
         assert!(policies.ask(&at_gate(action, context)).unwrap_err().to_string().contains(field));
     }
 }
+
+#[test]
+fn a_name_that_can_never_match_is_refused_when_it_is_declared_and_still_read_when_it_is_stored() {
+    assert!(SCHEMA.contains(&format!("// {}\n", names::STATEMENTS)));
+    for (action, condition, advice) in [
+        ("query", r#"context.tables.contains("customers")"#, "\"customers\" never matches `context.tables`"),
+        ("query", r#"!context.writes.containsAny(["a.b", "c."])"#, "write schema.table,"),
+        ("query", r#"context.approved || ["a.b", "c"].containsAll(context.tables)"#, "write schema.table,"),
+        ("query", r#"context.columns.contains("customers.card")"#, "write schema.table.column"),
+        ("query", r#"["SELECT"] == context.statements"#, "use one of select, "),
+        ("query", r#"context.statements != ["drop"]"#, "use one of select, "),
+        ("request", r#"context.method == "delete""#, "in capitals"),
+        ("request", r#"["GET", "Put"].contains(context.method)"#, "in capitals"),
+        ("query", r#"context.tables.contains("a.\"b.c\"") && context.columns.contains("a.b.*")"#, ""),
+        ("query", r#"context.statements == ["code"] && context.functions.contains("now")"#, ""),
+        ("query", r#"context.tables.contains(context.task) && context.role == "tables""#, ""),
+        ("request", r#"context.method == "GET""#, ""),
+        ("call", r#"context.method == "ping""#, ""),
+    ] {
+        let text =
+            format!("forbid (principal, action == Action::{action:?}, resource) when {{ {condition} }};");
+        read(&[("it", &text)]);
+        let said = Policies::read_declared([("it", text.as_str())]).err().map(|error| error.to_string());
+        assert_eq!(said.is_none(), advice.is_empty(), "{condition}: {said:?}");
+        assert!(said.iter().all(|said| said.contains(advice)), "{condition}: {said:?}");
+    }
+}

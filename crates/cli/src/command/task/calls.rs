@@ -7,7 +7,7 @@ use api::{
     v1::GetTaskCallsRequest,
 };
 use gate::record::{self, ListedCall, ListingError, Wanted};
-use model::time::Time;
+use model::{refusal::Code, time::Time};
 use serde::Serialize;
 use server::evidence::task_calls::TaskCalls;
 
@@ -17,6 +17,10 @@ use crate::{
     exit::{CommandError, Exit, Outcome},
     output::{Cell, Show, in_line},
 };
+
+const UNKNOWN_TASK: &str = "a gate commits calls within 30 seconds, and callers with a fixed password have the listener's \
+                            name as their task; `revolve lease list` names the tasks that had a lease, and `--identity` \
+                            makes this error name the newest with calls";
 
 #[derive(Debug, clap::Args)]
 pub struct Calls {
@@ -64,7 +68,8 @@ pub async fn run(app: &App, args: Calls) -> Outcome {
         identity: args.identity.unwrap_or_default(),
         started_ms: args.started.map_or(0, |at| at.0.max(1)),
     };
-    let answer = app.client()?.get_task_calls(request).await?;
+    let answer = app.client()?.get_task_calls(request).await;
+    let answer = answer.map_err(|error| CommandError::advising(error, Code::UnknownTask, UNKNOWN_TASK))?;
     if answer.runs > 1 && args.started.is_none() {
         app.output.note(&format!("this is the newest of {} runs; `--started` selects another", answer.runs));
     }

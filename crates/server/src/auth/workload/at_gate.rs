@@ -79,6 +79,9 @@ pub(crate) async fn prove(
             if let Ok(bearer) = BearerToken::parse(text) {
                 return by_token(call, state, &bearer, among);
             }
+            if Claims::read(text).is_none() {
+                return Err(refused("it is neither a JWT nor a token of this cluster"));
+            }
             let identity = identify(context, state, text, among).await?;
             let caller =
                 exchanged(call, &identity, subject(text), jwt_terms(state, text, Some(&from))).await?;

@@ -114,6 +114,10 @@ fn add_part<'a>(runs: &mut BTreeMap<RunKey, Run<'a>>, own: RunKey, part: Part<'a
 }
 
 impl<'a> Run<'a> {
+    pub(crate) const fn has_calls(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
     /// What gates say later can move the start of an undeclared run, which is still found by its former one.
     pub(crate) fn has_started_at(&self, at: Time) -> bool {
         let can_move = !(self.has_fixed_end() || self.calls.is_empty() && self.admissions.is_empty());

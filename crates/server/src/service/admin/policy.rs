@@ -33,7 +33,8 @@ fn read(state: &State, put: &[v1::Policy], without: &[String]) -> Result<Policie
     let is_left = |name: &str| !without.iter().any(|it| it == name) && !put.iter().any(|it| it.name == name);
     let kept = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
     let put = put.iter().map(|it| (it.name.as_str(), it.policy.as_str()));
-    Policies::read(kept.filter(|(name, _)| is_left(name)).chain(put))
+    Policies::read_declared(put.clone())
+        .and_then(|_| Policies::read(kept.filter(|(name, _)| is_left(name)).chain(put)))
         .map_err(|error| FieldError::new("policies", error))
 }
 

@@ -120,5 +120,15 @@ fn unknown(state: &State, request: &v1::GetTaskReceiptRequest, others: &[Run<'_>
     if let Some(until) = until {
         message.push_str(&format!("; those that began until {until} may be forgotten"));
     }
+    let names = if others.is_empty() { newest_with_calls(state, identity) } else { Vec::new() };
+    if !names.is_empty() {
+        message.push_str(&format!("; its newest tasks with calls at gates are `{}`", names.join("`, `")));
+    }
     CallError::refused(Code::UnknownTask, message)
+}
+
+fn newest_with_calls(state: &State, identity: &str) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let own = runs(state, |own, _| own.as_str() == identity).into_iter().filter(Run::has_calls);
+    own.map(|run| run.task).filter(|task| seen.insert(task.clone())).take(NAMED).collect()
 }

@@ -1,6 +1,6 @@
 //! Lets a workload in at a gate. Its commands are proposed with a token of its own, which the gate never sees.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use api::{FieldError, v1};
 use model::{
@@ -20,6 +20,9 @@ use crate::{
     error::CallError,
     service::{admin::lease::lend, call::Call, policy_evaluator::proof_word},
 };
+
+/// Most logins that a refusal names.
+const NAMED: usize = 5;
 
 /// What a gate asks for, checked.
 struct Wanted {
@@ -94,10 +97,25 @@ fn entrusted(
     let names: Vec<String> = names.filter(|name| among.is_empty() || among.contains(name)).collect();
     if names.is_empty() {
         let whom = if among.is_empty() { "" } else { " to an identity of this listener" };
-        let message = format!("no template lends `{target}/{role}`{whom} with `gates: [{gate}]`");
+        let message = format!(
+            "no template lends `{target}/{role}`{whom} with `gates: [{gate}]`; {}",
+            lent_to(state, gate)
+        );
         return Err(CallError::refused(Code::NotLeased, message));
     }
     Ok(names)
+}
+
+/// Names some of the logins that templates lend through the gate.
+fn lent_to(state: &State, gate: &ConsumerName) -> String {
+    let own = state.templates().values().filter(|row| row.gates.contains(gate));
+    let logins: BTreeSet<String> = own.map(|row| format!("`{}/{}`", row.target, row.role)).collect();
+    if logins.is_empty() {
+        return "this gate is lent no login".to_owned();
+    }
+    let more = if logins.len() > NAMED { " and more" } else { "" };
+    let named: Vec<String> = logins.into_iter().take(NAMED).collect();
+    format!("this gate is lent {}{more}", named.join(", "))
 }
 
 fn check_unsuspended(state: &State, gate: &ConsumerName) -> Result<(), CallError> {

@@ -81,6 +81,20 @@ async fn a_receipt_without_calls_does_not_speak_of_them() {
     assert_eq!((signed.receipt.get("calls"), &signed.receipt["result"]), (None, &json!("ended")));
 }
 
+#[tokio::test]
+async fn an_unknown_task_is_answered_with_the_names_that_have_calls() {
+    let node = with_gate();
+    use_once(&node, "without-calls", &REFUSED);
+    crate::testing::adopt(&node.cluster, &node.context.keys, "app", &"adopted".into());
+    commit(&node, 1, vec![v1::CallSummary { daily: true, ..summary(&node, "listener") }]).await;
+    for (identity, end) in [("orders", "with calls at gates are `listener`"), ("", "is on record")] {
+        let request =
+            v1::GetTaskCallsRequest { task: "lost".into(), identity: identity.into(), started_ms: 0 };
+        let refused = node.admin().get_task_calls(node.request("auditor", request)).await.unwrap_err();
+        assert!(refused.message().ends_with(end), "{refused}");
+    }
+}
+
 fn with_gate() -> Node {
     let node = node();
     for name in ["gate", "plain"] {

@@ -189,7 +189,7 @@ impl Parser<'_> {
     fn policy(&self, wire: v1::Policy) -> Result<ParsedResource, CallError> {
         let put = PutPolicy::try_from(wire)?;
         if !put.text.trim().is_empty() && put.text.len() <= caps::POLICY_BYTES {
-            let read = Policies::read([(put.name.as_str(), put.text.as_str())])
+            let read = Policies::read_declared([(put.name.as_str(), put.text.as_str())])
                 .map_err(|error| FieldError::new("policy", error))?;
             if read.level() > self.state.level().max(Command::from(put.clone()).level()) {
                 let problem = "groups, addresses and gates are understood when all nodes run the new version";

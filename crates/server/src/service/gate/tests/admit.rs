@@ -62,7 +62,7 @@ async fn only_a_good_proof_of_an_identity_that_the_listener_takes_counts() {
     let unknown = BearerToken::generate("job".parse().unwrap()).to_text();
     for (request, says) in [
         (with_lease(&Scene::start().jwt("7")), "signature"),
-        (with_lease("hunter2"), "not a JWT"),
+        (with_lease("hunter2"), "neither a JWT nor a token of this cluster"),
         (with_lease(unknown.expose_secret()), "not valid"),
         (with_lease(&revoked), "was revoked"),
         (with_lease(&scene.issue("boss", Role::Admin)), "role `workload`"),
@@ -101,7 +101,14 @@ async fn a_certificate_opens_nothing_that_the_gate_is_not_trusted_with() {
     let named = v1::AdmitRequest { identities: vec!["robot".into()], ..request.clone() };
     assert_refused(scene.admit(named).await, "not_leased", "to an identity of this listener");
     scene.apply(template(&["robot"]));
-    assert_refused(scene.admit_at("gate-2", request.clone()).await, "not_leased", "`gates: [gate-2]`");
+    assert_refused(
+        scene.admit_at("gate-2", request.clone()).await,
+        "not_leased",
+        "`gates: [gate-2]`; this gate is lent no login",
+    );
+    let misnamed = v1::AdmitRequest { role: "read-shop".into(), ..request.clone() };
+    let lent = format!("this gate is lent `{}/{}`", request.target, request.role);
+    assert_refused(scene.admit(misnamed).await, "not_leased", &lent);
     assert_refused(scene.admit_at("plain", request.clone()).await, "permission_denied", "`gate: true`");
     assert_refused(scene.admit_at("admin", request).await, "permission_denied", "gate.run");
     assert!(scene.state().tokens().len() == tokens && scene.state().grants().is_empty());

@@ -1,0 +1,75 @@
+//! Finds names that no request at a gate can have. A `forbid` with such a name would silently forbid nothing.
+
+use cedar_policy::Policy;
+use serde_json::{Value, json};
+
+use super::{Action, PolicyError, speaks_of, syntax::to_json};
+
+const COMPARISONS: [&str; 5] = ["contains", "containsAll", "containsAny", "==", "!="];
+const FIELDS: [&str; 5] = ["tables", "writes", "columns", "statements", "method"];
+/// As the schema lists them.
+pub(crate) const STATEMENTS: &str = "select, insert, update, delete, merge, copy, truncate, explain, ddl, grant, \
+                                     maintenance, transaction, session, code";
+
+pub(crate) fn check(policy: &Policy) -> Result<(), PolicyError> {
+    // The methods of MCP are in small letters.
+    let is_http = !speaks_of(policy, Action::Call);
+    let json = to_json(policy)?;
+    for (field, name) in compared(&json["conditions"]) {
+        if let Some(advice) = advice(field, name, is_http) {
+            let id = policy.id();
+            return Err(PolicyError(format!(
+                "policy `{id}`: {name:?} never matches `context.{field}`: {advice}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// How to write the name, if it is wrong. Quoted parts may have dots of their own, so only too few parts count.
+fn advice(field: &str, name: &str, is_http: bool) -> Option<String> {
+    let parts = name.split('.').filter(|part| !part.is_empty()).count();
+    match field {
+        "tables" | "writes" if parts < 2 => {
+            Some("write schema.table, such as \"public.customers\"".to_owned())
+        }
+        "columns" if parts < 3 => {
+            Some("write schema.table.column, such as \"public.customers.card\"".to_owned())
+        }
+        "statements" if !STATEMENTS.split(", ").any(|word| word == name) => {
+            Some(format!("use one of {STATEMENTS}"))
+        }
+        "method" if is_http && name.contains(char::is_lowercase) => {
+            Some("write an HTTP method in capitals, such as \"GET\"".to_owned())
+        }
+        _ => None,
+    }
+}
+
+/// Each string that is compared with one of the fields, after that field.
+fn compared(node: &Value) -> Vec<(&'static str, &str)> {
+    let mut found = Vec::new();
+    for operands in COMPARISONS.into_iter().filter_map(|operator| node.get(operator)) {
+        for (one, other) in [("left", "right"), ("right", "left")] {
+            let is_read = |field: &&str| {
+                operands[one] == json!({ ".": { "left": { "Var": "context" }, "attr": field } })
+            };
+            if let Some(field) = FIELDS.into_iter().find(is_read) {
+                found.extend(literals(&operands[other]).into_iter().map(|name| (field, name)));
+            }
+        }
+    }
+    let fields = node.as_object().into_iter().flat_map(|fields| fields.values());
+    found.extend(fields.chain(node.as_array().into_iter().flatten()).flat_map(compared));
+    found
+}
+
+/// The strings of an expression that is a string or a set.
+fn literals(node: &Value) -> Vec<&str> {
+    match node {
+        Value::String(text) => vec![text],
+        Value::Array(items) => items.iter().flat_map(literals).collect(),
+        Value::Object(_) => node.get("Value").or_else(|| node.get("Set")).map(literals).unwrap_or_default(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => Vec::new(),
+    }
+}
