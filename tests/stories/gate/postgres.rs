@@ -126,6 +126,17 @@ async fn a_session_takes_its_state_to_the_new_login_and_stays_while_it_cannot() 
     copy.send(b"one\ntwo\n").await.unwrap();
     assert_eq!(copy.finish().await.unwrap(), 2);
     assert_eq!(value(caller, "SELECT count(*) FROM shop.orders").await, "7");
+
+    caller.batch_execute("BEGIN").await.unwrap();
+    caller.execute("DECLARE items CURSOR FOR SELECT item FROM shop.orders", &[]).await.unwrap();
+    assert_eq!(caller.query("FETCH 2 FROM items", &[]).await.unwrap().len(), 2);
+    let terminate = async {
+        sleeping(&scene, 1).await;
+        let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+        scene.postgres.admin().await.batch_execute(sql).await.unwrap();
+    };
+    let (terminated, ()) = tokio::join!(caller.batch_execute("SELECT pg_sleep(600)"), terminate);
+    assert_eq!(refusal(terminated).message(), "terminating connection due to administrator command");
 }
 
 #[tokio::test]

@@ -9,21 +9,21 @@ use std::{
 };
 
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{
     Visit,
     buffer::{BATCH_BYTES, Peer},
     carry::State,
     lock, login,
-    relay::{Pause, Relay, Standing, Stop},
+    relay::{ADMIN_SHUTDOWN, Pause, Relay, Standing, Stop},
     upstream::{Upstream, UpstreamError},
     wire::SqlError,
 };
-use crate::{Cause, Refusal, Statement, judge::Rules, session::Login};
+use crate::{
+    Caller, Cause, Refusal, Statement,
+    session::{Login, Session},
+};
 
 /// How often requests that are not judged are recorded.
 const COUNT_EVERY: Duration = Duration::from_secs(10);
@@ -38,6 +38,8 @@ const FAILED_PAUSES: [Duration; 4] =
     [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(30)];
 /// After this long without a request, a caller is not about to ask for the id of its last INSERT.
 const SILENCE: Duration = Duration::from_secs(1);
+/// How long after the loss of the upstream the cluster may still tell its cause: two reviews.
+const CAUSE_WITHIN: Duration = Duration::from_millis(600);
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
 /// Polls only those that have woken it, so a message costs nothing for what the connection waits for besides.
@@ -48,7 +50,7 @@ enum Event {
     Stopped(Stop),
     Over(End),
     Read(Result<Arc<Statement>, Refusal>),
-    Rules(watch::Receiver<Arc<Rules>>),
+    Rules,
     Stopping,
     Count(Instant),
     Move,
@@ -77,6 +79,8 @@ pub(super) struct Connection {
     login_events: Events,
     /// What the last move has taken along.
     carried: Option<State>,
+    /// It has moved to a login of the same name.
+    is_single_user: bool,
     failed_moves: usize,
     /// Why it has not moved, as last logged.
     stays: String,
@@ -94,7 +98,7 @@ impl Connection {
         let process = upstream.canceller.key.first_chunk().copied().unwrap_or([0; 4]);
         let (session, stopping) = (visit.session.clone(), visit.shared.entrance.stopping().clone());
         let events = Events::from_iter([
-            next_rules(session.rules()),
+            next_rules(&session),
             async move { cut(session.ended().await) }.boxed(),
             stopping.cancelled_owned().map(|()| Event::Stopping).boxed(),
             after(COUNT_EVERY, Event::Count(Instant::now())),
@@ -111,6 +115,7 @@ impl Connection {
             upstream,
             events,
             carried: None,
+            is_single_user: false,
             failed_moves: 0,
             stays: String::new(),
         }
@@ -144,8 +149,8 @@ impl Connection {
                 }
                 Event::Stopped(Stop::Starved(_) | Stop::Waiting) => {}
                 Event::Read(statement) => self.relay.has_read(statement),
-                Event::Rules(rules) => {
-                    self.events.push(next_rules(rules));
+                Event::Rules => {
+                    self.events.push(next_rules(&self.relay.guard.session));
                     outcome = self.relay.judge_again().map_err(|refusal| End::Cut(refusal.into()));
                 }
                 Event::Stopping => {
@@ -159,16 +164,44 @@ impl Connection {
                 }
                 Event::Move if self.relay.pause == Pause::ToStop => {}
                 Event::Move => self.relay.pause = Pause::ToMove,
-                Event::Silence(before) => {
-                    if before == Some(self.relay.requests) {
-                        self.relay.was_silent();
-                    }
-                    self.login_events.push(after(SILENCE, Event::Silence(Some(self.relay.requests))));
-                }
+                Event::Silence(before) => self.check_silence(before),
             }
         };
         self.relay.record_count(counted);
+        let end = Box::pin(self.explain(end)).await;
         Box::pin(self.end(end)).await;
+    }
+
+    fn check_silence(&mut self, before: Option<u64>) {
+        if before == Some(self.relay.requests) {
+            self.relay.was_silent();
+        } else if before.is_some() && self.relay.pause == Pause::ToMove && self.relay.awaits_id() {
+            self.log_stay("it inserts without a pause, and may ask for `currval` or `lastval`".to_owned());
+        }
+        self.login_events.push(after(SILENCE, Event::Silence(Some(self.relay.requests))));
+    }
+
+    fn log_stay(&mut self, why: String) {
+        if self.stays != why {
+            let Caller { listener, task, .. } = &**self.relay.guard.session.caller();
+            tracing::warn!(
+                listener,
+                task,
+                login = self.login.username(),
+                "a connection keeps its old login: {why}"
+            );
+            self.stays = why;
+        }
+    }
+
+    /// Names the lock or revocation that the upstream has acted on before the gate heard of it.
+    async fn explain(&mut self, end: End) -> End {
+        let End::Lost(error) = end else { return end };
+        // Where a rotation is the likely cause, the caller is to connect again at once.
+        let is_rotated = self.is_single_user || self.login.is_superseded();
+        let within = if is_rotated { Duration::ZERO } else { CAUSE_WITHIN };
+        let cause = self.relay.guard.session.cause_of_loss(&self.login, within).await;
+        End::Lost(cause.map_or(error, |why| UpstreamError::Sql(why.into())))
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Event> {
@@ -187,7 +220,7 @@ impl Connection {
         loop {
             let (is_blocked, mut needed) = (caller.output.len() >= BATCH_BYTES, BATCH_BYTES);
             let mut goes_on = !is_blocked && upstream.poll_read(context).map_err(lost)?.is_ready();
-            relay.answers(&mut upstream.input, &mut caller.output).map_err(End::Cut)?;
+            relay.answers(&mut upstream.input, &mut caller.output).map_err(ended_by)?;
             if matches!(caller.poll_write(context), Poll::Ready(Err(_))) {
                 caller.output.consume(caller.output.len());
                 self.is_caller_gone = true;
@@ -243,16 +276,7 @@ impl Connection {
             why = session.ended() => return Err(End::Cut(why.into())),
         };
         if let Err((why, pause)) = moved {
-            if self.stays != why {
-                let (listener, task) = (&session.caller().listener, &session.caller().task);
-                tracing::warn!(
-                    listener,
-                    task,
-                    login = self.login.username(),
-                    "a connection keeps its old login: {why}"
-                );
-                self.stays = why;
-            }
+            self.log_stay(why);
             self.login_events.push(after(pause, Event::Move));
         }
         Ok(())
@@ -317,6 +341,7 @@ impl Connection {
         missing.into_iter().for_each(|name| self.relay.miss(name));
         tracing::debug!(from = self.login.username(), to = login.username(), "a connection has moved");
         std::mem::replace(&mut self.upstream, new).close().await;
+        self.is_single_user = login.username() == self.login.username();
         (self.login_events, self.login) = (events_of(&login), login);
         (self.failed_moves, self.stays) = (0, String::new());
         // A listener would miss notifications between two connections, and must know.
@@ -383,8 +408,13 @@ fn events_of(login: &Login) -> Events {
     ])
 }
 
-fn next_rules(mut rules: watch::Receiver<Arc<Rules>>) -> BoxFuture<'static, Event> {
-    async move { if rules.changed().await.is_ok() { Event::Rules(rules) } else { cut(stopped()) } }.boxed()
+fn next_rules(session: &Session) -> BoxFuture<'static, Event> {
+    session.rules_changed().map(|()| Event::Rules).boxed()
+}
+
+/// For an error of [`Relay::answers`].
+fn ended_by(error: SqlError) -> End {
+    if error.code == ADMIN_SHUTDOWN { End::Lost(error.into()) } else { End::Cut(error) }
 }
 
 fn after(pause: Duration, event: Event) -> BoxFuture<'static, Event> {

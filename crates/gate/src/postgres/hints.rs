@@ -13,8 +13,10 @@ const SETTING_NAME_BYTES: usize = 128;
 pub(super) struct Hints {
     /// It may start a COPY or remove prepared statements, so its answer decides what the next message means.
     pub is_barrier: bool,
-    /// The statement that it removes, if that is all it does.
-    pub deallocates: Option<Name>,
+    /// It may give the name of a statement or portal to another. `EXECUTE` can run a `DECLARE` or `PREPARE`.
+    pub may_take_name: bool,
+    /// The name that it deallocates, prepares or declares, if that is all it does.
+    pub subject: Option<Name>,
     pub reads_sequence: bool,
     /// A bit for each parameter that names a setting, as in `set_config($1, …)`.
     pub setting_parameters: u64,
@@ -43,8 +45,13 @@ impl CustomSettings {
 
 impl Hints {
     /// For a text that is too long to be kept.
-    pub const UNREAD: Self =
-        Self { is_barrier: true, deallocates: None, reads_sequence: false, setting_parameters: 0 };
+    pub const UNREAD: Self = Self {
+        is_barrier: true,
+        may_take_name: true,
+        subject: None,
+        reads_sequence: false,
+        setting_parameters: 0,
+    };
 
     pub fn of(text: &[u8], custom: &mut CustomSettings) -> Self {
         let (mut hints, mut at) = (Self::default(), 0);
@@ -62,12 +69,17 @@ impl Hints {
                 hints.set_config(rest, custom);
             } else if is("copy") || is("discard") || is("deallocate") {
                 hints.is_barrier = true;
+            } else if is("declare") || is("prepare") || is("execute") {
+                hints.may_take_name = true;
             } else if is("currval") || is("lastval") {
                 hints.reads_sequence = true;
             }
         }
         if hints.is_barrier {
-            hints.deallocates = deallocated(text);
+            hints.subject = deallocated(text);
+        }
+        if hints.may_take_name {
+            hints.subject = hints.subject.or_else(|| taken_name(text));
         }
         hints
     }
@@ -95,6 +107,18 @@ fn deallocated(text: &[u8]) -> Option<Name> {
         return None;
     }
     identifier(statement)
+}
+
+/// Only of one statement that begins plainly.
+fn taken_name(text: &[u8]) -> Option<Name> {
+    let text = text.trim_ascii();
+    let text = text.strip_suffix(b";").unwrap_or(text);
+    let mut words =
+        text.split(|byte| byte.is_ascii_whitespace() || *byte == b'(').filter(|it| !it.is_empty());
+    let (verb, name) = (words.next()?, words.next()?);
+    let is_plain = name.is_ascii() && name.iter().all(|byte| is_word(*byte) || b"\"$".contains(byte));
+    let takes = verb.eq_ignore_ascii_case(b"declare") || verb.eq_ignore_ascii_case(b"prepare");
+    identifier(name).filter(|_| takes && is_plain && !text.contains(&b';'))
 }
 
 /// The one statement of `source` that prepares `statement`. `None` if that is not certain.
@@ -192,12 +216,24 @@ mod tests {
     #[test]
     fn a_removed_statement_is_named_only_when_that_is_certain() {
         let hints = |text: &str| Hints::of(text.as_bytes(), &mut CustomSettings::default());
-        assert_eq!(hints("DEALLOCATE _PG3_0").deallocates, Some(Name::new(b"_pg3_0")));
-        assert_eq!(hints(r#"deallocate prepare "S 1";"#).deallocates, Some(Name::new(b"S 1")));
+        assert_eq!(hints("DEALLOCATE _PG3_0").subject, Some(Name::new(b"_pg3_0")));
+        assert_eq!(hints(r#"deallocate prepare "S 1";"#).subject, Some(Name::new(b"S 1")));
         for text in ["deallocate a; deallocate b", r#"deallocate U&"a""#, "select 1;/**/CoPy t from stdin"] {
-            assert_eq!((hints(text).is_barrier, hints(text).deallocates), (true, None), "{text}");
+            assert_eq!((hints(text).is_barrier, hints(text).subject), (true, None), "{text}");
         }
         assert!(!hints("select copyright from t").is_barrier);
+    }
+
+    #[test]
+    fn a_taken_name_is_given_only_when_that_is_certain() {
+        let subject = |text: &str| Hints::of(text.as_bytes(), &mut CustomSettings::default()).subject;
+        assert_eq!(subject(r#"DECLARE "C_1" CURSOR FOR SELECT 1;"#), Some(Name::new(b"C_1")));
+        assert_eq!(subject("prepare P(int) as select $1"), Some(Name::new(b"p")));
+        for text in
+            ["declare a cursor; declare b cursor", r#"declare U&"a" cursor"#, "prepare /*a*/ b", "execute a"]
+        {
+            assert_eq!(subject(text), None, "{text}");
+        }
     }
 
     #[test]

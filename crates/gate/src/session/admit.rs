@@ -220,6 +220,7 @@ impl Entry {
         let Self { gate, listener, key, .. } = self;
         let wire = v1::GateSession { id: gate.next_session(), ..answer.session.unwrap_or_default() };
         let usage = lock(&gate.tasks).of(&wire.identity, &key.task, Instant::now());
+        usage.turn_day(listener, gate.now_ms());
         usage.raise_to(answer.used_rows, answer.used_bytes);
         let (target, provider, role, lease) = match &listener.login {
             LoginSource::Lease { target, role } => {

@@ -94,6 +94,16 @@ impl Session {
         self.0.admitted.end.reached().await
     }
 
+    /// Why the upstream has ended a connection, if the cluster says so in time. A lock can reach the upstream first.
+    pub async fn cause_of_loss(&self, login: &Login, within: Duration) -> Option<Refusal> {
+        tokio::select! {
+            biased;
+            why = self.ended() => Some(why),
+            why = login.ended() => Some(why),
+            () = tokio::time::sleep(within) => None,
+        }
+    }
+
     /// Counts a request and has the policies judge it.
     pub fn check(&self, request: &Request<'_>) -> Result<(), Refusal> {
         self.count_request()?;
@@ -116,6 +126,22 @@ impl Session {
     #[must_use]
     pub fn rules(&self) -> watch::Receiver<Arc<Rules>> {
         self.0.gate.watch_rules()
+    }
+
+    /// Resolves when the policies or the caller's own identity differ from those at this call.
+    pub fn rules_changed(&self) -> impl Future<Output = ()> + use<> {
+        let (session, mut rules) = (self.clone(), self.rules());
+        let (policies, identity) = {
+            let rules = rules.borrow_and_update();
+            (Arc::clone(rules.policies()), rules.identities().get(&self.caller().identity).cloned())
+        };
+        async move {
+            let differ = |rules: &Arc<Rules>| {
+                !Arc::ptr_eq(rules.policies(), &policies)
+                    || rules.identities().get(&session.caller().identity) != identity.as_ref()
+            };
+            drop(rules.wait_for(differ).await.expect("the session keeps the sender"));
+        }
     }
 
     /// By the cluster's clock.

@@ -1,7 +1,7 @@
 //! Asks the cluster four times a second which sessions have to end and what the policies are. While one node keeps the gate
 //! waiting, the next one is asked too.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::v1;
 use client::Error;
@@ -25,14 +25,14 @@ pub(crate) async fn review(gate: Arc<Shared>) -> GateError {
     let mut reviewer = Reviewer::new(&gate);
     let (mut ticks, mut forget) = (interval(EVERY), interval(FORGET_TASKS_EVERY));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut asked, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut asked = FuturesUnordered::new();
     let route = gate.link.route();
     loop {
         tokio::select! {
             biased;
             Some((question, outcome)) = asked.next() => {
                 let question: Question = question;
-                busy.remove(&question.node);
+                reviewer.busy.remove(&question.node);
                 match outcome {
                     Ok(answer) => reviewer.take(&question, answer).await,
                     Err(error) => {
@@ -46,9 +46,9 @@ pub(crate) async fn review(gate: Arc<Shared>) -> GateError {
                 gate.sweep();
                 let route = route.borrow().clone();
                 let mut nodes = (0..route.clients.len()).map(|step| (route.preferred + step) % route.clients.len());
-                if let Some(node) = nodes.find(|node| !busy.contains(node)) {
-                    busy.insert(node);
+                if let Some(node) = nodes.find(|node| !reviewer.busy.contains_key(node)) {
                     let (question, request) = reviewer.question(node);
+                    reviewer.busy.insert(node, question.at);
                     asked.push(ask(route.clients[node].clone(), question, request));
                 }
             }
@@ -78,6 +78,10 @@ pub(super) struct Reviewer<'a> {
     policy_version: Option<String>,
     /// When the last question was asked that was answered. An answer that it has overtaken is stale.
     answered: Instant,
+    /// The nodes that have an open question, and since when.
+    busy: BTreeMap<usize, Instant>,
+    /// The preferred node has failed since the last answer.
+    has_lost_route: bool,
     /// When the token was last read again because reviews fail.
     reconnected: Option<Instant>,
     /// When the log next says that they fail, and whether it has.
@@ -87,8 +91,16 @@ pub(super) struct Reviewer<'a> {
 
 impl<'a> Reviewer<'a> {
     pub fn new(gate: &'a Shared) -> Self {
-        let answered = Instant::now();
-        Self { gate, policy_version: None, answered, reconnected: None, tell_at: None, has_told: false }
+        Self {
+            gate,
+            policy_version: None,
+            answered: Instant::now(),
+            busy: BTreeMap::new(),
+            has_lost_route: false,
+            reconnected: None,
+            tell_at: None,
+            has_told: false,
+        }
     }
 
     pub fn question(&self, node: usize) -> (Question, v1::ReviewRequest) {
@@ -134,7 +146,9 @@ impl<'a> Reviewer<'a> {
         };
         self.replace_standing(standing);
         let preferred = gate.link.route().borrow().preferred;
-        if question.node != preferred || self.tell_at.is_some() {
+        // A change begins all calls anew, so a node that is only as slow as the others stays.
+        let is_overtaken = self.busy.get(&preferred).is_some_and(|asked| *asked < question.at);
+        if std::mem::take(&mut self.has_lost_route) || is_overtaken {
             gate.link.prefer(question.node);
         }
         if self.has_told {
@@ -165,6 +179,7 @@ impl<'a> Reviewer<'a> {
             link.reconnect();
             self.reconnected = Some(Instant::now());
         }
+        self.has_lost_route |= question.node == route.preferred;
         if route.clients.len() > 1 && question.node == route.preferred && !is_denied {
             link.prefer(question.node + 1);
         }
@@ -218,5 +233,34 @@ impl<'a> Reviewer<'a> {
             self.gate.cut_all(&why);
             self.gate.credentials.values().for_each(|credential| credential.withdraw(&why));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::testing::{self, Scene};
+
+    #[tokio::test]
+    async fn another_node_is_preferred_only_when_it_overtakes_or_after_a_failure() {
+        let scene = Scene::new(testing::listener());
+        let (mut reviewer, mut route) = (Reviewer::new(&scene.gate), scene.gate.link.route());
+        let failure = || Error::Unknown { message: "down".into() };
+        reviewer.fail(&reviewer.question(1).0, failure()).unwrap();
+        let (slow, _) = reviewer.question(1);
+        reviewer.busy.insert(0, slow.at + EVERY);
+        reviewer.take(&slow, testing::review()).await;
+        assert!(!route.has_changed().unwrap());
+
+        let (fast, _) = reviewer.question(1);
+        reviewer.busy.insert(0, fast.at - EVERY);
+        reviewer.take(&fast, testing::review()).await;
+        assert!(route.has_changed().unwrap());
+
+        reviewer.busy.clear();
+        reviewer.fail(&reviewer.question(0).0, failure()).unwrap();
+        route.mark_unchanged();
+        reviewer.take(&reviewer.question(0).0, testing::review()).await;
+        assert!(route.has_changed().unwrap());
     }
 }

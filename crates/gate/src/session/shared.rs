@@ -207,6 +207,8 @@ impl Shared {
         let idle = self.sessions().remove_idle();
         idle.iter().for_each(|admitted| self.finish(admitted, registry::left()));
         self.cut_where(|admitted| self.check_standing(&admitted.listener).err());
+        let (all, now_ms) = (self.sessions().all(), self.now_ms());
+        all.iter().for_each(|admitted| admitted.usage.turn_day(&admitted.listener, now_ms));
         lock(&self.throttle).sweep(Instant::now());
     }
 

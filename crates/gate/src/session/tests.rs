@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use secrecy::ExposeSecret as _;
 
 use super::{
-    Login, Proof, Session,
+    Limits, Login, Proof, Session,
     feed::Owed,
     review::Reviewer,
     testing::{CREDENTIAL, IDENTITY, Scene, event, listener, review, secret},
@@ -234,4 +234,49 @@ async fn a_listener_past_its_max_stale_lets_nobody_in() {
     scene.admit().await.unwrap();
     *super::lock(&scene.gate.feed_heard_at) -= Duration::from_secs(41);
     assert!(scene.admit().await.is_err(), "reviews do not tell of revoked versions");
+}
+
+#[tokio::test]
+async fn the_limits_of_a_fixed_password_start_afresh_each_day() {
+    let limits = Limits { rows: Some(10), ..Limits::default() };
+    let scene = Scene::ready(Listener { limits, ..listener() }).await;
+    let hear_hour = |hour: u64| scene.hear(v1::ReviewResponse { now_ms: hour * 3_600_000, ..review() });
+    let session = scene.admit().await.unwrap();
+    for (hour, is_afresh) in [(1, true), (23, false), (24, true), (23, false), (25, false)] {
+        hear_hour(hour).await;
+        scene.gate.sweep();
+        assert_eq!(session.spend(10, 0).is_ok(), is_afresh, "{hour}");
+    }
+    drop(session);
+    hear_hour(48).await;
+    scene.admit().await.unwrap().spend(10, 0).unwrap();
+}
+
+#[tokio::test]
+async fn the_identity_of_another_is_no_change_of_the_rules_of_a_session() {
+    let scene = Scene::ready(listener()).await;
+    let session = scene.admit().await.unwrap();
+    let mut changed = Box::pin(session.rules_changed());
+    let identity =
+        |name: &str| vec![v1::GateIdentity { name: name.into(), locked: true, ..Default::default() }];
+    scene.gate.update_rules(None, identity("another"));
+    assert!((&mut changed).now_or_never().is_none());
+    scene.gate.update_rules(None, identity(IDENTITY));
+    assert!(changed.now_or_never().is_some());
+
+    let changed = session.rules_changed();
+    scene.gate.update_rules(Some(crate::judge::Policies::read(&[].into()).into()), Vec::new());
+    assert!(changed.now_or_never().is_some());
+}
+
+#[tokio::test]
+async fn a_lock_that_is_heard_after_the_loss_of_an_upstream_is_its_cause() {
+    let scene = Scene::ready(listener()).await;
+    let session = scene.admit().await.unwrap();
+    let held = login(&session).await;
+    assert_eq!(session.cause_of_loss(&held, Duration::ZERO).await, None);
+    let mut cause = Box::pin(session.cause_of_loss(&held, Duration::from_secs(60)));
+    assert!((&mut cause).now_or_never().is_none());
+    scene.hear(v1::ReviewResponse { ended: [(session.id(), "locked".into())].into(), ..review() }).await;
+    assert_eq!(cause.await.unwrap().message, "locked");
 }

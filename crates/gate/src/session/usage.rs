@@ -11,13 +11,14 @@ use tokio::time::Instant;
 use super::lock;
 use crate::{
     Cause, Refusal,
-    config::{Limits, Listener},
+    config::{Callers, Limits, Listener},
 };
 
 /// How long the use of a task without a session is kept. After that, the cluster's sum of the records counts.
 const KEPT: Duration = Duration::from_secs(3600);
 const TASKS: usize = 100_000;
 const MINUTE: Duration = Duration::from_secs(60);
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Requests that come within this time leave the minute together.
 const GRAIN: Duration = Duration::from_secs(1);
 
@@ -26,6 +27,8 @@ pub(super) struct Usage(Mutex<Counts>);
 
 #[derive(Default)]
 struct Counts {
+    /// The day in UTC that the rows and bytes of a fixed password are of.
+    day: u64,
     rows: u64,
     bytes: u64,
     /// Those of the last minute, by when they leave it, and their sum.
@@ -42,6 +45,14 @@ impl Usage {
     pub fn raise_to(&self, rows: u64, bytes: u64) {
         let mut counts = lock(&self.0);
         (counts.rows, counts.bytes) = (counts.rows.max(rows), counts.bytes.max(bytes));
+    }
+
+    /// The task of a fixed password never ends, so its rows and bytes start afresh each day, as its run does.
+    pub fn turn_day(&self, listener: &Listener, now_ms: u64) {
+        let mut counts = lock(&self.0);
+        if matches!(listener.callers, Callers::Password { .. }) && now_ms / DAY_MS > counts.day {
+            (counts.day, counts.rows, counts.bytes) = (now_ms / DAY_MS, 0, 0);
+        }
     }
 
     pub fn count_request(&self, listener: &Listener, now: Instant) -> Result<(), Refusal> {

@@ -15,7 +15,7 @@ use crate::{
 const START_BYTES: usize = 32 << 10;
 const PARAMETERS: usize = 256;
 /// What `pg_terminate_backend` ends a session with.
-const ADMIN_SHUTDOWN: &str = "57P01";
+pub const ADMIN_SHUTDOWN: &str = "57P01";
 const UNEXPECTED: Violation = Violation("the upstream sent a message that answers no request");
 
 impl<G: Guard> Relay<G> {
@@ -25,6 +25,13 @@ impl<G: Guard> Relay<G> {
             && let Some((tag, length)) = wire::header(input.bytes())?
             && let Some(body) = input.bytes().get(HEADER_BYTES..length.min(START_BYTES))
         {
+            // The caller is told by the connection, which may learn the cause.
+            if tag == b'E' && self.standing != Standing::AsMoved {
+                let error = SqlError::read(body);
+                if error.is_fatal && error.code == ADMIN_SHUTDOWN {
+                    return Err(error);
+                }
+            }
             // Errors, notices and settings can carry data as well as rows can.
             let is_data = match (tag, self.pending.front()) {
                 (b'D', Some(Pending::Own(_))) | (b'E', Some(Pending::Refused { .. })) | (b'S', None) => false,
@@ -70,7 +77,7 @@ impl<G: Guard> Relay<G> {
             (b'G', Some(Pending::Execute(_) | Pending::Query(_))) if self.pending.len() == 1 => {
                 self.is_copying_in = true;
             }
-            (b'C', Some(Pending::Query(run))) => self.completed(body, run.deallocates),
+            (b'C', Some(Pending::Query(run))) => self.completed(body, run.subject),
             (b'S', _) => self.parameter(Fields(body))?,
             (b'D', Some(Pending::Own(Some(setting)))) => {
                 let mut fields = Fields(body);
@@ -101,7 +108,7 @@ impl<G: Guard> Relay<G> {
             }
             (b'T' | b'n', Pending::Describe) => {}
             (b'C' | b'I' | b's', Pending::Execute(run)) => {
-                self.completed(body, run.deallocates);
+                self.completed(body, run.subject);
                 self.record(run, Outcome::Done);
             }
             (b'1' | b'2' | b'3' | b'C', Pending::Own(_)) => return Ok(false),
@@ -179,20 +186,33 @@ impl<G: Guard> Relay<G> {
         is_passed
     }
 
-    /// Follows what a command's tag says about prepared statements and sequences.
-    fn completed(&mut self, tag: &[u8], deallocates: Option<Name>) {
+    /// Follows what a command's tag says about prepared statements, portals and sequences.
+    fn completed(&mut self, tag: &[u8], subject: Option<Name>) {
         self.sequences.is_after_insert = tag.starts_with(b"INSERT");
-        self.sequences.inserts += u64::from(self.sequences.is_after_insert);
-        match (tag, deallocates) {
+        self.sequences.patience =
+            self.sequences.patience.saturating_sub(self.sequences.is_after_insert.into());
+        match (tag, subject) {
             (b"DEALLOCATE\0", Some(name)) => self.set_statement(name, None),
             (b"DEALLOCATE\0", None) => self.has_doubtful_names = true,
-            (b"DEALLOCATE ALL\0" | b"DISCARD ALL\0", _) => {
-                self.statements.retain(|name, _| *name == Name::UNNAMED);
-                self.statement_bytes = self.statements.values().map(|prepared| prepared.parse.len()).sum();
-            }
+            (b"DEALLOCATE ALL\0" | b"DISCARD ALL\0", _) => self.forget_named_statements(),
             (b"COMMIT\0", _) => self.portals.clear(),
+            // A name that SQL has taken must not be judged as what it meant before.
+            _ if !self.judges => {}
+            (b"PREPARE\0", Some(name)) => self.set_statement(name, None),
+            (b"PREPARE\0", None) if self.has_doubtful_names => self.forget_named_statements(),
+            (b"DECLARE CURSOR\0", Some(name)) => drop(self.portals.remove(&name)),
+            (b"DECLARE CURSOR\0", None) => {
+                // `FETCH` may still reach them, and they can no longer be held to new rules.
+                self.has_doubtful_names |= self.portals.keys().any(|name| *name != Name::UNNAMED);
+                self.portals.retain(|name, _| *name == Name::UNNAMED);
+            }
             _ => {}
         }
+    }
+
+    fn forget_named_statements(&mut self) {
+        self.statements.retain(|name, _| *name == Name::UNNAMED);
+        self.statement_bytes = self.statements.values().map(|prepared| prepared.parse.len()).sum();
     }
 
     fn ready(&mut self, status: &[u8]) {

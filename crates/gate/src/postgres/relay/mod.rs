@@ -14,6 +14,7 @@ use std::{
     time::Instant,
 };
 
+pub(super) use self::answers::ADMIN_SHUTDOWN;
 use self::lexing::Lexing;
 use super::{
     buffer::Buffer,
@@ -93,7 +94,7 @@ struct Run {
     /// Only for one that is judged.
     judged: Option<(Arc<Statement>, Instant)>,
     literals: Option<String>,
-    deallocates: Option<Name>,
+    subject: Option<Name>,
     failure: Option<String>,
     rows: u64,
     bytes: u64,
@@ -207,11 +208,16 @@ pub(super) struct Relay<G> {
 }
 
 /// `currval` and `lastval` cannot be carried to another connection, so none moves between an INSERT and their likely use.
-#[derive(Default)]
 struct Sequences {
-    is_read: bool,
-    inserts: u64,
+    /// Each INSERT takes one. When none is left, the caller is not expected to ask.
+    patience: u8,
     is_after_insert: bool,
+}
+
+impl Sequences {
+    /// The first INSERT of a connection shows whether it asks.
+    const NEW: Self = Self { patience: 2, is_after_insert: false };
+    const PATIENCE_AFTER_READ: u8 = 20;
 }
 
 impl<G: Guard> Relay<G> {
@@ -241,7 +247,7 @@ impl<G: Guard> Relay<G> {
             parameters: BTreeMap::new(),
             lexing: Lexing::default(),
             custom_settings: CustomSettings::default(),
-            sequences: Sequences::default(),
+            sequences: Sequences::NEW,
             requests: 0,
             counted: 0,
             unrecorded_rows: 0,
@@ -262,6 +268,11 @@ impl<G: Guard> Relay<G> {
         self.answer.bytes == 0
     }
 
+    /// Between transactions, the caller may be about to ask for the id of its last INSERT.
+    pub fn awaits_id(&self) -> bool {
+        !self.is_in_transaction && self.sequences.is_after_insert && self.sequences.patience > 0
+    }
+
     /// The caller has been silent for too long to ask for the id of its last INSERT.
     pub fn was_silent(&mut self) {
         self.sequences.is_after_insert = false;
@@ -270,7 +281,7 @@ impl<G: Guard> Relay<G> {
     /// Judges what is under way by new rules.
     pub fn judge_again(&self) -> Result<(), Refusal> {
         if self.judges && self.has_doubtful_names {
-            let message = "the policies have changed, and the gate has lost track of this connection's prepared statements";
+            let message = "the policies or the identity have changed, and the gate has lost track of this connection's prepared statements";
             return Err(Refusal::new(Cause::Ended, message, "connect again"));
         }
         for pending in &self.pending {

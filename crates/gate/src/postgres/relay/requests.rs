@@ -3,7 +3,8 @@
 use std::{fmt::Write as _, sync::Arc, time::Instant};
 
 use super::{
-    Batch, Guard, Pause, Pending, Portal, Prepared, Reading, Relay, Rest, Run, Standing, Stop, call,
+    Batch, Guard, Pause, Pending, Portal, Prepared, Reading, Relay, Rest, Run, Sequences, Standing, Stop,
+    call,
     lexing::{Lexing, SETTINGS},
 };
 use crate::{
@@ -121,9 +122,8 @@ impl<G: Guard> Relay<G> {
         if self.is_running() {
             return Some(Stop::Waiting);
         }
-        let sequences = &self.sequences;
-        let awaits_id = sequences.is_after_insert && (sequences.is_read || sequences.inserts == 1);
-        (!self.is_in_transaction && (self.pause == Pause::ToStop || !awaits_id)).then_some(Stop::Paused)
+        (!self.is_in_transaction && (self.pause == Pause::ToStop || !self.awaits_id()))
+            .then_some(Stop::Paused)
     }
 
     fn request(
@@ -349,11 +349,13 @@ impl<G: Guard> Relay<G> {
             return Err(refused(refusal, statement.as_ref(), literals));
         }
         self.requests += 1;
-        self.is_held |= hints.is_barrier;
-        self.sequences.is_read |= hints.reads_sequence;
+        self.is_held |= hints.is_barrier || (self.judges && hints.may_take_name);
+        if hints.reads_sequence {
+            self.sequences.patience = Sequences::PATIENCE_AFTER_READ;
+        }
 
         let judged = statement.map(|statement| (statement, Instant::now()));
-        Ok(Run { judged, literals, deallocates: hints.deallocates, failure: None, rows: 0, bytes: 0 })
+        Ok(Run { judged, literals, subject: hints.subject, failure: None, rows: 0, bytes: 0 })
     }
 
     /// The statement that the upstream will find under a name.

@@ -156,11 +156,15 @@ fn no_move_comes_between_an_insert_and_the_question_for_its_id() {
 
 #[test]
 fn the_end_of_a_session_is_hidden_only_while_its_state_is_known() {
-    for (request, told) in [("", ""), ("Qa|", "E57P01")] {
+    for (request, end) in [("", None), ("Qa|", Some(ADMIN_SHUTDOWN))] {
         let mut play = Play::new(false);
         play.relay.standing = Standing::AsMoved;
         play.caller(request);
-        assert_eq!(play.upstream("EVFATAL|C57P01||"), told);
+        let [mut answers, mut received] = <[Buffer; 2]>::default();
+        answers.put(&messages("EVFATAL|C57P01||"));
+        let error = play.relay.answers(&mut answers, &mut received).err();
+        assert_eq!(error.map(|error| error.code).as_deref(), end);
+        assert!(received.is_empty());
     }
 }
 
@@ -178,4 +182,55 @@ fn an_answer_to_nothing_ends_the_connection() {
     answers.put(&messages("D||"));
     assert_eq!(Play::new(true).relay.answers(&mut answers, &mut received).unwrap_err().code, "08P01");
     assert!(received.is_empty());
+}
+
+#[test]
+fn a_portal_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
+    for (text, then) in [
+        ("close p; declare p cursor", "CDS"),
+        ("declare P cursor", "CDS"),
+        ("execute declaring", "CDS"),
+        ("declare other cursor", "ES"),
+    ] {
+        let mut play = Play::new(true);
+        assert_eq!(play.caller(&format!("P|a|||, Bp||||||||, Q{text}|, Ep|||||, S")), "PBQ");
+        play.upstream("1, 2, CDECLARE CURSOR|, ZT");
+        assert_eq!(play.caller(""), then, "{text}");
+    }
+}
+
+#[test]
+fn a_statement_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
+    for (text, tags, then) in [
+        ("deallocate s; prepare s as b", "CDEALLOCATE|, CPREPARE|", "CDS"),
+        ("prepare s as b", "CPREPARE|", "CDS"),
+        ("select 1; prepare other as b", "CSELECT 1|, CPREPARE|", "BES"),
+    ] {
+        let mut play = Play::new(true);
+        assert_eq!(play.caller(&format!("Ps|a|||, Q{text}|, B|s|||||||, E|||||, S")), "PQ");
+        play.upstream(&format!("1, {tags}, ZI"));
+        assert_eq!(play.caller(""), then, "{text}");
+    }
+}
+
+#[test]
+fn a_cursor_is_declared_and_described_by_the_extended_protocol() {
+    let mut play = Play::new(true);
+    assert_eq!(play.caller(&format!("P|declare c cursor|||, {RUN}, S, DPc|, S, Qfetch c|")), "PBEH");
+    play.upstream("1, 2, CDECLARE CURSOR|");
+    assert_eq!(play.caller(""), "SDSQ");
+    assert_eq!(play.upstream("ZT, T||, ZT, T||, CFETCH 0|, ZT"), "ZTZTCZ");
+}
+
+#[test]
+fn a_caller_that_no_longer_asks_for_ids_moves() {
+    let mut play = Play::new(false);
+    play.caller("Qselect lastval()|, Qinsert|");
+    play.upstream("CSELECT 1|, ZI, CINSERT 0 1|, ZI");
+    play.relay.pause = Pause::ToMove;
+    for _ in 1..Sequences::PATIENCE_AFTER_READ {
+        assert_eq!(play.caller("Qinsert|"), "Q");
+        play.upstream("CINSERT 0 1|, ZI");
+    }
+    assert_eq!((play.caller("Qinsert|").as_str(), &play.stop), ("", &Stop::Paused));
 }
