@@ -158,6 +158,7 @@ impl Gate {
         sockets: Vec<(usize, TcpListener)>,
     ) -> Result<Self, GateError> {
         let Config { instance, state, keep, listeners } = config;
+        crate::config::find_programs(&listeners).map_err(GateError::Config)?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&state);
         let recorder = made
             .and_then(|()| Recorder::open(&state, keep))

@@ -65,7 +65,7 @@ async fn agents_read_one_table_are_refused_another_get_a_call_approved_and_are_c
     let mut servers = Vec::new();
     for agent in &mut agents {
         servers.push(blab(agent, &gate).await.0);
-        agent.begin("wait", &json!({})).await;
+        agent.begin("wait", &json!({"in_database": true})).await;
         agent.heard("progress").await;
     }
     scene.run(&format!("identity lock {AGENT} --reason misuse --yes"));

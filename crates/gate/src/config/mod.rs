@@ -76,6 +76,16 @@ pub enum Protocol {
     Mcp(Box<mcp::Settings>),
 }
 
+/// Apart from the check of the file, because it depends on the machine.
+pub fn find_programs(listeners: &[(Listener, Protocol)]) -> Result<(), String> {
+    listeners.iter().try_for_each(|(listener, protocol)| match protocol {
+        Protocol::Mcp(it) => {
+            it.find_program().map_err(|problem| format!("listener `{}`: {problem}", listener.name))
+        }
+        Protocol::Postgres(_) | Protocol::Http(_) => Ok(()),
+    })
+}
+
 impl Listener {
     /// Plain and without limits.
     #[must_use]

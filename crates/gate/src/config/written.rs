@@ -136,6 +136,9 @@ impl WrittenListener {
         if listener.listen.is_none() && !matches!(protocol, Protocol::Mcp(_)) {
             return Err("`listen` is missing; write one such as `127.0.0.1:5432`".to_owned());
         }
+        if listener.limits.rows.is_some() && !matches!(protocol, Protocol::Postgres(_)) {
+            return Err("`limits.rows` counts only with `postgres`; write `limits.bytes`".to_owned());
+        }
         if let Protocol::Postgres(settings) = &protocol
             && let Some((host, port)) = settings.upstream.as_deref().and_then(|it| it.rsplit_once(':'))
             && port.parse().is_ok_and(|port| listener.is_at(host, port))
@@ -251,4 +254,25 @@ fn even_if_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
     Ok(Some(Option::<T>::deserialize(from)?.unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn rows_are_not_limited_where_nothing_counts_them() {
+        for (protocol, settings) in
+            [("http", json!({"upstream": "http://127.0.0.1:1"})), ("mcp", json!({"command": ["sh"]}))]
+        {
+            let written = json!({
+                "name": "a", "listen": "127.0.0.1:0", "identities": ["b"], "limits": {"rows": 5}, protocol: settings,
+            });
+            let written: WrittenListener = serde_json::from_value(written).unwrap();
+            let problem = written.check(Path::new(""), &|_| Err(String::new())).unwrap_err();
+            assert!(problem.contains("write `limits.bytes`"), "{problem}");
+        }
+    }
 }

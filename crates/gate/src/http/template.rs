@@ -37,7 +37,11 @@ impl Headers {
     pub fn fill(&self, login: Option<&Login>) -> Result<HeaderMap, Refusal> {
         let filled = self.0.iter().map(|(name, template)| {
             let value = match login {
-                Some(login) => HeaderValue::from_str(login.fill(template)?.expose_secret()),
+                Some(login) => {
+                    let named =
+                        |why: Refusal| Refusal { message: format!("`headers`: `{name}`: {why}"), ..why };
+                    HeaderValue::from_str(login.fill(template).map_err(named)?.expose_secret())
+                }
                 None => HeaderValue::from_str(template),
             };
             let mut value = value.map_err(|_| {

@@ -9,7 +9,7 @@ use crate::{Cause, Refusal, Request, session::Session};
 
 /// Returns who has approved the call, and uses the approval up. `whole_call` is all that the upstream will act on; it must be
 /// equal when the call is repeated, so it holds no request id or progress token.
-pub async fn ask(session: &Session, request: &Request<'_>, whole_call: &Value) -> Result<String, Refusal> {
+pub async fn ask(session: &Session, request: &Request<'_>, whole_call: Value) -> Result<String, Refusal> {
     let Request::Mcp { method, name, .. } = *request else {
         return Err(Refusal::new(Cause::Forbidden, "only an MCP call can be approved", ""));
     };
@@ -25,12 +25,18 @@ pub async fn ask(session: &Session, request: &Request<'_>, whole_call: &Value) -
         listener: caller.listener.clone(),
         target: caller.target.clone(),
         what: called(method, name),
-        call: shown(whole_call, &rule)?,
+        call: shown(&at_gate(whole_call, &caller.gate), &rule)?,
     };
     match session.client()?.ask_approval(asked).await {
         Ok(response) => settle(response, &rule),
         Err(error) => Err(not_asked(&error, &rule)),
     }
+}
+
+/// The cluster tells calls apart by their texts, and another consumer may have a listener of the same name.
+fn at_gate(mut call: Value, gate: &str) -> Value {
+    call["gate"] = gate.into();
+    call
 }
 
 /// JSON with sorted keys, in printable ASCII: nothing in it is invisible or looks like something else.
@@ -112,6 +118,12 @@ mod tests {
             text(r#"{"b": [{"d": 3, "c": 2}], "a": 1}"#)
         );
         assert_ne!(text(r#"{"a": 1}"#), text(r#"{"a": "1"}"#));
+    }
+
+    #[test]
+    fn the_same_call_at_another_gate_is_another_call() {
+        let text = |gate| shown(&at_gate(json!({"method": "tools/call"}), gate), "").unwrap();
+        assert_ne!(text("staging"), text("production"));
     }
 
     #[test]

@@ -7,26 +7,27 @@ use std::{
 };
 
 use rmcp::model::{ErrorCode, RequestId};
-use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
+use serde_json::Value;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{sleep, timeout},
 };
 
 use super::{
+    approved::{self, Approval, whole},
     conversation::Conversation,
     listing::{self, Changes},
     message::{
-        self, ACKNOWLEDGED, CALL_TOOL, INITIALIZE, Invocation, LIST_TOOLS, LISTEN, Message, PROGRESS,
-        PROGRESS_TOKEN, SUBSCRIBE, SUBSCRIPTION,
+        self, ACKNOWLEDGED, CALL_TOOL, GET_PROMPT, INITIALIZE, Invocation, LIST_TOOLS, LISTEN, Message,
+        PROGRESS, PROGRESS_TOKEN, READ_RESOURCE, SUBSCRIBE, SUBSCRIPTION,
     },
-    permissions,
+    permissions, sql_tools,
     subject::{self, MAX_SUBSCRIPTIONS, Subject},
     upstream::{Exchange, Interruption},
+    wording,
 };
 use crate::{
-    Cause, Refusal, judge, postgres,
+    Cause, Refusal, Statement, judge, postgres,
     record::{self, Outcome},
     session::Session,
 };
@@ -36,7 +37,8 @@ const JUDGE_AGAIN: Duration = Duration::from_secs(1);
 /// For a caller to take the answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const MAX_STATEMENTS: usize = 100;
-const MAX_RECORD_CHARACTERS: usize = 4096;
+/// After a lock, the target may sever a lease's login before the gate's next review has told of it.
+const HEAR_OF_END_WITHIN: Duration = Duration::from_millis(500);
 
 struct Call<'a> {
     conversation: &'a Conversation,
@@ -45,10 +47,9 @@ struct Call<'a> {
     caller: mpsc::Sender<Message>,
     began: Instant,
     exchange: Option<Exchange>,
-    /// Without literals.
-    statements: Vec<Arc<str>>,
+    statements: Vec<Arc<Statement>>,
     bytes: u64,
-    approved_by: Option<String>,
+    approval: Option<Approval>,
 }
 
 /// Why the server's answer does not reach the caller.
@@ -78,9 +79,9 @@ pub async fn run(
         exchange: None,
         statements: Vec::new(),
         bytes: 0,
-        approved_by: None,
+        approval: None,
     };
-    let result = tokio::select! {
+    let mut result = tokio::select! {
         biased;
         why = conversation.session.ended() => Err(Stop::Cut(why)),
         result = call.carry_out() => result,
@@ -93,6 +94,11 @@ pub async fn run(
             Err(Stop::Cut(Refusal::new(Cause::Limit, message, "ask for less, or have the gate's `timeout` raised")))
         }
     };
+    if call.may_have_lost_its_lease(&result)
+        && let Ok(why) = timeout(HEAR_OF_END_WITHIN, conversation.session.ended()).await
+    {
+        result = Err(Stop::Cut(why));
+    }
     if let Some(answer) = call.conclude(result)
         && caller.send_timeout(answer, ANSWER_WITHIN).await.is_err()
     {
@@ -114,7 +120,7 @@ impl Call<'_> {
             return Ok(Message::response(self.request.tool_result(told.to_string(), false), self.id.clone()));
         }
         let subjects = self.admit().await.map_err(Stop::Refused)?;
-        let is_approved = self.approved_by.is_some();
+        let is_approved = self.approval.is_some();
         // The handshake and lists work at any limit of bytes, or a caller could not even learn of it.
         let counts = !subjects.is_empty();
         tokio::select! {
@@ -152,24 +158,34 @@ impl Call<'_> {
             session.spend(0, 1)?;
         }
         if let Some(subject) = unapproved {
-            let digest = continuation(&self.request, self.request.param("requestState"));
-            self.approved_by = Some(match conversation.take_continuation(&digest) {
-                Some(approved_by) => approved_by,
-                None => judge::approval::ask(session, &subject.request(), &whole(&self.request, &[])).await?,
+            let digest = approved::continuation(&self.request, self.request.param("requestState"));
+            self.approval = Some(match conversation.take_continuation(&digest) {
+                Some(approval) => approval,
+                None => Approval::new(
+                    judge::approval::ask(session, &subject.request(), whole(&self.request, &[])).await?,
+                ),
             });
+            approved::drop_unseen(&mut self.request);
         }
         Ok(subjects)
     }
 
     async fn read_sql(&mut self, subject: &mut Subject) -> Result<(), Refusal> {
         let Conversation { server, session, .. } = self.conversation;
-        let Some(path) = server.settings.sql.get(&subject.name) else { return Ok(()) };
-        let texts = subject::sql_texts(&self.request, path)?;
+        sql_tools::check(server)?;
+        let named = server.settings.sql.get(&subject.name);
+        let texts = match named {
+            Some(path) => subject::sql_texts(&self.request, path)?
+                .into_iter()
+                .map(|text| (path.as_str(), text))
+                .collect(),
+            None => sql_tools::suspects(&server.settings.sql, &self.request),
+        };
         if texts.len() > MAX_STATEMENTS {
             let message = format!("a call has up to {MAX_STATEMENTS} texts of SQL");
             return Err(Refusal::new(Cause::Malformed, message, "send fewer at a time"));
         }
-        for text in texts {
+        for (path, text) in texts {
             let load = || async {
                 let login = session.login().await?.expect("`sql` is refused without a login");
                 postgres::catalog(&server.settings.postgres, &login, None).await
@@ -178,8 +194,10 @@ impl Call<'_> {
                 Some(statement) => statement,
                 None => server.sql.read(text, load).await?,
             };
-            self.statements.push(Arc::clone(&statement.text));
-            subject.sql.push(statement);
+            if named.is_some() || !sql_tools::is_prose(path, &statement) {
+                self.statements.push(Arc::clone(&statement));
+                subject.sql.push(statement);
+            }
         }
         Ok(())
     }
@@ -276,6 +294,18 @@ impl Call<'_> {
         Message::response(result, id)
     }
 
+    fn may_have_lost_its_lease(&self, result: &Result<Message, Stop>) -> bool {
+        let has_failed = match result {
+            Ok(Message::Response(response)) => response.result["isError"] == true,
+            Ok(_) | Err(Stop::Failed(_)) => true,
+            Err(Stop::Cut(why) | Stop::Refused(why)) => why.cause == Cause::Unavailable,
+            Err(Stop::Cancelled(_)) => false,
+        };
+        let uses_login = self.exchange.is_some()
+            && [CALL_TOOL, READ_RESOURCE, GET_PROMPT].contains(&self.request.method.as_str());
+        has_failed && uses_login && !self.conversation.session.caller().lease.is_empty()
+    }
+
     /// Records the call, cancels it at the server if that has not answered, and gives what the caller is told.
     fn conclude(mut self, result: Result<Message, Stop>) -> Option<Message> {
         let refused = |why: &Refusal| Some(self.request.refused(self.id.clone(), why));
@@ -306,7 +336,7 @@ impl Call<'_> {
         let call = record::Call {
             began: self.began,
             bytes: self.bytes,
-            approved_by: self.approved_by.take(),
+            approved_by: self.approval.take().map(|approval| approval.by),
             ..described
         };
         self.conversation.session.record(call);
@@ -314,16 +344,19 @@ impl Call<'_> {
     }
 
     fn outcome_of(&self, answer: &Message) -> Outcome {
-        match (answer, &self.approved_by) {
+        match (answer, &self.approval) {
             (Message::Error(error), _) => Outcome::Failed(format!("error {}", error.error.code.0)),
             (Message::Response(response), _) if response.result["isError"] == true => {
                 Outcome::Failed("the tool has failed".into())
             }
-            (Message::Response(response), Some(approved_by))
+            (Message::Response(response), Some(approval))
                 if response.result["resultType"] == "input_required" =>
             {
-                let digest = continuation(&self.request, response.result.get("requestState"));
-                self.conversation.expect_continuation(digest, approved_by.clone());
+                if let Some((digest, next)) =
+                    approval.go_on(&self.request, response.result.get("requestState"))
+                {
+                    self.conversation.expect_continuation(digest, next);
+                }
                 Outcome::Done
             }
             _ => Outcome::Done,
@@ -345,45 +378,19 @@ async fn forbidden(session: &Session, subjects: &[Subject], is_approved: bool) -
     pending().await
 }
 
-/// What a person approves: all but `_meta`, which differs from one attempt to the next.
-fn whole(request: &Invocation, without: &[&str]) -> Value {
-    let mut params = request.params.clone().unwrap_or_default();
-    params.retain(|key, _| key != "_meta" && !without.contains(&key.as_str()));
-    json!({"method": request.method, "params": params})
-}
-
-/// A server that needs input has the call sent again, with that input and its state. That is the same call.
-fn continuation(request: &Invocation, state: Option<&Value>) -> Vec<u8> {
-    let mut call = json!([whole(request, &["inputResponses", "requestState"]), state]);
-    call.sort_all_objects();
-    Sha256::digest(call.to_string()).to_vec()
-}
-
 fn describe(
     conversation: &Conversation,
     request: &Invocation,
-    statements: &[Arc<str>],
+    statements: &[Arc<Statement>],
     outcome: Outcome,
 ) -> record::Call {
-    let mut what = request.method.clone();
-    let reference =
-        request.param("ref").and_then(|named| named.get("name").or_else(|| named.get("uri"))?.as_str());
-    if let Some(name) = request.text("name").or_else(|| request.text("uri")).or(reference) {
-        what = format!("{what} {}", name.split(['?', '#']).next().unwrap_or_default());
-    }
-    if let Some(Value::Object(arguments)) = request.param("arguments") {
-        what = format!("{what}({})", arguments.keys().map(String::as_str).collect::<Vec<_>>().join(", "));
-    }
-    if !statements.is_empty() {
-        what = format!("{what}: {}", statements.join("; "));
-    }
-    let short = |text: String| text.chars().take(MAX_RECORD_CHARACTERS).collect::<String>();
     let has_literals = conversation.server.entrance.listener().literals && request.params.is_some();
     record::Call {
         began: Instant::now(),
         protocol: "mcp",
-        what: short(what).into(),
-        literals: has_literals.then(|| short(whole(request, &[])["params"].to_string())),
+        what: wording::what(request, statements).into(),
+        literals: has_literals
+            .then(|| wording::clipped(&whole(request, &[])["params"].to_string(), wording::MAX_BYTES)),
         outcome,
         rows: 0,
         bytes: 0,

@@ -16,13 +16,16 @@ use tokio::{
 };
 
 use super::{
-    Server, call,
+    Server,
+    approved::Approval,
+    call,
     listing::{Changes, changed},
     message::{
         self, CANCELLED, INITIALIZED, Invocation, LISTEN, Message, PROGRESS, RESOURCE_UPDATED, ROOTS_CHANGED,
         SUBSCRIBE,
     },
     router::Router,
+    sql_tools::Pages,
     subject::Subject,
     upstream::Upstream,
 };
@@ -39,11 +42,12 @@ pub struct Conversation {
     pub session: Session,
     pub router: Arc<Router>,
     pub upstream: Upstream,
+    pub pages: Mutex<Pages>,
     unsolicited: Arc<tokio::sync::Mutex<mpsc::Receiver<Message>>>,
     open: watch::Sender<Open>,
     questions: Mutex<VecDeque<RequestId>>,
-    /// The digest of each approved call that the server has asked input for, with who approved it.
-    continuations: Mutex<VecDeque<(Vec<u8>, String)>>,
+    /// The digest of each approved call that the server has asked input for, with its approval.
+    continuations: Mutex<VecDeque<(Vec<u8>, Approval)>>,
 }
 
 struct Open {
@@ -77,6 +81,7 @@ impl Conversation {
             router,
             unsolicited: Arc::new(tokio::sync::Mutex::new(unsolicited)),
             open: watch::Sender::new(open),
+            pages: Mutex::default(),
             questions: Mutex::default(),
             continuations: Mutex::default(),
         });
@@ -156,15 +161,15 @@ impl Conversation {
         self.session.spend(0, bytes).map(|()| Some(bytes))
     }
 
-    pub fn expect_continuation(&self, digest: Vec<u8>, approved_by: String) {
-        remember(&self.continuations, (digest, approved_by));
+    pub fn expect_continuation(&self, digest: Vec<u8>, approval: Approval) {
+        remember(&self.continuations, (digest, approval));
     }
 
-    /// Who approved the call that this one goes on with. It counts once.
-    pub fn take_continuation(&self, digest: &[u8]) -> Option<String> {
+    /// The approval of the call that this one goes on with. It counts once.
+    pub fn take_continuation(&self, digest: &[u8]) -> Option<Approval> {
         let mut known = lock(&self.continuations);
         let index = known.iter().position(|(known, _)| known == digest)?;
-        known.remove(index).map(|(_, approved_by)| approved_by)
+        known.remove(index).map(|(_, approval)| approval)
     }
 
     pub fn end(&self, why: &str) {
@@ -300,6 +305,6 @@ fn remember<T>(queue: &Mutex<VecDeque<T>>, item: T) {
     queue.truncate(REMEMBERED);
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -11,7 +11,7 @@ use super::{
         CALL_TOOL, DISCOVER, GET_PROMPT, INITIALIZE, Invocation, LIST_PROMPTS, LIST_RESOURCES, LIST_TOOLS,
         READ_RESOURCE, SUBSCRIPTION,
     },
-    permissions,
+    permissions, sql_tools,
 };
 use crate::{judge::Rules, session::Session};
 
@@ -83,6 +83,7 @@ pub fn adapt(conversation: &Conversation, request: &Invocation, result: &mut Val
         }
         DISCOVER => drop(promise_changes(result)),
         LIST_TOOLS => {
+            sql_tools::note_list(conversation, request.param("cursor"), result);
             filter(session, result, "tools", "name", CALL_TOOL);
             if let Some(Value::Array(tools)) = result.get_mut("tools") {
                 conversation.server.routing.learn(tools);

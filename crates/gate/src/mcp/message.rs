@@ -64,6 +64,11 @@ impl Invocation {
         self.param(key)?.as_str()
     }
 
+    /// By keys with dots between them.
+    pub fn argument(&self, path: &str) -> Option<&Value> {
+        path.split('.').try_fold(self.param("arguments")?, |at, key| at.get(key))
+    }
+
     pub fn meta(&self, key: &str) -> Option<&Value> {
         self.param("_meta")?.get(key)
     }

@@ -1,6 +1,7 @@
 //! Tools of agents (MCP). A caller comes `over_http` or `over_stdio` and has a `conversation` with a server, which is a `process`
 //! or `remote`. The gate passes messages on and does not translate between versions: the two ends agree on one.
 
+mod approved;
 mod call;
 mod conversation;
 #[cfg(any(test, feature = "fuzz"))]
@@ -17,10 +18,15 @@ mod remote;
 mod router;
 mod secrets;
 mod settings;
+mod sql_tools;
 mod subject;
 mod upstream;
+mod wording;
 
-use std::{future::pending, sync::Arc};
+use std::{
+    future::pending,
+    sync::{Arc, Mutex},
+};
 
 use http::{HeaderMap, header::CONTENT_TYPE};
 use tokio::{net::TcpListener, sync::Semaphore};
@@ -61,6 +67,8 @@ struct Server {
     entrance: Entrance,
     settings: Settings,
     sql: sql::Reader,
+    /// Why no tool is called, while the server lacks one that `sql` names.
+    misnamed: Mutex<Option<Refusal>>,
     routing: headers::Routing,
     processes: Arc<Semaphore>,
     tasks: TaskTracker,
@@ -73,6 +81,7 @@ impl Server {
             entrance,
             settings,
             sql: sql::Reader::default(),
+            misnamed: Mutex::default(),
             routing: headers::Routing::default(),
             tasks: TaskTracker::new(),
         })

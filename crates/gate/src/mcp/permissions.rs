@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::{
     conversation::Conversation,
     message::{CALL_TOOL, Invocation, LIST_TOOLS, Message, PROGRESS_TOKEN},
+    sql_tools,
     subject::Subject,
 };
 use crate::{Cause, Refusal};
@@ -45,6 +46,7 @@ pub async fn tell(conversation: &Conversation, request: &Invocation) -> Result<V
         "howToAskForMore": MORE,
     });
     let names = tools(conversation, request).await?;
+    sql_tools::check(&conversation.server)?;
     let (rules, now_ms) = (Arc::clone(&session.rules().borrow()), session.now_ms());
     for name in names {
         let (group, mut entry) = match session.judge(&Subject::named(CALL_TOOL, &name).request()) {
@@ -76,6 +78,7 @@ async fn tools(conversation: &Conversation, request: &Invocation) -> Result<Vec<
     for _ in 0..MAX_PAGES {
         let answer = conversation.upstream.ask(Invocation::new(LIST_TOOLS, params.clone())).await?;
         let Message::Response(page) = answer else { break };
+        sql_tools::note_list(conversation, params.get("cursor"), &page.result);
         let tools = page.result["tools"].as_array().into_iter().flatten();
         names.extend(
             tools.filter_map(|tool| tool["name"].as_str()).filter(|name| *name != NAME).map(str::to_owned),

@@ -72,9 +72,15 @@ impl Process {
         router.secrets.learn(login.as_ref(), |login| {
             Mask::of(login, server.settings.env.values().map(String::as_str))
         })?;
-        let child = command(server, login.as_ref())?
-            .spawn()
-            .map_err(|error| unavailable(format!("the gate cannot start the server: {error}")))?;
+        let program = &server.settings.command[0];
+        let spawn = |mut command: Command| {
+            command
+                .spawn()
+                .map_err(|error| unavailable(format!("the gate cannot start `{program}`: {error}")))
+        };
+        let child = command(server, login.as_ref()).and_then(spawn).inspect_err(|why| {
+            tracing::error!(listener = server.entrance.listener().name, "{why}");
+        })?;
         let (input, lines) = mpsc::channel(INPUT_QUEUE);
         let state = watch::Sender::new(State { open_calls: 1, end: None });
         let running = Running {
@@ -123,7 +129,10 @@ fn command(server: &Server, login: Option<&Login>) -> Result<Command, Refusal> {
     command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     for (name, template) in &settings.env {
         match login {
-            Some(login) => command.env(name, login.fill(template)?.expose_secret()),
+            Some(login) => {
+                let named = |why: Refusal| Refusal { message: format!("`mcp.env`: `{name}`: {why}"), ..why };
+                command.env(name, login.fill(template).map_err(named)?.expose_secret())
+            }
             None => command.env(name, template),
         };
     }

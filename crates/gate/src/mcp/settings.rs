@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -68,6 +69,29 @@ impl Settings {
             self.postgres.check(listener, folder).map_err(|problem| format!("`mcp`: {problem}"))?;
         }
         self.callers.check(listener).map_err(|problem| format!("`mcp.callers`: {problem}"))
+    }
+
+    /// Whether this machine has the program of `command`.
+    pub fn find_program(&self) -> Result<(), String> {
+        let Some(program) = self.command.first() else { return Ok(()) };
+        let runs = |file: &Path| {
+            file.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+        };
+        if program.contains('/') {
+            let problem = || format!("`mcp.command`: `{program}` is missing or not executable");
+            return runs(Path::new(program)).then_some(()).ok_or_else(problem);
+        }
+        let path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+        let path = match self.env.get("PATH") {
+            Some(own) if own.contains("{{") => return Ok(()),
+            Some(own) => own.into(),
+            None => path,
+        };
+        let is_found =
+            std::env::split_paths(&path).any(|folder| runs(&self.folder.join(folder).join(program)));
+        let problem =
+            || format!("`mcp.command`: `{program}` is not on the `PATH`; install it, or write its path");
+        is_found.then_some(()).ok_or_else(problem)
     }
 
     fn check_command(&mut self, listener: &Listener) -> Result<(), String> {
@@ -171,6 +195,15 @@ mod tests {
 
     use super::*;
     use crate::config::Callers;
+
+    #[test]
+    fn a_program_is_looked_for_where_it_would_be_started() {
+        let find = |written: Value| serde_json::from_value::<Settings>(written).unwrap().find_program();
+        find(json!({"command": ["sh"]})).unwrap();
+        find(json!({"command": ["/bin/sh"]})).unwrap();
+        assert!(find(json!({"command": ["sh"], "env": {"PATH": "/nowhere"}})).unwrap_err().contains("`sh`"));
+        assert!(find(json!({"command": ["/bin"]})).unwrap_err().contains("not executable"));
+    }
 
     #[test]
     fn settings_that_would_show_a_secret_or_leave_sql_unread_are_refused() {

@@ -127,9 +127,7 @@ impl Subject {
 
 /// The texts of the argument at `path`, which has to be a text or a list of texts.
 pub fn sql_texts<'a>(request: &'a Invocation, path: &str) -> Result<Vec<&'a str>, Refusal> {
-    let found =
-        request.param("arguments").and_then(|all| path.split('.').try_fold(all, |at, key| at.get(key)));
-    let texts = match found {
+    let texts = match request.argument(path) {
         Some(Value::String(text)) => Some(vec![text.as_str()]),
         Some(Value::Array(items)) if !items.is_empty() => items.iter().map(Value::as_str).collect(),
         _ => None,

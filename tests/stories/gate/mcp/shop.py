@@ -59,10 +59,15 @@ def wipe() -> str:
 
 
 @server.tool()
-async def wait(context: Context) -> str:
+async def wait(context: Context, in_database: bool = False) -> str:
     """Says that it has begun, and takes longer than any story."""
     try:
         note("waiting")
+        if in_database:
+            user, password = login(context)
+            async with await psycopg.AsyncConnection.connect(user=user, password=password, dbname="postgres") as database:
+                await context.report_progress(0)
+                await database.execute("SELECT pg_sleep(600)")
         await context.report_progress(0)
         await anyio.sleep(600)
     finally:

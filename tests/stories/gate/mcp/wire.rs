@@ -43,6 +43,10 @@ async fn nothing_passes_unjudged_and_a_session_is_only_its_callers() {
         (&format!(r#""id":null,{wipe}"#), " 400 "),
         (r#""id":7,"result":{}"#, "has not asked"),
         (r#""id":1,"method":"tools/call","params":{"name":"query"}"#, "a text of SQL"),
+        (
+            r#""id":1,"method":"tools/call","params":{"name":"blab","arguments":{"sql":"CALL a()"}}"#,
+            "cannot tell",
+        ),
         (r#""id":1,"method":"resources/read","params":{"uri":"shop://books/menu"}"#, "the menu"),
         (r#""id":1,"method":"resources/read","params":{"uri":"shop://books/ledger"}"#, "no-ledger"),
         (r#""id":1,"method":"resources/read","params":{"uri":"shop://books/%6cedger"}"#, "needs none"),
@@ -89,22 +93,36 @@ async fn nothing_passes_unjudged_and_a_session_is_only_its_callers() {
 async fn a_server_that_hangs_floods_or_ends_is_told_of_and_ended_with_its_children() {
     let scene = Scene::start().await;
     let callers = format!("identities: [{AGENT}]");
+    let with_login = format!("credential: {CREDENTIAL}\n    {callers}");
     let hangs = r#"{timeout: 2s, command: [sh, -c, "trap '' TERM; sleep 300 & echo $! > events; wait"]}"#;
     let floods = r#"{command: [sh, -c, "head -c 17000000 /dev/zero"]}"#;
     let listeners = [
         ("hangs", &*callers, hangs),
         ("floods", &callers, floods),
         ("ends", &callers, "{command: [head, -c0]}"),
+        ("misspelt", &with_login, "{command: [head], env: {KEY: '{{pasword}}'}}"),
+        ("misnamed", &with_login, "{command: [node, examinee.mjs], sql: {qurey: sql}}"),
     ];
     let mut gate = unstarted_gate(&scene, &listeners);
     gate.start().await;
-    for (listener, expected) in
-        [("hangs", "within 2 s"), ("floods", "more than 16 MiB"), ("ends", r#""code":503"#)]
-    {
+    for (listener, expected) in [
+        ("hangs", "within 2 s"),
+        ("floods", "more than 16 MiB"),
+        ("ends", r#""code":503"#),
+        ("misspelt", "`mcp.env`: `KEY`"),
+    ] {
         let mut caller = Caller::new(&scene, &gate, listener, "try");
         let answer = caller.initialize().await;
         assert!(answer.contains(expected) && caller.session.is_empty(), "{answer}");
     }
+    gate.logged("no field `pasword`").await;
+    let mut caller = Caller::new(&scene, &gate, "misnamed", "try");
+    caller.initialize().await;
+    caller.request("tools/list", &json!({})).await;
+    let answer = caller.request("tools/call", &json!({"name": "test_simple_text"})).await;
+    assert!(answer.contains("`mcp.sql` names the tool `qurey`"), "{answer}");
+    gate.logged("`qurey`").await;
+
     let status = format!("/proc/{}/status", events(&gate).trim().parse::<u32>().unwrap());
     let runs = || std::fs::read_to_string(&status).is_ok_and(|status| !status.contains("zombie"));
     eventually("the child of the server to end", WITHIN, async || !runs()).await;

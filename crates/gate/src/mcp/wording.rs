@@ -1,0 +1,134 @@
+//! What the record of a request says. No part that a caller makes long pushes another out.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use api::records::TEXT_BYTES;
+use serde_json::Value;
+
+use super::{
+    message::{CALL_TOOL, GET_PROMPT, Invocation},
+    subject::Subject,
+};
+use crate::Statement;
+
+pub const MAX_BYTES: usize = 4096;
+/// Beside SQL: for the tool, for the names of its arguments, and for the tables.
+const PART_BYTES: usize = 48;
+/// What is left of a statement among very many.
+const STATEMENT_BYTES: usize = 24;
+
+pub fn what(request: &Invocation, sql: &[Arc<Statement>]) -> String {
+    let part = |text: &str| clipped(text, if sql.is_empty() { MAX_BYTES } else { PART_BYTES });
+    let mut what = format!("{} {}", request.method, part(&names(request))).trim_end().to_owned();
+    if let Some(Value::Object(arguments)) = request.param("arguments") {
+        what = format!("{what}({})", part(&listed(arguments.keys().map(String::as_str))));
+    }
+    if sql.is_empty() {
+        return clipped(&what, MAX_BYTES);
+    }
+    let texts = sql.iter().map(|statement| &*statement.text).collect::<Vec<_>>().join("; ");
+    if what.len() + 2 + texts.len() <= TEXT_BYTES {
+        return format!("{what}: {texts}");
+    }
+    let head = format!("{what}: [{}] ", effects(sql));
+    let texts = evenly_clipped(&texts, MAX_BYTES.saturating_sub(head.len()));
+    clipped(&(head + &texts), MAX_BYTES)
+}
+
+/// Those that policies see. A URI loses its query, which may hold values.
+fn names(request: &Invocation) -> String {
+    let subjects = Subject::of(request).unwrap_or_default();
+    let mut names: Vec<&str> = subjects.iter().map(|subject| subject.name.as_str()).collect();
+    let has_name = [CALL_TOOL, GET_PROMPT].contains(&request.method.as_str());
+    if names.is_empty() {
+        names.extend(request.text(if has_name { "name" } else { "uri" }));
+    }
+    listed(
+        names
+            .into_iter()
+            .filter_map(|name| if has_name { Some(name) } else { name.split(['?', '#']).next() }),
+    )
+}
+
+/// Of all statements, for a summary that keeps only the beginning.
+fn effects(sql: &[Arc<Statement>]) -> String {
+    let mut kinds: BTreeSet<&str> = sql.iter().flat_map(|it| it.kinds.iter().copied()).collect();
+    kinds.extend(sql.iter().any(|it| it.opaque.is_some()).then_some("opaque"));
+    let writes: BTreeSet<&str> = sql.iter().flat_map(|it| &it.writes).map(String::as_str).collect();
+    let tables = sql.iter().flat_map(|it| &it.tables).map(String::as_str);
+    let reads: BTreeSet<&str> = tables.filter(|table| !writes.contains(table)).collect();
+    let mut effects = listed(kinds);
+    for (verb, tables) in [("writes", writes), ("reads", reads)] {
+        if !tables.is_empty() {
+            effects = format!("{effects}; {verb} {}", clipped(&listed(tables), PART_BYTES));
+        }
+    }
+    effects
+}
+
+/// Short statements stay whole, and the long ones share the rest.
+fn evenly_clipped(texts: &str, mut room: usize) -> String {
+    let statements: Vec<&str> = texts.split(';').take(room).collect();
+    let mut lengths: Vec<usize> = statements.iter().map(|text| text.len() + 1).collect();
+    lengths.sort_unstable();
+    let mut share = room;
+    for (done, length) in lengths.iter().enumerate() {
+        share = room / (lengths.len() - done);
+        if *length > share {
+            break;
+        }
+        room -= length;
+    }
+    let share = share.saturating_sub(1).max(STATEMENT_BYTES);
+    statements.iter().map(|text| clipped(text, share)).collect::<Vec<_>>().join(";")
+}
+
+fn listed<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    names.into_iter().collect::<Vec<_>>().join(", ")
+}
+
+pub fn clipped(text: &str, bytes: usize) -> String {
+    if text.len() <= bytes {
+        return text.to_owned();
+    }
+    format!("{}…", text.split_at(text.floor_char_boundary(bytes - '…'.len_utf8())).0)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_record_names_what_was_judged() {
+        let both = json!({"name": "menu", "uri": "db://ledger?key=1"});
+        for (method, params, expected) in [
+            ("resources/read", both.clone(), "db://ledger"),
+            ("resources/subscribe", both.clone(), "db://ledger"),
+            ("resources/unsubscribe", both.clone(), "db://ledger"),
+            ("vendor/export", both.clone(), "db://ledger"),
+            ("tools/call", both, "menu"),
+            ("tools/call", json!({"name": "read#all"}), "read#all"),
+            ("completion/complete", json!({"name": "menu", "ref": {"uri": "db://ledger"}}), "db://ledger"),
+            ("tasks/get", json!({"taskId": "7"}), "7"),
+        ] {
+            assert_eq!(what(&Invocation::new(method, params), &[]), format!("{method} {expected}"));
+        }
+    }
+
+    #[test]
+    fn neither_long_names_nor_a_long_statement_hide_what_follows() {
+        let long = "é".repeat(MAX_BYTES);
+        let call = Invocation::new(CALL_TOOL, json!({"name": "query", "arguments": {&long: 1, "sql": ""}}));
+        let sql = |text: &str| {
+            let (kinds, writes) = (["select", "delete"].into(), ["shop.orders".to_owned()].into());
+            [Arc::new(Statement { text: text.into(), kinds, writes, ..Statement::default() })]
+        };
+        let short = what(&call, &sql("delete from orders"));
+        assert!(short.len() <= TEXT_BYTES && short.ends_with("…): delete from orders"), "{short}");
+        let padded = what(&call, &sql(&format!("select {long}; select {long}; delete from orders")));
+        assert!(padded.len() <= MAX_BYTES && padded.ends_with("…; delete from orders"), "{padded}");
+        assert!(clipped(&padded, TEXT_BYTES).contains("[delete, select; writes shop.orders]"), "{padded}");
+    }
+}
