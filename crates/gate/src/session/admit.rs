@@ -198,6 +198,14 @@ impl Entry {
         let is_of_the_gate =
             error.is_transient() || (matches!(error, Error::Unauthenticated(_)) && !is_unproven);
         if let Some(refused) = error.refused().filter(|_| !is_of_the_gate) {
+            // It may come before the proof is checked, and names what else the gate is lent.
+            if refused.code == "not_leased" {
+                if self.gate.logged.is_news(None, "not leased") {
+                    tracing::warn!(listener = self.listener.name, %error, "the listener's `lease` is not lent");
+                }
+                let message = "no template lends this listener's login to the caller";
+                return Refusal::new(Cause::Forbidden, message, "see the gate's log");
+            }
             let cause = if is_unproven { Cause::Unproven } else { Cause::Forbidden };
             return Refusal::new(cause, &refused.message, &refused.remedy);
         }
