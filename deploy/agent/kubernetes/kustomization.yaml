@@ -11,4 +11,4 @@ configMapGenerator:
 images:
   - name: revolve
     newName: localhost/revolve
-    newTag: 0.1.0
+    newTag: 0.4.0
