@@ -9,7 +9,7 @@ spec:
   purpose: reads and writes orders
   workload: orders-api
   environment: production
-  reviewBy: 2027-11-30
+  reviewBy: 2099-12-31  # replace with a real review date, within a year
 ---
 apiVersion: revolve/v1
 kind: Target
