@@ -1,0 +1,43 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+  # The release workflow runs the same tests on the tag.
+  workflow_call:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: all-suites-${{ github.ref }}
+
+defaults:
+  run:
+    shell: bash
+
+env:
+  CARGO_INCREMENTAL: "0"
+
+jobs:
+  all:
+    name: Linters and all suites
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container:
+      image: rust:1.95-bookworm
+      # Some suites create network namespaces and run containers.
+      options: --init --shm-size 2g --privileged
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # The upgrade suite builds earlier releases from the git history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+        with:
+          cache-name: all
+      - run: cargo xtask test --all --verify
+      - name: Keep only dependencies in the cache
+        run: cargo clean --workspace
