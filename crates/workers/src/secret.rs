@@ -86,8 +86,9 @@ impl From<Password> for Material {
 pub struct Password(SecretString);
 
 impl Password {
-    /// Draws a password from the thread's cryptographic generator, every character of the alphabet with the same
-    /// chance. The first is a letter or digit: in many places a symbol there begins an option, a comment or a folder.
+    /// Draws a password from the thread's cryptographic generator. It has a character of every class in the alphabet
+    /// (upper case, lower case, digit, symbol), because servers such as Active Directory reject other passwords. The
+    /// first is a letter or digit: in many places a symbol there begins an option, a comment or a path.
     #[must_use]
     pub fn generate(policy: &SecretPolicy) -> Self {
         let draw = |alphabet: Alphabet| {
@@ -103,8 +104,8 @@ impl Password {
                 char::from(*draw.sample(&mut rng))
             }));
             let password = Self(text.into());
-            // Symbols are asked for where the server wants characters of each kind.
-            if policy.alphabet != Alphabet::Symbols || has_each_kind(password.expose()) {
+            // Drawing again, instead of patching a character in, keeps all acceptable passwords equally likely.
+            if character_classes(password.expose()) == character_classes(policy.alphabet.characters()) {
                 return password;
             }
         }
@@ -121,14 +122,10 @@ impl Password {
     }
 }
 
-fn has_each_kind(text: &str) -> bool {
-    let kinds = [
-        char::is_ascii_uppercase,
-        char::is_ascii_lowercase,
-        char::is_ascii_digit,
-        char::is_ascii_punctuation,
-    ];
-    kinds.iter().all(|kind| text.chars().any(|c| kind(&c)))
+/// Whether `text` has an upper-case letter, a lower-case letter, a digit and a symbol.
+fn character_classes(text: &str) -> [bool; 4] {
+    [char::is_ascii_uppercase, char::is_ascii_lowercase, char::is_ascii_digit, char::is_ascii_punctuation]
+        .map(|is_in_class| text.chars().any(|c| is_in_class(&c)))
 }
 
 impl From<SecretString> for Password {
@@ -182,7 +179,24 @@ mod tests {
                 assert_eq!(password.expose().len(), usize::from(length));
                 assert!(password.expose().chars().all(|c| alphabet.characters().contains(c)));
                 assert!(password.expose().starts_with(|c: char| c.is_ascii_alphanumeric()));
-                assert!(alphabet != Alphabet::Symbols || has_each_kind(password.expose()));
+            }
+        }
+    }
+
+    #[test]
+    fn even_the_shortest_password_has_every_character_class_of_its_alphabet() {
+        // Of 16 characters drawn freely, 1 password in 17 has no digit.
+        for (alphabet, has_symbol) in
+            [(Alphabet::Alphanumeric, false), (Alphabet::UrlSafe, true), (Alphabet::Symbols, true)]
+        {
+            for _ in 0..1_000 {
+                let password =
+                    Password::generate(&SecretPolicy { length: model::caps::SECRET_MIN, alphabet });
+                assert_eq!(
+                    character_classes(password.expose()),
+                    [true, true, true, has_symbol],
+                    "{alphabet:?}"
+                );
             }
         }
     }

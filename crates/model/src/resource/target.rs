@@ -77,7 +77,7 @@ pub type Server = (String, String, String);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretPolicy {
     pub length: u16,
-    /// The characters to draw from, each with the same chance.
+    /// The characters to draw from.
     pub alphabet: Alphabet,
 }
 
