@@ -5,12 +5,7 @@ set -euo pipefail
 export REVOLVE_BIN=${1:-revolve}
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
-environment=$PWD/../../target/test-env/client-python
-if ! cmp -s requirements.txt "$environment/installed.txt"; then
-  python3 -m venv --clear "$environment"
-  "$environment/bin/pip" install --quiet --disable-pip-version-check --no-deps --requirement requirements.txt
-  cp requirements.txt "$environment/installed.txt"
-fi
+environment=$(dirname "$(dirname "${REVOLVE_TEST_CLIENT_PYTHON:?run \`cargo xtask test sdk\`}")")
 export PATH=$environment/bin:$PATH PYTHONDONTWRITEBYTECODE=1
 export RUFF_CACHE_DIR=$environment/ruff MYPY_CACHE_DIR=$environment/mypy
 

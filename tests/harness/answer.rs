@@ -37,3 +37,13 @@ pub async fn granted<T>(
     let answer = answered(&what, within, ask).await;
     answer.unwrap_or_else(|error| panic!("{what}: {error:?}"))
 }
+
+/// The code with which a call was refused.
+///
+/// # Panics
+///
+/// When the call succeeded, or failed for another reason.
+pub fn refusal_code<T: std::fmt::Debug>(result: Result<T, client::Error>) -> String {
+    let error = result.expect_err("the call must be refused");
+    error.refused().unwrap_or_else(|| panic!("not refused: {error:?}")).code.clone()
+}

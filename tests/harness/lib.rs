@@ -1,6 +1,6 @@
-//! Real servers and real processes for the stories: each on its own free port and in its own temporary folder,
-//! ended by process id when dropped. It refuses to skip: where a server is missing the test fails and says how to
-//! get it, and it refuses to sleep: everything waits for a state, through [`eventually()`].
+//! Real servers and processes for the end-to-end tests. Each has its own port and temporary directory, and is stopped by
+//! process id when it is dropped. A test whose server is missing fails instead of being skipped, and tests wait for a
+//! state with [`eventually()`] instead of sleeping.
 
 mod answer;
 pub mod bad_disk;
@@ -9,6 +9,7 @@ pub mod certificates;
 pub mod chaos;
 pub mod cluster;
 pub mod console;
+pub mod dev;
 pub mod ds389;
 mod eventually;
 pub mod false_clock;
@@ -38,11 +39,13 @@ pub mod recorder;
 pub mod redis;
 pub mod samba;
 pub mod slapd;
+#[expect(clippy::unwrap_used, reason = "a failure here is a failure of the test")]
+pub mod stage;
 pub mod surroundings;
 pub mod tinyproxy;
 pub mod tls_front;
 
-pub use answer::{answered, granted};
+pub use answer::{answered, granted, refusal_code};
 pub use cluster::{Cluster, Setup};
 pub use ds389::DirectoryServer;
 pub use eventually::{Look, eventually};

@@ -48,7 +48,7 @@ impl Moto {
     pub async fn start() -> Self {
         let folder = tempfile::Builder::new().prefix("revolve-moto-").tempdir().expect("a temporary folder");
         let port = port::free();
-        let mut command = Command::new(surroundings::python());
+        let mut command = Command::new(surroundings::moto_python());
         command.args(["-c", SERVE, "-H", "127.0.0.1", "-p", &port.to_string()]);
         command.current_dir(folder.path()).env("PYTHONDONTWRITEBYTECODE", "1");
         let mut server = Child::spawn("moto", folder.path(), command);
@@ -166,7 +166,7 @@ impl Moto {
 
     /// Runs the client. The request goes in over standard input: it may hold a secret, and arguments are public.
     async fn ask(&self, request: Value) -> Result<Value, String> {
-        let mut command = tokio::process::Command::new(surroundings::python());
+        let mut command = tokio::process::Command::new(surroundings::moto_python());
         command.args(["-c", ASK]).envs(self.environment()).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut client = command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));

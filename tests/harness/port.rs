@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 const PORTS: Range<u16> = 20_000..32_000;
 /// So many are taken at once by a process, and kept until it ends: another one may look for ports at the same time, and a
 /// server that is down for a while has to find its own again.
-const BLOCK: u16 = 250;
+const BLOCK: u16 = 50;
 
 /// What this process has taken.
 static TAKEN: Mutex<Taken> = Mutex::new(Taken { left: 0..0, locks: Vec::new() });
@@ -54,7 +54,8 @@ pub fn free_range(count: u16) -> u16 {
 impl Taken {
     /// Takes a block that no other process has.
     fn more(&mut self) {
-        let folder = std::env::temp_dir().join("revolve-ports");
+        // A directory for each user, who could not open the lock files of another.
+        let folder = std::env::temp_dir().join(format!("revolve-ports-{}", nix::unistd::geteuid()));
         std::fs::create_dir_all(&folder).expect("the folder for temporary files can be written");
         let (lock, first) = PORTS
             .step_by(usize::from(BLOCK))

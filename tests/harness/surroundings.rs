@@ -22,10 +22,16 @@ pub fn other_postgres() -> Vec<PathBuf> {
     std::env::split_paths(&required("REVOLVE_TEST_PG_OTHERS")).collect()
 }
 
-/// The Python that has moto and boto3.
+/// The system's Python, for scripts that need only the standard library.
 #[must_use]
 pub fn python() -> PathBuf {
-    required("REVOLVE_TEST_PYTHON")
+    server("python3")
+}
+
+/// The Python that has moto and boto3.
+#[must_use]
+pub fn moto_python() -> PathBuf {
+    required("REVOLVE_TEST_MOTO")
 }
 
 /// The Python that has the libraries by which partners verify what they are sent.
@@ -100,10 +106,16 @@ pub fn mysqld() -> PathBuf {
     required("REVOLVE_TEST_MYSQL")
 }
 
-/// The `revolve` binary with crash points.
+/// The `revolve` binary with crash points: `REVOLVE_BIN`, or the one that `cargo test --workspace` has built.
 #[must_use]
 pub fn revolve_bin() -> PathBuf {
-    required("REVOLVE_BIN")
+    std::env::var_os("REVOLVE_BIN").map(PathBuf::from).unwrap_or_else(|| {
+        // Cargo puts tests in `deps`, below the directory of the binaries.
+        let test = std::env::current_exe().expect("the path of this test");
+        let binary = test.ancestors().nth(2).expect("the test is in a build directory").join("revolve");
+        assert!(binary.is_file(), "`{}` is not built: run `cargo test --workspace`", binary.display());
+        binary
+    })
 }
 
 /// The library that keeps a journal of what a program does to a folder.
@@ -121,28 +133,24 @@ pub fn faketime() -> PathBuf {
 /// Prometheus' own checker of figures and alerts.
 #[must_use]
 pub fn promtool() -> PathBuf {
-    required("REVOLVE_TEST_PROMTOOL")
+    server("promtool")
 }
 
-/// The server program `name`, on `PATH` or where Debian keeps servers.
+/// The system's program `name`, which the suite of the test must have declared.
 ///
 /// # Panics
 ///
-/// When it is not there.
+/// When the suite has not declared it, even if it is installed: another host might not have it.
 #[must_use]
 pub fn server(name: &str) -> PathBuf {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/usr/lib/rabbitmq/bin".into()]);
-    let found = folders.map(|folder| folder.join(name)).find(|program| program.is_file());
-    found.unwrap_or_else(|| panic!("there is no `{name}`: `cargo xtask test` installs it"))
+    let declared = required("REVOLVE_TEST_PROGRAMS");
+    let found = std::env::split_paths(&declared).find(|program| program.ends_with(name));
+    found.unwrap_or_else(|| panic!("`{name}` was not prepared. {ADVICE}"))
 }
 
+const ADVICE: &str = "Run this test with `cargo xtask test SUITE`. If you did, add the tool to its suite in \
+                      crates/xtask/src/test/suites.rs.";
+
 fn required(variable: &str) -> PathBuf {
-    match std::env::var_os(variable) {
-        Some(path) => PathBuf::from(path),
-        None => panic!(
-            "`{variable}` is not set: run the tests with `cargo xtask test`, which finds or installs the servers \
-             that they need"
-        ),
-    }
+    std::env::var_os(variable).unwrap_or_else(|| panic!("`{variable}` is not set. {ADVICE}")).into()
 }

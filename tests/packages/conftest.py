@@ -34,8 +34,6 @@ runroot = "/run/containers"
 
 @pytest.fixture(scope="session")
 def podman() -> Iterator[None]:
-    if os.geteuid() != 0:
-        pytest.skip("containers need root")
     assert os.getppid() == 1, "run test.sh, which makes the namespaces"
     # In memory, a slow disk costs no elections, and overlays work whatever the machine's file system is.
     run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run")

@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
-# Packs a program, then installs and runs the packages as their users do. The tests with containers need root.
-# Usage: test.sh PROGRAM [ARGUMENTS OF PYTEST]. REVOLVE_TEST_PREVIOUS may name an older program to upgrade from, also as .xz.
+# Packs a program, then installs and runs the packages as their users do. `cargo xtask test packages` prepares and runs this,
+# as root. Usage: test.sh PROGRAM [ARGUMENTS OF PYTEST]
 set -euo pipefail
 program=$(realpath "${1:?usage: test.sh PROGRAM}")
 shift
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-[ -n "${REVOLVE_TEST_PREPARED:-}" ] || cargo xtask prepare-package-tests
 
-environment=$PWD/target/test-env/package
+environment=$(dirname "$(dirname "${REVOLVE_TEST_PACKAGE_PYTHON:?run \`cargo xtask test packages\`}")")
 export PATH=$environment/bin:$PATH:/usr/sbin PYTHONDONTWRITEBYTECODE=1
 export RUFF_CACHE_DIR=$environment/ruff MYPY_CACHE_DIR=$environment/mypy
 settings=deploy/package/pyproject.toml
@@ -22,15 +21,14 @@ trap 'rm -rf --one-file-system "$work"' EXIT
 strip -o "$work/revolve" "$program"
 python deploy/package/pack.py --quick "$work/revolve" --out "$work/dist"
 
-apart=()
-if [ "$EUID" = 0 ]; then
-  # The containers reach nothing but each other, and their processes, mounts and ports end with the tests.
-  apart=(unshare --net --pid --kill-child --mount-proc catatonit --)
-fi
-export REVOLVE_TEST_WORK=$work REVOLVE_TEST_MACHINE=${CARGO_TARGET_DIR:-target}/test-machine/root PYTHONPATH=$PWD/deploy/package
+# The containers reach nothing but each other, and their processes, mounts and ports end with the tests.
+apart=(unshare --net --pid --kill-child --mount-proc catatonit --)
+# The Compose file is upgraded from the last release.
+REVOLVE_TEST_PREVIOUS=$(printf '%s
+' "$REVOLVE_TEST_RELEASE_BINARIES"/*/revolve | sort --version-sort | tail -1)
+export REVOLVE_TEST_WORK=$work REVOLVE_TEST_PREVIOUS PYTHONPATH=$PWD/deploy/package
 "${apart[@]}" pytest --quiet --tb=short -c $settings --rootdir tests/packages --basetemp "$work/tests" tests/packages "$@" |
   tee "$work/output.txt"
 
 # As `cargo xtask test` counts.
-count() { tail -1 "$work/output.txt" | grep -oP "\d+(?= $1)" || echo 0; }
-echo "test result: ok. $(count passed) passed; 0 failed; $(count skipped) ignored"
+echo "test result: ok. $(tail -1 "$work/output.txt" | grep -oP '\d+(?= passed)') passed; 0 failed"

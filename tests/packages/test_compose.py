@@ -1,6 +1,5 @@
 """Three nodes of the image, by the compose file that is shipped."""
 
-import lzma
 import os
 import re
 from collections.abc import Iterator
@@ -70,13 +69,9 @@ def test_three_nodes_survive_the_loss_of_one_and_are_upgraded_one_by_one(cluster
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    loaded = run("podman", "load", "--input", packed("*-image.tar")).split()[-1]
-    if previous := os.environ.get("REVOLVE_TEST_PREVIOUS"):
-        program = Path(previous).read_bytes()
-        write(tmp_path / "previous", lzma.decompress(program) if previous.endswith(".xz") else program, 0o755)
-        image.build(["podman"], tmp_path / "previous", tmp_path, [f"--tag={PREVIOUS}"])
-    else:
-        run("podman", "tag", loaded, PREVIOUS)
+    run("podman", "load", "--input", packed("*-image.tar"))
+    write(tmp_path / "previous", Path(os.environ["REVOLVE_TEST_PREVIOUS"]).read_bytes(), 0o755)
+    image.build(["podman"], tmp_path / "previous", tmp_path, [f"--tag={PREVIOUS}"])
     run("tar", "-xf", packed("*-deploy.tar.gz"), "-C", tmp_path, "--strip-components=1")
     cluster = Cluster(tmp_path / "compose")
     run(PROGRAM, "cluster", "init", "--dir", "keys", cwd=cluster.folder)

@@ -34,7 +34,7 @@ use clap::Parser;
 
 use exit::Exit;
 
-/// The release and the commit, such as `0.1.0+6c013b4`.
+/// The release and the commit, such as `0.4.0+6c013b4`.
 const VERSION: &str = env!("REVOLVE_VERSION");
 
 /// Suits many small allocations that another thread frees, such as entries and responses.

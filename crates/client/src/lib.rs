@@ -1,4 +1,4 @@
-//! The client for programs that were written against 120b81b. New programs use [`revolve_client`], which this crate wraps.
+//! The client for programs that were written against 0.1.0. New programs use [`revolve_client`], which this crate wraps.
 
 pub mod v1;
 

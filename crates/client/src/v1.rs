@@ -1,4 +1,4 @@
-//! Resources with exactly the fields of 120b81b, and the messages that contain them. Programs name each field, so none is ever added.
+//! Resources with exactly the fields of 0.1.0, and the messages that contain them. Programs name each field, so none is ever added.
 
 use std::{collections::BTreeMap, fmt};
 

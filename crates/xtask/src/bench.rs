@@ -1,20 +1,25 @@
 //! `cargo xtask bench`: measurements beside what a user would pick instead.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use clap::Subcommand;
 
-use crate::apt;
 use crate::cargo::{cargo, root, succeed};
-use crate::postgres;
 use crate::release;
 use crate::steps::ended;
-use crate::surroundings::{OPENBAO, OPENBAO_VARIABLE};
+use crate::tools;
+use crate::tools::catalog::{OPENBAO, PGBOUNCER, POSTGRES, Tools, program};
 
-/// Where protoc looks for what it comes with, below the folder that its own folder lies in.
-const DESCRIPTIONS: &str = "include/google/protobuf/descriptor.proto";
+const NATS: Tools = &[program("nats-server", "nats-server")];
+/// etcd, and what its client is built with. Debian keeps the descriptions of `google.protobuf` apart from protoc.
+const ETCD: Tools = &[
+    program("etcd", "etcd-server"),
+    program("strace", "strace"),
+    program("protoc", "protobuf-compiler"),
+    program("/usr/include/google/protobuf/descriptor.proto", "libprotobuf-dev"),
+];
 
 /// What can be measured.
 #[derive(Subcommand)]
@@ -74,16 +79,12 @@ pub enum Bench {
 pub fn run(bench: &Bench) -> ExitCode {
     match bench {
         Bench::Raft { args } => ended(raft(args)),
-        Bench::Rotate { args } => ended(with_cluster("bench-rotate", args)),
-        Bench::Feed { args } => {
-            ended(program("nats-server", &["nats-server"]).and_then(|_| with_cluster("bench-feed", args)))
-        }
-        Bench::Gate { args } => {
-            ended(apt::servers(&[("pgbouncer", "pgbouncer")]).and_then(|()| with_cluster("bench-gate", args)))
-        }
-        Bench::Size { args } => ended(with_cluster("bench-size", args)),
-        Bench::Webhooks { args } => ended(with_cluster("bench-webhooks", args)),
-        Bench::Lease { args } => ended(with_cluster("bench-lease", args)),
+        Bench::Rotate { args } => ended(with_cluster("bench-rotate", &[POSTGRES], args)),
+        Bench::Feed { args } => ended(with_cluster("bench-feed", &[NATS], args)),
+        Bench::Gate { args } => ended(with_cluster("bench-gate", &[POSTGRES, PGBOUNCER], args)),
+        Bench::Size { args } => ended(with_cluster("bench-size", &[], args)),
+        Bench::Webhooks { args } => ended(with_cluster("bench-webhooks", &[], args)),
+        Bench::Lease { args } => ended(with_cluster("bench-lease", &[POSTGRES, OPENBAO], args)),
     }
 }
 
@@ -93,24 +94,21 @@ fn raft(args: &[String]) -> Result<()> {
     succeed(&mut bench).context("not everything could be measured")
 }
 
-/// Builds and runs a program of `tests` that starts nodes.
-fn with_cluster(program: &str, args: &[String]) -> Result<()> {
-    let packages = ["--package", "revolve", "--package", "tests", "--bin", "revolve", "--bin", program];
+/// Builds and runs a binary of `benches/cluster`.
+fn with_cluster(program: &str, needs: &[Tools], args: &[String]) -> Result<()> {
+    let variables = tools::install(&needs.concat())?;
+    let packages = ["--package", "revolve", "--package", "benches", "--bin", "revolve", "--bin", program];
     succeed(cargo().env_remove("CARGO_TARGET_DIR").args(["build", "--release"]).args(packages))?;
     let built = root().join("target/release");
     let mut bench = Command::new(built.join(program));
-    bench.env("REVOLVE_BIN", built.join("revolve")).env(postgres::BIN_VARIABLE, postgres::bin_dir()?);
-    if program == "bench-lease" {
-        bench.env(OPENBAO_VARIABLE, OPENBAO.prepare()?.join("bao"));
-    }
+    bench.env("REVOLVE_BIN", built.join("revolve")).envs(variables);
     succeed(bench.args(args)).context("not everything could be measured")
 }
 
 /// The benchmark with what it needs, for this build of `revolve`.
 fn prepared(revolve: &Path) -> Result<Command> {
-    protoc()?;
-    let etcd = program("etcd", &["etcd-server"])?;
-    program("strace", &["strace"])?;
+    tools::install(ETCD)?;
+    let etcd = tools::on_path("etcd").context("`etcd` is not on the PATH")?;
     let folder = root().join("benches/raft");
     let mut build = cargo();
     // A target folder chosen for the workspace is not for this package: it is a workspace of its own.
@@ -120,28 +118,4 @@ fn prepared(revolve: &Path) -> Result<Command> {
     bench.arg("--revolve").arg(revolve).arg("--etcd").arg(etcd);
     bench.arg("--folder").arg(root().join("target/bench/raft"));
     Ok(bench)
-}
-
-/// The compiler that etcd's client is built with. Debian keeps the descriptions of `google.protobuf` apart from it.
-fn protoc() -> Result<()> {
-    let packages = ["protobuf-compiler", "libprotobuf-dev"];
-    let program = program("protoc", &packages)?;
-    let described = || program.ancestors().nth(2).is_some_and(|prefix| prefix.join(DESCRIPTIONS).is_file());
-    if !described() {
-        apt::install(&packages);
-        ensure!(described(), "`protoc` has no `{DESCRIPTIONS}` beside it: install libprotobuf-dev (Debian)");
-    }
-    Ok(())
-}
-
-/// The program, installed first when it is missing and may be.
-fn program(name: &str, packages: &[&str]) -> Result<PathBuf> {
-    if let Some(found) = apt::on_path(name) {
-        return Ok(found);
-    }
-    apt::install(packages);
-    if let Some(found) = apt::on_path(name) {
-        return Ok(found);
-    }
-    bail!("the benchmark needs `{name}`: install {} (Debian), then run it again", packages.join(" and "))
 }

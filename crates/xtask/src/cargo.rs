@@ -17,9 +17,9 @@ pub fn target() -> PathBuf {
     root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
-/// Where the test environment is kept: servers' clients, tools and the binary with crash points.
+/// Where the tools of the tests are installed.
 pub fn test_env() -> PathBuf {
-    root().join("target/test-env")
+    target().join("test-env")
 }
 
 /// Cargo, in the folder of the workspace.

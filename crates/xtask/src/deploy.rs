@@ -7,16 +7,9 @@ use std::process::{Command, Output};
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::cargo::{root, shown, succeed, test_env};
-use crate::steps::Coverage;
-use crate::venv::Venv;
-use crate::{apt, package};
+use crate::package;
+use crate::tools::catalog::DEPLOY_VENV;
 
-/// The tools that PyPI has as programs.
-const TOOLS: Venv = Venv {
-    name: "deploy",
-    requirements: include_str!("../requirements-deploy.txt"),
-    modules: &["kubernetes_validate"],
-};
 /// Most that `systemd-analyze security` may find exposed, on its scale from 0 to 10.
 const MOST_EXPOSED: f64 = 1.5;
 /// The oldest Kubernetes that has what the base uses, and the newest whose schemas are at hand.
@@ -39,28 +32,14 @@ metadata:
 spec:
 ";
 
-/// Checks everything, and says what could not be checked here.
-pub fn check() -> Result<Coverage> {
-    let tools = TOOLS.prepare()?;
+/// Checks everything. `systemd-analyze` and `promtool` must be installed.
+pub fn check() -> Result<()> {
+    let tools = DEPLOY_VENV.prepare()?;
     container(&tools)?;
     compose(&tools)?;
     kubernetes(&tools)?;
-    let mut missing = Vec::new();
-    match apt::program("systemd-analyze", "systemd") {
-        Some(analyze) => UNITS.iter().try_for_each(|file| unit(&analyze, file))?,
-        None => missing.push("the systemd unit (install systemd)"),
-    }
-    match apt::program("promtool", "prometheus") {
-        Some(promtool) => rules(&promtool)?,
-        None => missing.push("the alerts (install promtool, in Debian's package prometheus)"),
-    }
-    Ok(if missing.is_empty() { Coverage::Whole } else { Coverage::Partly(missing.join("; ")) })
-}
-
-/// Finds `promtool`, installed first when it is missing and may be.
-pub fn promtool() -> Result<PathBuf> {
-    apt::program("promtool", "prometheus")
-        .context("`promtool` was not found.\nInstall it (Debian: apt-get install prometheus).")
+    UNITS.iter().try_for_each(|file| unit(file))?;
+    rules()
 }
 
 /// Wraps the alerts for the Prometheus operator, which kustomize cannot do.
@@ -122,8 +101,8 @@ fn kubernetes(tools: &Path) -> Result<()> {
     Ok(())
 }
 
-fn unit(analyze: &Path, file: &str) -> Result<()> {
-    let mut security = Command::new(analyze);
+fn unit(file: &str) -> Result<()> {
+    let mut security = Command::new("systemd-analyze");
     security.args(["security", "--offline=true", "--no-pager"]).arg(deploy().join(file));
     let found = answer(&mut security)?;
     let complaints = String::from_utf8_lossy(&found.stderr).into_owned();
@@ -142,11 +121,11 @@ fn exposure(text: &str) -> Option<f64> {
     rest.split_whitespace().next()?.parse().ok()
 }
 
-fn rules(promtool: &Path) -> Result<()> {
+fn rules() -> Result<()> {
     let folder = deploy().join("prometheus");
-    answer(Command::new(promtool).args(["check", "rules"]).arg(folder.join("rules.yaml")))?;
+    answer(Command::new("promtool").args(["check", "rules"]).arg(folder.join("rules.yaml")))?;
     let tests = ["rules.test.yaml", "rules.days.test.yaml"].map(|name| folder.join(name));
-    answer(Command::new(promtool).args(["test", "rules"]).args(tests))?;
+    answer(Command::new("promtool").args(["test", "rules"]).args(tests))?;
     println!("prometheus: rules hold");
     Ok(())
 }

@@ -12,7 +12,16 @@ pub fn run() -> ExitCode {
     for (name, args) in [
         (
             "lints",
-            &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"][..],
+            &[
+                "clippy",
+                "--workspace",
+                "--all-targets",
+                "--test",
+                "*",
+                "--fix",
+                "--allow-dirty",
+                "--allow-staged",
+            ][..],
         ),
         ("format", &["fmt", "--all"][..]),
     ] {

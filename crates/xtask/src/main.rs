@@ -1,47 +1,36 @@
-//! `cargo xtask`: the commands that prove the workspace, the same for a person and for CI.
-//! It refuses to be part of the product: nothing here is linked into `revolve`.
+//! `cargo xtask`: the commands that test, lint, benchmark and package the workspace, for developers and for CI.
+//! Nothing here is linked into `revolve`.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a build tool talks to its terminal")]
 
-mod apt;
 mod bench;
-mod build;
 mod cargo;
 mod chaos;
 mod deny;
 mod deploy;
-mod faketime;
 mod fix;
-mod jobs;
-mod mysql;
-mod npm;
 mod package;
-mod postgres;
 mod release;
+mod releases;
 mod sim;
 mod steps;
-mod surroundings;
-mod tally;
 mod test;
-mod venv;
+mod tools;
 mod verify;
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Proves the workspace: the same commands for a person and for CI.
+/// Tests, lints, benchmarks and packages the workspace.
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 enum Task {
-    /// Find or install the servers that the tests need, then build and run every test.
-    Test(test::Test),
+    /// Run the quick tests, or named suites with real servers.
+    Test(test::TestArgs),
     /// Build `revolve` as it is released, and say where it is.
     Release,
     /// Make everything that people install, with checksums and an SBOM.
     Package(package::Package),
-    /// Install what tests/packages/test.sh needs.
-    #[command(hide = true)]
-    PreparePackageTests,
     /// Measure beside what a user would pick instead.
     Bench {
         #[command(subcommand)]
@@ -51,7 +40,7 @@ enum Task {
     Chaos(chaos::Chaos),
     /// Run whole clusters in virtual time under faults drawn from seeds, and check every promise at every step.
     Sim(sim::Sim),
-    /// Check formatting, lints, dependencies, documentation and deploy/. Never writes.
+    /// Check formatting, lints, dependencies, documentation, deploy/ and the GitHub workflows. Never writes.
     Verify {
         /// Leave out lints and documentation, which need a build.
         #[arg(long)]
@@ -68,7 +57,6 @@ fn main() -> ExitCode {
         Task::Test(test) => test::run(&test),
         Task::Release => release::run(),
         Task::Package(package) => package::run(&package),
-        Task::PreparePackageTests => steps::ended(package::prepare_tests()),
         Task::Bench { bench } => bench::run(&bench),
         Task::Chaos(chaos) => chaos::run(&chaos),
         Task::Sim(sim) => sim::run(&sim),

@@ -54,15 +54,20 @@ impl Steps {
 
     /// Prints the summary; the exit code is a failure when any step failed.
     pub fn close(self, task: &str) -> ExitCode {
+        if self.print_summary(task) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+
+    /// Prints the summary, and returns whether no step failed.
+    pub fn print_summary(self, task: &str) -> bool {
         println!();
         for what in &self.unchecked {
             println!("{task}: not checked: {what}");
         }
         if self.failed.is_empty() {
             println!("{task}: passed");
-            return ExitCode::SUCCESS;
+            return true;
         }
         println!("{task}: failed: {}", self.failed.join(", "));
-        ExitCode::FAILURE
+        false
     }
 }

@@ -1,204 +1,149 @@
-//! `cargo xtask test`: the servers, the program with crash points, then every test of the workspace, several programs at
-//! a time.
+//! `cargo xtask test`: prepares what the chosen suites need, builds their tests, and runs them.
 
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+mod build;
+mod jobs;
+mod report;
+mod runner;
+mod suites;
+
+use std::fs;
+use std::num::NonZeroUsize;
+use std::process::ExitCode;
 use std::thread;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 
-use crate::build::{self, Lints};
-use crate::cargo::{cargo, plain, root};
-use crate::jobs::{self, Job, JobResult};
-use crate::package;
-use crate::surroundings::prepare;
-use crate::tally::Tally;
+use self::build::Lints;
+use self::jobs::PreparedSuite;
+use self::report::Report;
+use self::runner::Runner;
+use self::suites::{PACKAGES, QUICK, SUITES, Suite};
+use crate::cargo::test_env;
+use crate::tools::{self, InstallPlan, catalog};
+use crate::{package, verify};
 
-/// Programs that only compute. They run beside the others, one after the other, and leave them the processors: with real nodes
-/// time counts.
-const COMPUTING: [&str; 4] = ["sim-mutations", "sim-seeds", "sim-lib", "model-lib"];
-/// The programs with real servers, and how many of their tests run at a time: they wait for half of theirs.
-const WAITING: [&str; 2] = ["tests-stories", "tests-kinds"];
-const WAITING_AT_ONCE: &str = "4";
-/// Waits for other people's servers and needs little of the processors: it comes first, beside what computes.
-const FIRST: &str = "tests-kinds";
-/// The languages of clients/ whose script checks a client and tests it with the program that it is handed.
-const CLIENTS: [&str; 2] = ["python", "typescript"];
+const TEST_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// Which tests, and what else.
+/// Which tests to run.
 #[derive(Args)]
-pub struct Test {
-    /// Check what `verify` does too, in the same build and beside the tests.
-    #[arg(long, conflicts_with = "args")]
+pub struct TestArgs {
+    /// The suites to run [default: quick]
+    #[arg(value_name = "SUITE", value_parser = PossibleValuesParser::new(SUITES.iter().map(|suite| suite.name)))]
+    suites: Vec<String>,
+    /// Describe the suites, and run nothing
+    #[arg(long, exclusive = true)]
+    list: bool,
+    /// Run the quick tests and the other suites that CI runs
+    #[arg(long)]
+    core: bool,
+    /// Run every suite
+    #[arg(long)]
+    all: bool,
+    /// Run only the tests whose name contains this text; may be repeated
+    #[arg(long = "filter", short, value_name = "TEXT")]
+    filters: Vec<String>,
+    /// How many tests run at a time [default: twice the number of cores]
+    #[arg(long, short)]
+    jobs: Option<NonZeroUsize>,
+    /// Also run the checks of `cargo xtask verify`, in the same build
+    #[arg(long)]
     verify: bool,
-    /// Take many more random cases, which lasts hours.
+    /// Use many more random cases, which takes hours
     #[arg(long)]
     thorough: bool,
-    /// A script that is handed the program and has to succeed; may be repeated.
-    #[arg(long = "script", conflicts_with = "args")]
-    scripts: Vec<PathBuf>,
-    /// Handed to `cargo test`, such as `--test stories proxy`; the default is the whole workspace.
-    #[arg(last = true)]
-    args: Vec<String>,
 }
 
-/// Runs the tests. Whatever happens, the last line says how many ran.
-pub fn run(test: &Test) -> ExitCode {
+/// Runs the tests. Whatever happens, the last line says how many passed.
+pub fn run(args: &TestArgs) -> ExitCode {
+    if args.list {
+        print_suites();
+        return ExitCode::SUCCESS;
+    }
     let mut report = Report::default();
-    let outcome = if test.args.is_empty() { whole(test, &mut report) } else { some(test, &mut report) };
-    if let Err(error) = outcome {
+    if let Err(error) = run_suites(args, &mut report) {
         eprintln!("error: {error:#}");
-        report.failed.push("the preparation".to_owned());
+        report.fail("the preparation of the tests");
     }
-    if report.tally.ran() == 0 {
-        report.failed.push("no test ran".to_owned());
-    }
-    if !report.failed.is_empty() {
-        println!("\nfailed: {}", report.failed.join(", "));
-    }
-    println!("{}", report.tally);
-    if report.failed.is_empty() && report.tally.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    report.print_summary();
+    if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What has run so far.
-#[derive(Default)]
-struct Report {
-    tally: Tally,
-    failed: Vec<String>,
-}
-
-impl Report {
-    fn take(&mut self, ended: JobResult) {
-        println!("\n== {}", ended.name);
-        print!("{}", ended.output);
-        let verdict = match ended.outcome {
-            Ok(()) => "ok".to_owned(),
-            Err(error) => {
-                self.failed.push(ended.name.clone());
-                format!("FAILED, {error:#}")
-            }
+impl TestArgs {
+    fn selected_suites(&self) -> Vec<&'static Suite> {
+        let is_default = self.suites.is_empty();
+        let is_selected = |suite: &&Suite| {
+            self.all
+                || (self.core && suite.is_core)
+                || (is_default && suite.name == QUICK)
+                || self.suites.iter().any(|name| name == suite.name)
         };
-        println!("== {}: {verdict}, {:.1} s", ended.name, ended.took.as_secs_f64());
-        ended.output.lines().for_each(|line| self.tally.add(line));
+        SUITES.iter().filter(is_selected).collect()
     }
 }
 
-/// Every test, and what else was asked for.
-fn whole(test: &Test, report: &mut Report) -> Result<()> {
-    let checks = if test.verify { Some(quick_checks()?) } else { None };
-    let checks = checks.map(|job| thread::spawn(|| job.run()));
-    let lints = if test.verify { Lints::Reported } else { Lints::Skipped };
-    let outcome = every_program(test, lints, report);
-    if let Some(checks) = checks {
-        report.take(checks.join().expect("a job ends without a panic"));
+fn print_suites() {
+    for suite in SUITES {
+        println!("{:<16} {:<5} {}", suite.name, if suite.is_core { "core" } else { "" }, suite.description);
     }
-    outcome
+    println!("\n`cargo xtask test` runs `{QUICK}`, which needs only Rust and a C compiler.");
+    println!("The other suites print what they will install before they start.");
 }
 
-fn every_program(test: &Test, lints: Lints, report: &mut Report) -> Result<()> {
-    let (prepared, packing) = thread::scope(|scope| {
-        let packing = scope.spawn(package::prepare_tests);
-        let prepared = prepare(&["--lib", "--bins", "--tests"], lints, test.thorough);
-        (prepared, packing.join().expect("the search for tools does not panic"))
-    });
-    let (built, surroundings) = prepared?;
-    if lints == Lints::Reported && !built.warnings.is_empty() {
-        println!("{} warnings", built.warnings.len());
-        report.failed.push("lints and documentation".to_owned());
+fn run_suites(args: &TestArgs, report: &mut Report) -> Result<()> {
+    let suites = args.selected_suites();
+    let mut needed: Vec<_> = suites.iter().flat_map(|suite| suite.tools()).collect();
+    if args.verify {
+        needed.extend(catalog::LINTERS);
     }
-    let (mut computing, mut jobs) = (Vec::new(), Vec::new());
-    for program in built.tests {
-        let computes = COMPUTING.contains(&program.name.as_str());
-        let mut command = surroundings.command(&program, computes);
-        if WAITING.contains(&program.name.as_str()) {
-            command.env("RUST_TEST_THREADS", WAITING_AT_ONCE);
-        }
-        let lane = if computes { &mut computing } else { &mut jobs };
-        lane.push(Job { name: program.name, command });
-    }
-    let mut examples = build::workspace("test", lints);
-    examples.arg("--doc");
-    jobs.push(Job { name: "examples".to_owned(), command: surroundings.around(examples) });
-    jobs.extend(CLIENTS.map(|language| client(language, surroundings.revolve())));
-    if packing.is_ok() {
-        jobs.push(packages(surroundings.revolve()));
-    }
-    jobs.extend(test.scripts.iter().map(|script| handed(script, surroundings.revolve())));
-    jobs.sort_by_key(|job: &Job| job.name != FIRST);
-    jobs::run(vec![jobs, computing], |ended| report.take(ended));
-    packing.context("the packages were not tested")
-}
+    let plan = InstallPlan::new(&needed);
+    plan.announce()?;
+    plan.install_system_packages()?;
+    // Before the build, so that a failed installation is reported at once.
+    let prepared = suites.iter().map(|suite| prepare(suite, args.thorough)).collect::<Result<Vec<_>>>()?;
 
-/// The tests that `cargo test` selects by `args`, copying its output to ours line by line while counting.
-fn some(test: &Test, report: &mut Report) -> Result<()> {
-    let (_, surroundings) = prepare(&["--lib", "--test", "golden"], Lints::Skipped, test.thorough)?;
-    let args = &test.args;
-    let mut command = build::workspace("test", Lints::Skipped);
-    if selects_packages(args) {
-        command = cargo();
-        command.arg("test");
+    let (started, lints) = (Instant::now(), if args.verify { Lints::Reported } else { Lints::Skipped });
+    if args.verify && !verify::run_checks_without_build() {
+        report.fail("the checks of `cargo xtask verify`");
     }
-    command.arg("--no-fail-fast").args(args).stdout(Stdio::piped());
-    let mut child = surroundings.around(command).spawn().context("cannot start `cargo test`")?;
-    let mut output = BufReader::new(child.stdout.take().expect("stdout was asked for as a pipe"));
-    let mut line = Vec::new();
-    while output.read_until(b'\n', &mut line)? > 0 {
-        let text = String::from_utf8_lossy(&line);
-        let text = text.trim_end_matches('\n');
-        println!("{text}");
-        report.tally.add(text);
-        line.clear();
+    let built = build::build(&suites, lints)?;
+    if args.verify && !built.warnings.is_empty() {
+        report.fail("the lints and the documentation");
     }
-    let status = child.wait().context("cannot wait for `cargo test`")?;
-    ensure!(status.success(), "`cargo test` ended with {status}");
+    let build_time = started.elapsed();
+
+    let durations_file = test_env().join("durations.txt");
+    let jobs = jobs::collect(&prepared, &built, lints, &args.filters)?;
+    ensure!(
+        !jobs.is_empty(),
+        "no test of the chosen suites matches the filter; `--list` shows the other suites"
+    );
+    // End-to-end tests spend about half of their time waiting.
+    let default_jobs = 2 * thread::available_parallelism()?.get();
+    let output_directory = test_env().join("output");
+    fs::create_dir_all(&output_directory)?;
+    let runner = Runner {
+        parallel_jobs: args.jobs.map_or(default_jobs, NonZeroUsize::get),
+        timeout: if args.thorough { Duration::MAX } else { TEST_TIMEOUT },
+        output_directory: &output_directory,
+    };
+    let (started, total_jobs) = (Instant::now(), jobs.len());
+    runner.run(jobs, |result| report.record(result, total_jobs));
+    fs::write(&durations_file, report.durations())?;
+    println!("\nThe build took {} s and the tests {} s.", build_time.as_secs(), started.elapsed().as_secs());
+    println!("The duration of every test is in {}.", durations_file.display());
     Ok(())
 }
 
-/// The script with the program as its argument.
-fn handed(script: &Path, program: &Path) -> Job {
-    let mut command = plain(script);
-    command.arg(program);
-    Job { name: script.file_stem().unwrap_or(script.as_os_str()).to_string_lossy().into_owned(), command }
-}
-
-/// The checks and tests of the client in a language.
-fn client(language: &str, program: &Path) -> Job {
-    let mut command = plain(root().join("clients").join(language).join("test.sh"));
-    command.arg(program);
-    Job { name: format!("client-{language}"), command }
-}
-
-/// The packages of the program, installed and run in containers.
-fn packages(program: &Path) -> Job {
-    let mut command = plain(root().join("tests/packages/test.sh"));
-    command.arg(program).env("REVOLVE_TEST_PREPARED", "yes");
-    Job { name: "packages".to_owned(), command }
-}
-
-/// What `verify` checks without a build.
-fn quick_checks() -> Result<Job> {
-    let mut command = Command::new(std::env::current_exe().context("cannot find this program")?);
-    command.args(["verify", "--quick"]);
-    Ok(Job { name: "verify".to_owned(), command })
-}
-
-fn selects_packages(args: &[String]) -> bool {
-    let own = args.iter().take_while(|arg| *arg != "--");
-    own.into_iter().any(|arg| arg.starts_with("-p") || arg.starts_with("--package") || arg == "--workspace")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_whole_workspace_is_tested_unless_packages_are_named() {
-        let args = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
-        assert!(!selects_packages(&args(&[])));
-        assert!(!selects_packages(&args(&["harness", "--", "-p"])));
-        assert!(selects_packages(&args(&["-p", "tests"])));
-        assert!(selects_packages(&args(&["--package=tests", "harness"])));
+fn prepare(suite: &'static Suite, thorough: bool) -> Result<PreparedSuite> {
+    let mut variables = tools::prepare(&suite.tools())?;
+    if suite.name == PACKAGES {
+        variables.insert("REVOLVE_TEST_MACHINE", package::prepare_test_host()?.into());
     }
+    if thorough {
+        variables.insert("REVOLVE_TEST_THOROUGH", "yes".into());
+    }
+    Ok(PreparedSuite { suite, variables })
 }

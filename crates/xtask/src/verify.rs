@@ -4,34 +4,56 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 
-use crate::cargo::{cargo, succeed};
-use crate::deny;
-use crate::deploy;
-use crate::steps::{Coverage, Steps};
+use crate::cargo::{cargo, plain, root, succeed};
+use crate::steps::{Coverage, Steps, ended};
+use crate::tools::{self, catalog};
+use crate::{deny, deploy};
 
 /// Runs every check, also after one has failed; when `quick`, only those that need no build of the whole.
 pub fn run(quick: bool) -> ExitCode {
-    let mut steps = Steps::default();
-    steps.run("format", || whole(&["fmt", "--all", "--check"]));
+    if let Err(error) = tools::install(catalog::LINTERS) {
+        return ended(Err(error));
+    }
+    let mut steps = checks_without_build();
     if !quick {
         steps.run("lints", || {
-            whole(&["clippy", "--workspace", "--all-targets", "--locked", "--", "--deny", "warnings"])
+            let targets = ["--all-targets", "--test", "*"];
+            whole(
+                &[&["clippy", "--workspace", "--locked"], &targets[..], &["--", "--deny", "warnings"]]
+                    .concat(),
+            )
         });
         steps.run("documentation", documentation);
     }
-    // A program that uses the client builds it without what the rest of the workspace switches on.
-    steps.run("client-alone", || whole(&["check", "--package", "client", "--locked"]));
-    steps.run("dependencies", deny::rules);
-    steps.run("advisories", deny::advisories);
-    steps.run("deploy", deploy::check);
     steps.close("verify")
+}
+
+/// Runs the checks of `verify --quick`, whose system packages must be installed, and returns whether they passed.
+pub fn run_checks_without_build() -> bool {
+    checks_without_build().print_summary("verify")
 }
 
 /// Runs the check of deploy/ alone.
 pub fn deploy() -> ExitCode {
+    ended(tools::install(catalog::LINTERS).and_then(|_| deploy::check()))
+}
+
+fn checks_without_build() -> Steps {
     let mut steps = Steps::default();
-    steps.run("deploy", deploy::check);
-    steps.close("deploy")
+    steps.run("format", || whole(&["fmt", "--all", "--check"]));
+    // A program that uses the client builds it without what the rest of the workspace switches on.
+    steps.run("client-alone", || whole(&["check", "--package", "client", "--locked"]));
+    steps.run("dependencies", deny::rules);
+    steps.run("advisories", deny::advisories);
+    steps.run("deploy", || deploy::check().map(|()| Coverage::Whole));
+    steps.run("workflows", workflows);
+    steps
+}
+
+fn workflows() -> Result<Coverage> {
+    let actionlint = &tools::prepare(catalog::LINTERS)?[catalog::ACTIONLINT_VARIABLE];
+    succeed(plain(actionlint).current_dir(root()))?;
+    Ok(Coverage::Whole)
 }
 
 fn whole(args: &[&str]) -> Result<Coverage> {

@@ -125,7 +125,7 @@ pub struct Review {
         hide_default_value = true
     )]
     used: String,
-    /// Next review date, such as 2027-06-30
+    /// Next review date, as YYYY-MM-DD
     #[arg(long, value_name = "DATE")]
     next: Date,
 }

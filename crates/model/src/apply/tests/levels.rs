@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Commands with the digests that they led to, as the released build applied them.
-const RELEASED: &[(&str, &[u8])] = &[("120b81b", include_bytes!("released/120b81b.histories"))];
+const RELEASED: &[(&str, &[u8])] = &[("0.1.0", include_bytes!("released/0.1.0.histories"))];
 
 fn token(text: &str, reason: &str) -> IssueToken {
     let (principal, reason) = (text.to_owned(), reason.to_owned());

@@ -1,5 +1,5 @@
 //! Least privilege for machine identities, row by row of what it takes. What is seen at a real target stands in
-//! tests/stories/least_privilege.rs and tests/stories/leases.rs.
+//! tests/e2e/postgres/least_privilege.rs and tests/e2e/postgres/leases.rs.
 
 use super::{
     Machine,

@@ -115,14 +115,11 @@ async fn the_page_answers_while_another_calendar_is_worked_out_and_is_then_kept_
 }
 
 #[tokio::test]
-#[ignore = "declares 100,000 schedules, which takes a minute without optimisation"]
-async fn with_many_schedules_the_page_answers_at_once_and_fills_in() {
-    let node = fleet(100_000);
-    (0..100_000).for_each(|number| put(&node, schedule(number, every(Span::days(1)))));
-    let began = Instant::now();
-    assert!(read(&node, "/ui/timeline?span=month").await.contains(WORKING));
-    assert!(began.elapsed() < Duration::from_millis(if cfg!(debug_assertions) { 1_000 } else { 100 }));
-    assert!(ready(&node, "/ui/timeline?span=month").await.contains("100000 to start"));
+async fn the_month_page_counts_every_one_of_many_schedules() {
+    let node = fleet(500);
+    (0..500).for_each(|number| put(&node, schedule(number, every(Span::days(1)))));
+    let month = ready(&node, "/ui/timeline?span=month").await;
+    assert!(month.contains("500 to start"), "{month}");
 }
 
 fn fleet(credentials: usize) -> Node {

@@ -1,0 +1,168 @@
+//! Builds the tests. Every build selects the whole workspace, so that all have the same features and share their results.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::suites::{QUICK, SUITES, Suite};
+use crate::cargo::{cargo, plain, root, shown, test_env};
+
+/// Takes the place of rustc, to lint each crate while it is compiled.
+const LINTING_WRAPPER: &str = "crates/xtask/rustc.sh";
+
+/// Whether the build also reports lints and mistakes in the documentation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lints {
+    Reported,
+    Skipped,
+}
+
+/// What cargo has built.
+#[derive(Default)]
+pub struct BuildOutput {
+    pub test_binaries: Vec<TestBinary>,
+    /// From the compiler, clippy and rustdoc.
+    pub warnings: BTreeSet<String>,
+    /// The library that simulates a node's disk.
+    pub volatile_layer: Option<PathBuf>,
+    revolve: Option<PathBuf>,
+}
+
+/// An executable with tests.
+#[derive(Debug, PartialEq, Eq)]
+pub struct TestBinary {
+    /// The name of its cargo target.
+    pub target: String,
+    executable: PathBuf,
+    package_directory: PathBuf,
+}
+
+/// Builds the tests of `suites` and the `revolve` binary. With lints, it builds every target, so that all are checked.
+pub fn build(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
+    let mut command = workspace("build", lints);
+    // Cargo builds the binary of a package for its integration tests, with the features of its dev-dependencies.
+    let mut targets = BTreeSet::from(["golden"]);
+    let linted = if lints == Lints::Reported { SUITES } else { &[] };
+    targets.extend(suites.iter().copied().chain(linted).flat_map(|suite| suite.targets));
+    command.args(targets.iter().flat_map(|target| ["--test", target]));
+    command.arg("--lib");
+    if lints == Lints::Reported {
+        command.args(["--bins", "--tests"]);
+    } else if suites.iter().any(|suite| suite.name == QUICK) {
+        command.arg("--tests");
+    }
+    command.arg("--message-format=json").stdout(Stdio::piped());
+    let mut child = command.spawn().context("failed to start `cargo`")?;
+    let mut built = BuildOutput::default();
+    for line in BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines() {
+        built.read_message(&line?);
+    }
+    let status = child.wait()?;
+    ensure!(status.success(), "`{}` ended with {status}", shown(&command));
+    // Cargo reports them in the order in which they were finished.
+    built.test_binaries.sort_by_key(|binary| std::cmp::Reverse(binary.label()));
+    Ok(built)
+}
+
+/// A cargo command for all packages.
+pub fn workspace(subcommand: &str, lints: Lints) -> Command {
+    let mut command = cargo();
+    command.args([subcommand, "--workspace", "--locked"]);
+    if lints == Lints::Reported {
+        command.env("RUSTC_WORKSPACE_WRAPPER", root().join(LINTING_WRAPPER));
+    }
+    command
+}
+
+impl BuildOutput {
+    /// Copies the binary with crash points to where a `cargo run` during the tests does not replace it.
+    pub fn copy_revolve(&self) -> Result<PathBuf> {
+        let built = self.revolve.as_ref().context("cargo did not build `revolve`")?;
+        let copy = test_env().join("revolve");
+        let draft = copy.with_extension(std::process::id().to_string());
+        std::fs::create_dir_all(test_env())?;
+        std::fs::copy(built, &draft).with_context(|| format!("failed to copy `{}`", built.display()))?;
+        // A rename, so that a server that still runs from the old file keeps it.
+        std::fs::rename(&draft, &copy)?;
+        Ok(copy)
+    }
+
+    /// Reads one of cargo's JSON messages, and prints it if it is a warning or an error.
+    fn read_message(&mut self, line: &str) {
+        let Ok(message) = serde_json::from_str::<Value>(line) else { return };
+        if message["reason"] == "compiler-message" {
+            // A library is compiled a second time with its tests, and repeats its warnings.
+            if let Some(text) = message["message"]["rendered"].as_str()
+                && self.warnings.insert(text.to_owned())
+            {
+                eprint!("{text}");
+            }
+            return;
+        }
+        let target = &message["target"];
+        let executable = message["executable"].as_str().map(PathBuf::from);
+        if message["profile"]["test"] == true {
+            self.test_binaries.extend(executable.and_then(|path| TestBinary::from_message(&message, path)));
+        } else if target["name"] == "volatile_layer" {
+            let files = message["filenames"].as_array().into_iter().flatten();
+            self.volatile_layer =
+                files.filter_map(Value::as_str).find(|file| file.ends_with(".so")).map(PathBuf::from);
+        } else if target["kind"] == json!(["bin"]) && target["name"] == "revolve" {
+            self.revolve = executable;
+        }
+    }
+}
+
+impl TestBinary {
+    /// The package's directory, and the target if it has another name: `model`, `cli/golden`.
+    pub fn label(&self) -> String {
+        let package = self.package_directory.file_name().unwrap_or_default().to_string_lossy();
+        if package == self.target { self.target.clone() } else { format!("{package}/{}", self.target) }
+    }
+
+    /// The executable, in the directory and environment that cargo gives it.
+    pub fn command(&self) -> Command {
+        let mut command = plain(&self.executable);
+        command.current_dir(&self.package_directory).env("CARGO_MANIFEST_DIR", &self.package_directory);
+        command
+    }
+
+    fn from_message(message: &Value, executable: PathBuf) -> Option<Self> {
+        let package_directory = Path::new(message["manifest_path"].as_str()?).parent()?.to_owned();
+        Some(Self { target: message["target"]["name"].as_str()?.to_owned(), executable, package_directory })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_built_is_read_from_cargos_messages() {
+        let mut built = BuildOutput::default();
+        for line in [
+            r#"{"reason":"compiler-artifact","target":{"kind":["lib"],"name":"cli"},"profile":{"test":false},"executable":null}"#,
+            "not json",
+            r#"{"reason":"compiler-artifact","target":{"kind":["bin"],"name":"revolve"},"profile":{"test":false},"executable":"/t/debug/revolve"}"#,
+            r#"{"reason":"compiler-artifact","manifest_path":"/w/crates/cli/Cargo.toml","target":{"kind":["bin"],"name":"revolve"},"profile":{"test":true},"executable":"/t/debug/deps/revolve-1"}"#,
+            r#"{"reason":"compiler-artifact","manifest_path":"/w/crates/cli/Cargo.toml","target":{"kind":["test"],"name":"golden"},"profile":{"test":true},"executable":"/t/debug/deps/golden-1"}"#,
+            r#"{"reason":"compiler-artifact","target":{"kind":["cdylib"],"name":"volatile_layer"},"profile":{"test":false},"filenames":["/t/debug/libvolatile_layer.so"],"executable":null}"#,
+            r#"{"reason":"compiler-message","message":{"rendered":"warning: one\n"}}"#,
+            r#"{"reason":"compiler-message","message":{"rendered":"warning: one\n"}}"#,
+            r#"{"reason":"build-finished","success":true}"#,
+        ] {
+            built.read_message(line);
+        }
+        assert_eq!(built.revolve, Some(PathBuf::from("/t/debug/revolve")));
+        assert_eq!(built.volatile_layer, Some(PathBuf::from("/t/debug/libvolatile_layer.so")));
+        assert_eq!(
+            built.test_binaries.iter().map(TestBinary::label).collect::<Vec<_>>(),
+            ["cli/revolve", "cli/golden"]
+        );
+        assert_eq!(built.warnings.len(), 1);
+    }
+}

@@ -1,0 +1,119 @@
+//! What a run prints: progress, the output of failed tests, the slowest tests, and the totals.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+
+use super::runner::JobResult;
+
+const SLOWEST_SHOWN: usize = 20;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The results so far.
+#[derive(Default)]
+pub struct Report {
+    suites: BTreeMap<&'static str, SuiteTotals>,
+    durations: Vec<(Duration, String)>,
+    /// The failed tests, and the other steps that failed.
+    failures: Vec<String>,
+    last_progress: Option<Instant>,
+}
+
+#[derive(Default)]
+struct SuiteTotals {
+    passed: u64,
+    failed: u64,
+    /// The sum over its tests, which run in parallel.
+    duration: Duration,
+}
+
+impl Report {
+    /// Records one of `total_jobs` jobs, and prints its output if it failed.
+    pub fn record(&mut self, result: JobResult, total_jobs: usize) {
+        let totals = self.suites.entry(result.suite).or_default();
+        totals.duration += result.duration;
+        match result.outcome {
+            Ok(()) => totals.passed += passed_tests(&result.output),
+            Err(error) => {
+                totals.failed += 1;
+                println!("\nFAILED {} ({error:#})\n{}", result.name, result.output);
+                self.failures.push(result.name.clone());
+            }
+        }
+        self.durations.push((result.duration, result.name));
+        if self.last_progress.is_none_or(|last| last.elapsed() >= PROGRESS_INTERVAL) {
+            println!("[{}/{total_jobs}] {}", self.durations.len(), result.suite);
+            self.last_progress = Some(Instant::now());
+        }
+    }
+
+    /// Records that a step other than a test failed.
+    pub fn fail(&mut self, step: &str) {
+        self.failures.push(step.to_owned());
+    }
+
+    pub fn is_success(&self) -> bool {
+        self.failures.is_empty()
+    }
+
+    /// The duration and name of every job, slowest first, one per line.
+    pub fn durations(&self) -> String {
+        let mut sorted: Vec<_> = self.durations.iter().collect();
+        sorted.sort_by(|left, right| right.cmp(left));
+        sorted.iter().fold(String::new(), |text, (duration, name)| {
+            text + &format!("{:8.1} s  {name}\n", duration.as_secs_f64())
+        })
+    }
+
+    /// Prints the summary. Its last line has the number of tests.
+    pub fn print_summary(&self) {
+        let mut text = String::new();
+        if !self.durations.is_empty() {
+            text.push_str("\nSlowest tests:\n");
+            text.extend(self.durations().split_inclusive('\n').take(SLOWEST_SHOWN));
+            text.push_str("\nSuite             Passed  Failed  Sum of test times\n");
+        }
+        for (name, SuiteTotals { passed, failed, duration }) in &self.suites {
+            writeln!(text, "{name:<17}{passed:>7}{failed:>8}{:>17.0} s", duration.as_secs_f64())
+                .expect("a String can be written to");
+        }
+        text.extend(self.failures.iter().map(|failure| format!("\nFAILED {failure}")));
+        let passed: u64 = self.suites.values().map(|suite| suite.passed).sum();
+        println!("{text}\n{passed} passed, {} failed", self.failures.len());
+    }
+}
+
+/// The sum over the lines `test result: ok. 3 passed; …`, which Rust's tests and the scripts print.
+fn passed_tests(output: &str) -> u64 {
+    let count = |line: &str| line.strip_prefix("test result: ok. ")?.split(' ').next()?.parse::<u64>().ok();
+    output.lines().filter_map(count).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passed_tests_are_added_up_over_result_lines() {
+        let output = "test one ... ok\ntest result: ok. 3 passed; 0 failed\n12 passed\ntest result: ok. many\n\
+                      test result: ok. 2 passed; 0 failed";
+        assert_eq!(passed_tests(output), 5);
+    }
+
+    #[test]
+    fn a_failed_job_fails_the_run_and_the_slowest_comes_first() {
+        let mut report = Report::default();
+        let result = |name: &str, seconds, outcome| JobResult {
+            suite: "suite",
+            name: name.into(),
+            outcome,
+            output: String::new(),
+            duration: Duration::from_secs(seconds),
+        };
+        report.record(result("fast", 1, Ok(())), 2);
+        assert!(report.is_success());
+        report.record(result("slow", 20, Err(anyhow::anyhow!("exit status: 101"))), 2);
+        assert!(!report.is_success());
+        assert_eq!(report.durations(), "    20.0 s  slow\n     1.0 s  fast\n");
+    }
+}

@@ -1,0 +1,120 @@
+//! Runs each test in a process of its own, several at a time, so that each has its own output, duration and time limit.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// One test, or a script that runs several.
+pub struct Job {
+    pub suite: &'static str,
+    pub name: String,
+    pub command: Command,
+}
+
+/// How a job ended.
+pub struct JobResult {
+    pub suite: &'static str,
+    pub name: String,
+    pub outcome: Result<()>,
+    /// Standard output and standard error, in the order in which they were written.
+    pub output: String,
+    pub duration: Duration,
+}
+
+/// How jobs are run.
+pub struct Runner<'a> {
+    pub parallel_jobs: usize,
+    /// A job is killed after this time.
+    pub timeout: Duration,
+    /// Holds the output of the jobs that are running.
+    pub output_directory: &'a Path,
+}
+
+impl Runner<'_> {
+    /// Starts the jobs in order, and passes each to `finished` when it has ended.
+    pub fn run(&self, jobs: Vec<Job>, finished: impl FnMut(JobResult)) {
+        let queue = Mutex::new(jobs.into_iter());
+        let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let (sender, receiver) = mpsc::channel();
+        thread::scope(|scope| {
+            for slot in 0..self.parallel_jobs {
+                let (sender, next) = (sender.clone(), &next);
+                scope.spawn(move || {
+                    let log = self.output_directory.join(format!("{}-{slot}.txt", std::process::id()));
+                    while let Some(job) = next() {
+                        sender.send(self.run_one(job, &log)).expect("the receiver outlives every sender");
+                    }
+                });
+            }
+            drop(sender);
+            receiver.into_iter().for_each(finished);
+        });
+    }
+
+    fn run_one(&self, mut job: Job, log: &Path) -> JobResult {
+        let started = Instant::now();
+        let outcome = self.wait_for(&mut job.command, log);
+        // The file is removed, not reused: a process that the job left behind may still write to it.
+        let (outcome, output) = match fs::read(log).and_then(|bytes| fs::remove_file(log).map(|()| bytes)) {
+            Ok(bytes) => (outcome, String::from_utf8_lossy(&bytes).into_owned()),
+            Err(error) => (outcome.and(Err(error).context("failed to read the output")), String::new()),
+        };
+        JobResult { suite: job.suite, name: job.name, outcome, output, duration: started.elapsed() }
+    }
+
+    fn wait_for(&self, command: &mut Command, log: &Path) -> Result<()> {
+        let file = File::create(log).with_context(|| format!("failed to create `{}`", log.display()))?;
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        let (started, mut child) = (Instant::now(), command.spawn().context("failed to start")?);
+        while started.elapsed() < self.timeout {
+            if let Some(status) = child.try_wait()? {
+                ensure!(status.success(), "{status}");
+                return Ok(());
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        child.kill()?;
+        child.wait()?;
+        bail!("killed after {:?}", self.timeout)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(timeout: Duration, scripts: &[&str]) -> Vec<JobResult> {
+        let jobs = scripts.iter().map(|script| {
+            let mut command = Command::new("sh");
+            command.args(["-c", script]);
+            Job { suite: "suite", name: (*script).to_owned(), command }
+        });
+        let (directory, mut results) = (tempfile::tempdir().unwrap(), Vec::new());
+        let runner = Runner { parallel_jobs: 2, timeout, output_directory: directory.path() };
+        runner.run(jobs.collect(), |result| results.push(result));
+        results.sort_by(|left, right| left.name.cmp(&right.name));
+        results
+    }
+
+    #[test]
+    fn every_job_runs_and_keeps_its_output_even_after_a_failure() {
+        let results = run(Duration::MAX, &["exit 3", "echo one; echo two >&2; echo three", "true"]);
+        let failures: Vec<_> =
+            results.iter().map(|it| it.outcome.as_ref().err().map(ToString::to_string)).collect();
+        assert_eq!(failures, [None, Some("exit status: 3".to_owned()), None]);
+        assert_eq!(results[0].output, "one\ntwo\nthree\n");
+    }
+
+    #[test]
+    fn a_job_that_hangs_is_killed_and_fails() {
+        let results = run(Duration::from_millis(50), &["exec tail -f /dev/null"]);
+        assert_eq!(results[0].outcome.as_ref().unwrap_err().to_string(), "killed after 50ms");
+    }
+}

@@ -1,0 +1,132 @@
+//! The named suites: what each shows, what it needs, and which tests belong to it.
+
+use crate::tools::Tool;
+use crate::tools::catalog::{self as tools, Tools};
+
+/// The suite that runs when none is named. It has exactly the tests of `cargo test --workspace`.
+pub const QUICK: &str = "quick";
+
+/// A set of tests that need the same servers and tools.
+pub struct Suite {
+    pub name: &'static str,
+    pub description: &'static str,
+    /// Whether `--core`, and so CI, runs it.
+    pub is_core: bool,
+    /// The test targets of the package `tests` that have tests of this suite.
+    pub targets: &'static [&'static str],
+    /// Scripts that take the `revolve` binary and run tests in another language.
+    pub scripts: &'static [&'static str],
+    needs: &'static [Tools],
+}
+
+const E2E: &[&str] = &["e2e"];
+const CONFORMANCE: &[&str] = &["conformance"];
+const BOTH: &[&str] = &["e2e", "conformance"];
+
+#[rustfmt::skip]
+pub const SUITES: &[Suite] = &[
+    Suite::new(QUICK, &[], &[],
+        "Unit and property tests, the simulation, and three-node clusters with the demo target").core(),
+    Suite::new("postgres", BOTH, &[tools::POSTGRES, tools::PGBOUNCER],
+        "Rotations, crashes, revocations, grants and leases at PostgreSQL; the README's quick start").core(),
+    Suite::new("mariadb", BOTH, &[tools::MARIADB], "The `mysql` kind at MariaDB").core(),
+    Suite::new("redis", BOTH, &[tools::REDIS, tools::POSTGRES], "The `redis` kind, and a job that uses Redis and PostgreSQL").core(),
+    Suite::new("gate", E2E, &[tools::POSTGRES, tools::PGBOUNCER, tools::CURL, tools::MCP, tools::GENERATORS],
+        "The gate between real PostgreSQL, HTTP and MCP clients and servers").core(),
+    Suite::new("dashboard", E2E, &[tools::BROWSER, tools::POSTGRES], "The dashboard in Chromium, with accessibility checks").core(),
+    Suite::new("sdk", E2E, &[tools::PYTHON_CLIENT_TOOLS, tools::GENERATORS],
+        "The Python and TypeScript clients, and clients generated from the OpenAPI document")
+        .with_scripts(&["clients/python/test.sh", "clients/typescript/test.sh"]).core(),
+    Suite::new("upgrade", &["upgrade"],
+        &[&[Tool::Releases], tools::XZ, tools::FAKETIME, tools::POSTGRES, tools::AGE, tools::PYTHON, tools::GENERATORS],
+        "Data, rolling upgrades, scripts and APIs of every earlier release").core(),
+    Suite::new("cluster", E2E, &[], "Agents, membership, restarts, TLS, backup and restore").core(),
+    Suite::new("generic-targets", CONFORMANCE, &[], "The `demo`, `exec` and `http` kinds").core(),
+    Suite::new("operations", E2E, &[tools::POSTGRES, tools::PROMTOOL, tools::AGE, tools::GNUPG, tools::IPROUTE],
+        "The operator's manual as written, `deploy/`, key rotation, envelopes and remote workers"),
+    Suite::new("faults", E2E, &[tools::FAKETIME, tools::POSTGRES, tools::PYTHON, tools::IPROUTE],
+        "Wrong clocks, daylight saving time, failing disks, power cuts and partitions"),
+    Suite::new("integrations", E2E,
+        &[tools::WEBHOOK_LIBRARIES, tools::MAIL_SERVER, tools::TINYPROXY, tools::OPENID_PROVIDER, tools::MOTO, tools::POSTGRES],
+        "Webhooks, shared signals, notifications, outbound proxies, sign-in and pipelines"),
+    Suite::new("http-api", E2E, &[tools::SCHEMATHESIS, tools::BROWSER, tools::IPROUTE], "The HTTP API under schemathesis, and from another origin"),
+    Suite::new("aws", BOTH, &[tools::MOTO, tools::POSTGRES], "AWS access keys and Secrets Manager at the moto emulator; searches for leaks"),
+    Suite::new("stores", BOTH, &[tools::OPENBAO, tools::PYTHON], "Vault, Kubernetes and `exec` stores"),
+    Suite::new("mysql", CONFORMANCE, &[tools::MYSQL], "The `mysql` kind at MySQL"),
+    Suite::new("rabbitmq", CONFORMANCE, &[tools::RABBITMQ], "The `rabbitmq` kind"),
+    Suite::new("ldap", CONFORMANCE, &[tools::OPENLDAP], "The `ldap` kind at OpenLDAP"),
+    Suite::new("topologies", BOTH,
+        &[tools::POSTGRES, tools::OTHER_POSTGRES, tools::PGBOUNCER, tools::MARIADB, tools::MYSQL, tools::REDIS, tools::OPENLDAP,
+          tools::OTHER_DIRECTORIES],
+        "Replicas, clusters, Active Directory, 389 Directory Server, and PostgreSQL 13, 17 and 18"),
+    Suite::new("test-tools", E2E, &[tools::POSTGRES, tools::MOTO, tools::PYTHON], "The test harness and the simulated disk"),
+    Suite::new(PACKAGES, &[], &[tools::PACKAGING, tools::CONTAINERS, tools::XZ, &[Tool::Releases]],
+        "The .deb, the image and the Compose file, installed and run in containers").with_scripts(&["tests/packages/test.sh"]),
+];
+
+pub const PACKAGES: &str = "packages";
+
+impl Suite {
+    const fn new(
+        name: &'static str,
+        targets: &'static [&'static str],
+        needs: &'static [Tools],
+        description: &'static str,
+    ) -> Self {
+        Self { name, description, is_core: false, targets, scripts: &[], needs }
+    }
+
+    const fn core(self) -> Self {
+        Self { is_core: true, ..self }
+    }
+
+    const fn with_scripts(self, scripts: &'static [&'static str]) -> Self {
+        Self { scripts, ..self }
+    }
+
+    pub fn tools(&self) -> Vec<Tool> {
+        self.needs.concat()
+    }
+}
+
+/// The suite of a test in the test target `target`, or `None` if its module is named after no suite that runs this target.
+pub fn suite_of(target: &str, test: &str) -> Option<&'static Suite> {
+    let mut candidates = SUITES.iter().filter(|suite| suite.targets.contains(&target)).peekable();
+    let name = match candidates.peek() {
+        None => return SUITES.iter().find(|suite| suite.name == QUICK),
+        Some(suite) if suite.name == target => target,
+        Some(_) => {
+            let (modules, _) = test.rsplit_once("::")?;
+            let nested = modules.split("::").find_map(|module| module.strip_prefix("suite_"));
+            nested.or_else(|| modules.split("::").next())?
+        }
+    };
+    candidates.find(|suite| suite.name == name.replace('_', "-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cargo::root;
+
+    #[test]
+    fn a_test_belongs_to_the_suite_of_its_module() {
+        let name = |target, test| suite_of(target, test).map(|suite| suite.name);
+        assert_eq!(name("model", "postgres::tests::one"), Some(QUICK));
+        assert_eq!(name("e2e", "gate::postgres::one"), Some("gate"));
+        assert_eq!(name("e2e", "http_api::one"), Some("http-api"));
+        assert_eq!(name("e2e", "postgres::crash::suite_aws::one"), Some("aws"));
+        assert_eq!(name("upgrade", "data::one"), Some("upgrade"));
+        assert_eq!(name("e2e", "misspelled::one"), None);
+        assert_eq!(name("e2e", "ldap::one"), None, "that suite does not build this target");
+    }
+
+    #[test]
+    fn the_testing_guide_has_a_row_for_every_suite() {
+        let guide = std::fs::read_to_string(root().join("docs/testing.md")).unwrap();
+        for suite in SUITES {
+            let row = format!("| `{}` | {} |", suite.name, if suite.is_core { "yes" } else { "no" });
+            assert!(guide.contains(&row), "docs/testing.md lacks {row}");
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! The servers and tools that suites, linters and benchmarks need: how each is found, and how it is installed.
+//!
+//! Tests receive them in the environment variables that `tests/harness/surroundings.rs` reads.
+
+mod apt;
+pub mod catalog;
+mod conda;
+mod npm;
+mod venv;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+
+pub use self::apt::{DebianPackage, is_root, on_path};
+pub use self::conda::CondaEnvironment;
+pub use self::npm::NpmPackages;
+pub use self::venv::Venv;
+use crate::cargo::test_env;
+use crate::releases;
+
+/// The variable that lists the programs of all [`Tool::Program`]s. A test cannot start one that its suite has not declared.
+const PROGRAMS_VARIABLE: &str = "REVOLVE_TEST_PROGRAMS";
+
+/// Environment variables for a test.
+pub type Variables = BTreeMap<&'static str, OsString>;
+
+/// Something that has to be on the host before a test can run.
+#[derive(Clone, Copy)]
+pub enum Tool {
+    /// A program of the system, and the Debian package that has it.
+    Program(DebianPackage),
+    /// Another file of the system, which is passed in a variable. Setting the variable beforehand chooses another.
+    File(&'static str, DebianPackage),
+    /// A Python environment; the variable receives the path of one of its programs.
+    Python(&'static str, &'static Venv, &'static str),
+    /// Node.js packages; the variable receives their `node_modules`.
+    Npm(&'static str, &'static NpmPackages),
+    /// Environments from conda-forge; the variable receives a list with the given path in each. Setting the variable
+    /// beforehand chooses other installations.
+    Conda(&'static str, &'static [CondaEnvironment], &'static str),
+    /// The binaries of the earlier releases.
+    Releases,
+    /// The rights of root, and what for.
+    Root(&'static str),
+}
+
+/// What is missing on this host for a set of tools.
+#[derive(Default)]
+pub struct InstallPlan {
+    debian: BTreeSet<&'static str>,
+    /// What will be installed below the build directory.
+    local: BTreeSet<String>,
+    /// What the user has to do first.
+    problems: BTreeSet<String>,
+}
+
+impl InstallPlan {
+    /// Checks what is missing, without changing anything.
+    pub fn new(tools: &[Tool]) -> Self {
+        let mut plan = Self::default();
+        tools.iter().for_each(|tool| plan.add(*tool));
+        if !plan.debian.is_empty() && !apt::can_install() {
+            let packages = Vec::from_iter(plan.debian.iter().copied()).join(" ");
+            plan.problems.insert(format!(
+                "system packages are missing. On Debian 12, run: sudo apt-get install --no-install-recommends {packages}"
+            ));
+        }
+        plan
+    }
+
+    /// Prints what will be installed, or fails with everything that the user has to do first.
+    pub fn announce(&self) -> Result<()> {
+        if !self.problems.is_empty() {
+            let problems: Vec<_> = self.problems.iter().map(|problem| format!("\n  - {problem}")).collect();
+            bail!("this host is not ready, and nothing was installed:{}", problems.concat());
+        }
+        if !self.debian.is_empty() {
+            println!("Will install with apt-get: {}", Vec::from_iter(self.debian.iter().copied()).join(" "));
+        }
+        if !self.local.is_empty() {
+            println!("Will prepare in {}:", test_env().display());
+            self.local.iter().for_each(|item| println!("  {item}"));
+        }
+        Ok(())
+    }
+
+    /// Installs the system packages. [`prepare`] installs the rest.
+    pub fn install_system_packages(&self) -> Result<()> {
+        apt::install(&Vec::from_iter(self.debian.iter().copied()))
+    }
+
+    fn add(&mut self, tool: Tool) {
+        match tool {
+            Tool::File(variable, _) | Tool::Conda(variable, ..) if std::env::var_os(variable).is_some() => {}
+            Tool::Program(package) | Tool::File(_, package) => {
+                if package.find().is_none() {
+                    self.debian.insert(package.name);
+                }
+            }
+            Tool::Python(_, venv, _) if !venv.is_ready() => {
+                self.debian.extend(venv::missing_package());
+                self.local.insert(format!("the Python environment `{}`", venv.name));
+            }
+            Tool::Npm(_, packages) => {
+                catalog::NODE.iter().for_each(|tool| self.add(*tool));
+                if !packages.is_ready() {
+                    self.local.insert(format!("the npm packages `{}`", packages.name));
+                }
+            }
+            Tool::Conda(variable, environments, _) => {
+                for environment in environments.iter().filter(|it| !it.is_ready()) {
+                    self.local.insert(format!("`{}` from conda-forge", environment.package));
+                    self.problems.extend(conda::missing_installer(variable));
+                }
+            }
+            Tool::Releases => match releases::pending() {
+                Ok(work) => self.local.extend(work),
+                Err(error) => self.problems.extend([format!("{error:#}")]),
+            },
+            Tool::Root(purpose) if !is_root() => {
+                self.problems
+                    .insert(format!("root is needed to {purpose}. Run the same command with: sudo -E"));
+            }
+            Tool::Python(..) | Tool::Root(_) => {}
+        }
+    }
+}
+
+/// Announces and installs what is missing of `tools`, and returns the variables that point to them.
+pub fn install(tools: &[Tool]) -> Result<Variables> {
+    let plan = InstallPlan::new(tools);
+    plan.announce()?;
+    plan.install_system_packages()?;
+    prepare(tools)
+}
+
+/// Installs what is missing below the build directory, and returns the variables that point to all of `tools`.
+pub fn prepare(tools: &[Tool]) -> Result<Variables> {
+    let (mut variables, mut programs) = (Variables::new(), Vec::new());
+    for tool in tools {
+        match *tool {
+            Tool::File(variable, _) | Tool::Conda(variable, ..)
+                if let Some(chosen) = std::env::var_os(variable) =>
+            {
+                for path in std::env::split_paths(&chosen) {
+                    ensure!(path.exists(), "`{variable}` names `{}`, which does not exist", path.display());
+                }
+                variables.insert(variable, chosen);
+            }
+            Tool::Program(package) => programs.push(package.require()?),
+            Tool::File(variable, package) => {
+                variables.insert(variable, package.require()?.into());
+            }
+            Tool::Python(variable, venv, program) => {
+                variables.insert(variable, venv.prepare()?.join(program).into());
+            }
+            Tool::Npm(variable, packages) => {
+                variables.insert(variable, packages.prepare()?.into());
+            }
+            Tool::Conda(variable, environments, path) => {
+                let paths = environments.iter().map(|it| Ok(it.prepare()?.join(path)));
+                variables.insert(variable, std::env::join_paths(paths.collect::<Result<Vec<_>>>()?)?);
+            }
+            Tool::Releases => {
+                variables.insert("REVOLVE_TEST_RELEASE_BINARIES", releases::prepare()?.into());
+            }
+            Tool::Root(_) => {}
+        }
+    }
+    variables.insert(PROGRAMS_VARIABLE, std::env::join_paths(programs)?);
+    Ok(variables)
+}
+
+/// A directory below the build directory that is filled once, and again when its list of packages changes.
+pub struct CachedInstall<'a> {
+    pub directory: PathBuf,
+    pub packages: &'a str,
+}
+
+impl CachedInstall<'_> {
+    pub fn is_ready(&self) -> bool {
+        fs::read_to_string(self.directory.with_extension("installed")).is_ok_and(|text| text == self.packages)
+    }
+
+    /// Makes the next [`Self::prepare`] install again.
+    pub fn invalidate(&self) -> Result<()> {
+        Ok(fs::write(self.directory.with_extension("installed"), "")?)
+    }
+
+    /// Calls `install` with the path of the directory, which does not exist then, unless it is ready.
+    pub fn prepare(&self, install: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+        fs::create_dir_all(test_env())?;
+        // Two runs would otherwise fill the same directory at once.
+        let lock = File::create(self.directory.with_extension("lock"))?;
+        lock.lock().context("failed to lock the test environment")?;
+        if self.is_ready() {
+            return Ok(());
+        }
+        self.invalidate()?;
+        if self.directory.exists() {
+            fs::remove_dir_all(&self.directory)?;
+        }
+        println!("Installing {}", self.directory.display());
+        install(&self.directory)
+            .with_context(|| format!("failed to install `{}`", self.directory.display()))?;
+        Ok(fs::write(self.directory.with_extension("installed"), self.packages)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MISSING: Tool = Tool::Program(DebianPackage { name: "some-package", file: "no-such-program" });
+
+    #[test]
+    fn a_plan_lists_only_what_is_missing() {
+        let present = Tool::Program(DebianPackage { name: "dash", file: "sh" });
+        assert_eq!(Vec::from_iter(InstallPlan::new(&[present, MISSING, MISSING]).debian), ["some-package"]);
+        InstallPlan::new(&[present]).announce().unwrap();
+    }
+
+    #[test]
+    fn a_missing_program_is_an_error_that_names_its_package() {
+        let error = prepare(&[MISSING]).unwrap_err().to_string();
+        assert!(error.contains("no-such-program") && error.contains("some-package"), "{error}");
+    }
+}

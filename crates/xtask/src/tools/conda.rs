@@ -1,0 +1,50 @@
+//! Programs from conda-forge, for the versions that Debian 12 does not have. They need no root.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::{CachedInstall, on_path};
+use crate::cargo::{succeed, test_env};
+
+const INSTALLER: &str = "micromamba";
+
+/// An environment with one package and its dependencies.
+pub struct CondaEnvironment {
+    /// The name of its directory.
+    pub name: &'static str,
+    /// Such as `postgresql=17`.
+    pub package: &'static str,
+}
+
+impl CondaEnvironment {
+    pub fn is_ready(&self) -> bool {
+        self.cache().is_ready()
+    }
+
+    /// Installs the environment if it is missing, and returns its directory.
+    pub fn prepare(&self) -> Result<PathBuf> {
+        let cache = self.cache();
+        cache.prepare(|directory| {
+            let mut create = Command::new(INSTALLER);
+            create.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"]);
+            succeed(create.arg("--prefix").arg(directory).arg(self.package))
+        })?;
+        Ok(cache.directory)
+    }
+
+    fn cache(&self) -> CachedInstall<'static> {
+        CachedInstall { directory: test_env().join(format!("conda-{}", self.name)), packages: self.package }
+    }
+}
+
+/// What the user has to do if environments cannot be installed.
+pub fn missing_installer(variable: &str) -> Option<String> {
+    on_path(INSTALLER).is_none().then(|| {
+        format!(
+            "`{INSTALLER}` is not on the PATH. Install it (https://mamba.readthedocs.io; with conda, run: conda install \
+             -c conda-forge {INSTALLER}), or set `{variable}` as docs/testing.md describes"
+        )
+    })
+}

@@ -1,0 +1,27 @@
+//! The demo service.
+
+use model::resource::credential::Strategy;
+use secrecy::SecretString;
+use tokio::net::TcpListener;
+use workers::{Login, demo, target::NodeSettings};
+
+use crate::exam::Examined;
+
+#[tokio::test]
+async fn the_demo_service_keeps_every_promise_of_a_target() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    let admin = Login::new("admin", SecretString::from("administrator"));
+    let _service = demo::Service::start(listener, &admin).unwrap();
+    let examined = Examined {
+        kind: "demo",
+        params: [("host", "127.0.0.1".to_owned()), ("port", port)].into(),
+        password: Some("administrator"),
+        strategy: Strategy::Overlapping { username: "app".into() },
+        role: Some("operators"),
+        application: None,
+        node: NodeSettings::default(),
+        outage: None,
+    };
+    examined.pass().await;
+}

@@ -1,0 +1,137 @@
+//! A web API on a bad day, reached by requests that its declaration describes, and the recipes for the APIs of others.
+
+mod service;
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+use api::{document::Declaration, resource::Spec};
+use model::{
+    caps,
+    resource::{
+        credential::Strategy,
+        target::{SecretPolicy, Target},
+    },
+};
+use secrecy::SecretString;
+use workers::{
+    Material,
+    target::{NodeSettings, kind},
+};
+
+use crate::exam::{Examined, assert_covered};
+use service::{ADMIN, Service};
+
+/// An API that makes keys, several for each account.
+const KEYS: &str = "
+headers: {Authorization: 'Bearer {access.token}'}
+check: {path: '/users/{account}'}
+issue:
+  method: POST
+  path: /accounts/{account}/keys
+  body: {name: '{key}'}
+  principal: /data/id
+  secret: /data/token
+list:
+  path: /accounts/{account}/keys?page={page}
+  items: /data
+  where: {/owner/name: '{account}'}
+  id: /id
+retire: {method: DELETE, path: '/accounts/{account}/keys/{principal}'}
+probe: {path: /me, headers: {Authorization: 'Bearer {password}'}}
+";
+
+/// An API that takes passwords.
+const PASSWORDS: &str = "
+headers: {Authorization: 'Bearer {access.token}'}
+check: {path: '/users/{account}'}
+install: {method: PUT, path: '/users/{account}', body: {password: '{password}'}}
+retire: {method: DELETE, path: '/users/{account}/password'}
+sever: {method: DELETE, path: '/users/{account}/sessions'}
+probe: {path: /me, basic: '{account}:{password}'}
+lend: {method: PUT, path: '/users/{account}', body: {password: '{password}', role: '{role}', until: '{valid_until}'}}
+remove: {method: DELETE, path: '/users/{account}'}
+";
+
+#[tokio::test]
+async fn a_web_api_that_issues_keys_keeps_every_promise_of_a_target() {
+    let (account, other) = ("Řízení/a b?#%", "other");
+    let service = Service::start(&[account, other]).await;
+    let examined = Examined {
+        kind: "http",
+        params: params(&service, KEYS, &[("value", "issued"), ("overlap", "many")]),
+        password: None,
+        strategy: Strategy::Overlapping { username: account.into() },
+        role: None,
+        application: None,
+        node: NodeSettings::default(),
+        outage: None,
+    };
+    // Keys of somebody else fill the first pages, and are none of our business.
+    let provider = kind("http").unwrap().connect(&examined.target(), access(), &examined.node).unwrap();
+    for _ in 0..3 {
+        provider.issue(other, "exam").await.unwrap();
+    }
+    examined.pass_with(Some(access())).await;
+    assert_eq!(service.keys(), 3, "nothing is left over, and nothing of others is touched");
+}
+
+#[tokio::test]
+async fn a_web_api_that_takes_passwords_keeps_every_promise_of_a_target() {
+    let service = Service::start(&["orders_a", "orders_b"]).await;
+    let examined = Examined {
+        kind: "http",
+        params: params(&service, PASSWORDS, &[]),
+        password: None,
+        strategy: Strategy::AlternatingUsers { usernames: ["orders_a".into(), "orders_b".into()] },
+        role: Some("readers"),
+        application: Some(&service),
+        node: NodeSettings::default(),
+        outage: None,
+    };
+    let found = examined.pass_with(Some(access())).await;
+    assert_covered("http", "a service of the tests", &found);
+}
+
+#[test]
+fn every_recipe_is_a_complete_target() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/http");
+    let mut read = 0;
+    for file in fs::read_dir(folder).unwrap() {
+        let path = file.unwrap().path();
+        let text = fs::read_to_string(&path).unwrap();
+        let declared: Declaration =
+            serde_saphyr::from_str(&text).unwrap_or_else(|error| panic!("{path:?}: {error}"));
+        let Spec::Target(spec) = declared.spec else { panic!("{path:?} is no target") };
+        let target = Target {
+            name: declared.name.parse().unwrap(),
+            provider: spec.provider,
+            params: spec.params,
+            admin: None,
+            secrets: SecretPolicy::default(),
+            break_glass_roles: spec.break_glass_roles,
+            network: None,
+        };
+        let http = kind(&target.provider).unwrap();
+        assert_eq!(http.check(&target), Ok(()), "{path:?}");
+        let access = Material::new(spec.access.into_keys().map(|name| (name, "a secret".into())));
+        assert!(http.connect(&target, access, &NodeSettings::default()).is_ok(), "{path:?}");
+        let strategy = Strategy::Overlapping { username: "account".into() };
+        assert_eq!(http.supports(&target, &strategy), Ok(()), "{path:?}");
+        assert!(target.params.values().all(|text| text.len() <= caps::TEXT_BYTES), "{path:?} is too long");
+        read += 1;
+    }
+    assert!(read > 0);
+}
+
+fn params(
+    service: &Service,
+    requests: &str,
+    others: &[(&'static str, &str)],
+) -> BTreeMap<&'static str, String> {
+    let own = [("url", service.url()), ("requests", requests.to_owned())];
+    own.into_iter().chain(others.iter().map(|(name, value)| (*name, (*value).to_owned()))).collect()
+}
+
+fn access() -> Material {
+    Material::new([("token".to_owned(), SecretString::from(ADMIN))])
+}

@@ -1,0 +1,401 @@
+//! MariaDB with two passwords for a user, with two users in turn, and with what may be in the way there.
+
+pub mod may;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use harness::{MySql, eventually, mysql::Client};
+use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
+use secrecy::SecretString;
+use workers::{
+    Login, Material,
+    exam::{Application, Session},
+    target::{
+        self, ClosedSessions, InstallRequest, NodeSettings, Obstacle, Probe, Provider, Requirements,
+        RetireRequest, Temporary, Use, Weight,
+    },
+};
+
+use super::{
+    exam::{Examined, assert_covered},
+    topologies::mysql::follow_mariadb,
+};
+
+pub const SETUP: &str = "CREATE USER revolve@'%' IDENTIFIED BY 'administrator'; \
+    GRANT CREATE USER, PROCESS, CONNECTION ADMIN, REPLICATION MASTER ADMIN ON *.* TO revolve@'%'; \
+    GRANT SELECT ON mysql.* TO revolve@'%'; \
+    CREATE DATABASE shop; CREATE ROLE orders; GRANT ALL ON shop.* TO orders; \
+    GRANT orders TO revolve@'%' WITH ADMIN OPTION; \
+    CREATE USER app@'%' ACCOUNT LOCK; GRANT SELECT ON shop.* TO app@'%'; \
+    CREATE USER app_a@'%' ACCOUNT LOCK; GRANT orders TO app_a@'%'; SET DEFAULT ROLE orders FOR app_a@'%'; \
+    CREATE USER app_b@'%' ACCOUNT LOCK; GRANT orders TO app_b@'%'; SET DEFAULT ROLE orders FOR app_b@'%'";
+pub const WITHIN: Duration = Duration::from_secs(30);
+
+pub struct App<'a>(pub &'a MySql);
+struct Open(Client);
+
+#[async_trait]
+impl Application for App<'_> {
+    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, String> {
+        let client = self.0.open(&login.principal, login.password()).await?;
+        Ok(Box::new(Open(client)))
+    }
+}
+
+#[async_trait]
+impl Session for Open {
+    async fn is_alive(&mut self) -> bool {
+        self.0.ask("SELECT 1").await.is_ok()
+    }
+}
+
+pub fn examined<'a>(server: &MySql, strategy: Strategy, application: &'a App<'a>) -> Examined<'a> {
+    Examined {
+        kind: "mysql",
+        params: [
+            ("host", "127.0.0.1".to_owned()),
+            ("port", server.port().to_string()),
+            ("database", "shop".to_owned()),
+            ("admin_user", "revolve".to_owned()),
+        ]
+        .into(),
+        password: Some("administrator"),
+        strategy,
+        role: Some("orders"),
+        application: Some(application),
+        node: NodeSettings::default(),
+        outage: None,
+    }
+}
+
+pub fn connect(examined: &Examined<'_>) -> Box<dyn Provider> {
+    let access = SecretString::from("administrator").into();
+    target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap()
+}
+
+pub fn overlapping() -> Strategy {
+    Strategy::Overlapping { username: "app".into() }
+}
+
+pub fn in_turn() -> Strategy {
+    Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] }
+}
+
+pub fn login(user: &str, password: &str) -> Login {
+    Login::new(user, SecretString::from(password))
+}
+
+#[tokio::test]
+async fn mariadb_keeps_every_promise_of_a_target() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    let application = App(&server);
+    let found = examined(&server, overlapping(), &application).pass().await;
+    for strategy in [in_turn(), Strategy::SingleUser { username: "app".into() }] {
+        examined(&server, strategy, &application).pass().await;
+    }
+    assert_eq!(server.run("SELECT User FROM mysql.user WHERE User LIKE 'revolve\\_%'").await, "");
+    assert_covered("mysql", "MariaDB 10.11, MySQL 9.7", &found);
+}
+
+#[tokio::test]
+async fn all_that_is_missing_at_mariadb_is_named_with_the_grants_that_mend_it() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    server
+        .run("REVOKE PROCESS, CONNECTION ADMIN ON *.* FROM revolve@'%'; GRANT UPDATE ON shop.* TO app_a@'%'")
+        .await;
+    server.run("REVOKE ADMIN OPTION FOR orders FROM revolve@'%'").await;
+    let application = App(&server);
+    let examined = examined(&server, in_turn(), &application);
+    let provider = connect(&examined);
+    let strategy = in_turn();
+    let wanted =
+        Requirements { break_glass_roles: &["orders".to_owned()], ..Requirements::rotation(&strategy) };
+    let found = provider.check(wanted).await.unwrap();
+    assert_eq!(
+        provider.sessions().await.unwrap_err().class,
+        model::process::attempt::FailureClass::RejectedByTarget
+    );
+    let mends: Vec<String> = found.into_iter().filter_map(|one| one.mend).collect();
+    for mend in &mends {
+        server.run(mend).await;
+    }
+    assert_eq!(mends.len(), 4, "{mends:#?}");
+    assert_eq!(provider.check(wanted).await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn a_full_mariadb_is_rotated_and_its_old_sessions_are_cut() {
+    let server = MySql::mariadb(&["--max-connections=10"]).await;
+    server.run(SETUP).await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let (old, new) = (login("app", "the old password"), login("app", "the new password"));
+    provider.install(&InstallRequest::first(&old)).await.unwrap();
+    let mut sessions = Vec::new();
+    while let Ok(client) = server.open("app", old.password()).await {
+        sessions.push(client);
+    }
+    assert!(sessions.len() > 5, "{}", sessions.len());
+
+    // One connection is left for administrators: it may take a moment until the last one is gone.
+    eventually("the new password", WITHIN, async || provider.install(&InstallRequest::first(&new)).await)
+        .await;
+    let probe = provider.probe(&new).await;
+    assert!(matches!(probe, Probe::Unknown(_)), "a full server says nothing of a password: {probe:?}");
+    let ending = RetireRequest { login: &old, survivor: Some(&new) };
+    eventually("the end of the old one", WITHIN, async || provider.retire(&ending).await).await;
+    let cut = eventually("the end of its sessions", WITHIN, async || provider.sever(&ending).await).await;
+    assert_eq!(usize::try_from(cut.count).unwrap(), sessions.len());
+    for client in &mut sessions {
+        assert!(client.ask("SELECT 1").await.is_err());
+    }
+    assert_eq!(provider.probe(&new).await, Probe::Live);
+    assert!(matches!(provider.probe(&old).await, Probe::Refused(_)));
+}
+
+#[tokio::test]
+async fn a_password_against_the_policy_of_mariadb_changes_nothing_and_is_not_told() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    server.run("INSTALL SONAME 'simple_password_check'").await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, in_turn(), &application));
+
+    let overlapping = overlapping();
+    let found = provider.check(Requirements::rotation(&overlapping)).await.unwrap();
+    let refused: Vec<&Obstacle> = found.iter().filter(|one| one.weight == Weight::Refused).collect();
+    assert!(refused.len() == 1 && refused[0].what.contains("simple_password_check"), "{found:?}");
+
+    provider.preflight(Requirements::rotation(&in_turn())).await.unwrap();
+    let weak = login("app_a", "OnlyLettersAnd1Digit");
+    let fault = provider.install(&InstallRequest::first(&weak)).await.unwrap_err();
+    assert!(
+        fault.message.contains("simple_password_check") && !fault.message.contains(weak.password()),
+        "{fault}"
+    );
+    assert!(matches!(provider.probe(&weak).await, Probe::Refused(_)));
+
+    let strong = login("app_a", r"Letters'and\1Digit");
+    provider.install(&InstallRequest::first(&strong)).await.unwrap();
+    provider.verify(&strong).await.unwrap();
+    provider.retire(&RetireRequest { login: &strong, survivor: None }).await.unwrap();
+    assert!(matches!(provider.probe(&strong).await, Probe::Refused(_)));
+}
+
+#[tokio::test]
+async fn a_login_ends_at_replicas_that_nobody_declared() {
+    let (primary, replica) = tokio::join!(
+        MySql::mariadb(&["--server-id=1", "--log-bin=changes"]),
+        MySql::mariadb(&["--server-id=2", "--read-only"]),
+    );
+    follow_mariadb(&replica, &primary).await;
+    primary.run(SETUP).await;
+    let application = App(&primary);
+    let mut examined = examined(&primary, overlapping(), &application);
+    let provider = connect(&examined);
+    let there = format!("127.0.0.1:{}", replica.port());
+    eventually("the replica", WITHIN, async || {
+        let places = provider.places().await.unwrap();
+        places.iter().any(|place| place.name == there && place.hindrance.is_none())
+    })
+    .await;
+    assert_eq!(provider.unseen().await.unwrap(), None);
+
+    let (old, new) = (login("app", "the old password"), login("app", "the new password"));
+    provider.install(&InstallRequest::first(&old)).await.unwrap();
+    let verified = provider.verify(&old).await.unwrap();
+    assert!(
+        verified.places.iter().any(|(place, probe)| *place == there && *probe == Probe::Live),
+        "{verified:?}"
+    );
+    let mut session = replica.open("app", old.password()).await.unwrap();
+    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    let ending = RetireRequest { login: &old, survivor: Some(&new) };
+    provider.retire(&ending).await.unwrap();
+    assert_eq!(provider.sever(&ending).await.unwrap(), ClosedSessions { count: 1, missed: Vec::new() });
+    assert!(session.ask("SELECT 1").await.is_err());
+    eventually("the end of the old login everywhere", WITHIN, async || {
+        let seen = provider.probe_everywhere(&old).await;
+        seen.len() == 2 && seen.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_)))
+    })
+    .await;
+
+    // Who may not ask for the addresses still learns that there is somebody.
+    primary.run("REVOKE REPLICATION MASTER ADMIN ON *.* FROM revolve@'%'").await;
+    assert!(provider.unseen().await.unwrap().unwrap().contains("endpoints"));
+    examined.params.insert("endpoints", there);
+    assert_eq!(connect(&examined).unseen().await.unwrap(), None);
+    let follower = Strategy::SingleUser { username: "replica".into() };
+    let told = connect(&examined).check(Requirements::rotation(&follower)).await.unwrap();
+    assert!(told.iter().any(|one| one.what.contains("replicas log in as")), "{told:?}");
+}
+
+#[tokio::test]
+async fn accounts_of_one_name_get_and_lose_a_password_together_and_keep_their_plugin() {
+    let server = MySql::mariadb(&["--plugin-load-add=auth_ed25519"]).await;
+    server.run(SETUP).await;
+    let with = "IDENTIFIED VIA ed25519 USING PASSWORD('leaked')";
+    server
+        .run(&format!(
+            "CREATE USER far@'%' {with}, far@'10.%' {with}, far@'10.1.%' IDENTIFIED BY 'its own'; \
+            GRANT SELECT ON shop.* TO far@'%'"
+        ))
+        .await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let (leaked, new) = (login("far", "leaked"), login("far", "the new one"));
+    let strategy = Strategy::Overlapping { username: "far".into() };
+    let fault = provider.preflight(Requirements::rotation(&strategy)).await.unwrap_err();
+    assert!(fault.message.contains("alternating-users"), "{fault}");
+    let strategy = Strategy::SingleUser { username: "far".into() };
+    provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
+    provider
+        .install(&InstallRequest { current: Some(&leaked), ..InstallRequest::first(&new) })
+        .await
+        .unwrap();
+    provider.verify(&new).await.unwrap();
+    let seen = provider.probe_everywhere(&new).await;
+    assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "{seen:?}");
+    provider.retire(&RetireRequest { login: &leaked, survivor: Some(&new) }).await.unwrap();
+    let seen = provider.probe_everywhere(&leaked).await;
+    assert!(matches!(&seen[..], [(_, Probe::Refused(_)), (_, Probe::Refused(_))]), "{seen:?}");
+
+    provider.retire(&RetireRequest { login: &new, survivor: None }).await.unwrap();
+    assert!(matches!(provider.probe(&new).await, Probe::Refused(_)));
+    let last = login("far", "the last one");
+    provider.install(&InstallRequest::first(&last)).await.unwrap();
+    let seen = provider.probe_everywhere(&last).await;
+    assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "opened together: {seen:?}");
+    let plugins =
+        "SELECT Host, JSON_VALUE(Priv, '$.plugin') FROM mysql.global_priv WHERE User = 'far' ORDER BY Host";
+    let plugins = server.run(plugins).await;
+    assert_eq!(plugins, "%\ted25519\n10.%\ted25519\n10.1.%\tmysql_native_password");
+}
+
+/// As Amazon RDS has it: nobody may cut the sessions of others, and a procedure does it.
+#[tokio::test]
+async fn sessions_are_cut_by_the_procedure_of_amazon_rds() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    server.run("REVOKE CONNECTION ADMIN ON *.* FROM revolve@'%'").await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let (strategy, old) = (overlapping(), login("app", "the old password"));
+    let fault = provider.preflight(Requirements::rotation(&strategy)).await.unwrap_err();
+    assert!(fault.message.contains("may not cut the sessions of others"), "{fault}");
+    server
+        .run(
+            "CREATE PROCEDURE mysql.rds_kill(IN thread BIGINT) SQL SECURITY DEFINER KILL CONNECTION thread; \
+             GRANT EXECUTE ON PROCEDURE mysql.rds_kill TO revolve@'%'",
+        )
+        .await;
+    provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
+    provider.install(&InstallRequest::first(&old)).await.unwrap();
+    let mut session = server.open("app", old.password()).await.unwrap();
+    let ending = RetireRequest { login: &old, survivor: None };
+    provider.retire(&ending).await.unwrap();
+    assert_eq!(provider.sever(&ending).await.unwrap().count, 1);
+    assert!(session.ask("SELECT 1").await.is_err());
+}
+
+#[tokio::test]
+async fn who_still_uses_a_login_is_seen_however_short_the_sessions() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let old = login("app", "the old password");
+    provider.install(&InstallRequest::first(&old)).await.unwrap();
+    let long_ago = async || provider.usage(&old, Time(0)).await.unwrap();
+    assert_eq!(long_ago().await, Use::Unseen);
+    let _idle = server.open("app", old.password()).await.unwrap();
+    let Use::Seen(by) = long_ago().await else { panic!("it has been used since then") };
+    assert!(by.starts_with("1 session from 127.0.0.1"), "{by}");
+    let now = server.run("SELECT UNIX_TIMESTAMP()").await.parse::<u64>().unwrap();
+    let later = Time((now + 60) * 1_000);
+    assert_eq!(provider.usage(&old, later).await.unwrap(), Use::Unseen, "it was before");
+    let (seen, ()) = tokio::join!(provider.usage(&old, later), async {
+        for _ in 0..5 {
+            server.open("app", old.password()).await.unwrap().ask("SELECT SLEEP(0.1)").await.unwrap();
+        }
+    });
+    assert!(matches!(seen.unwrap(), Use::Seen(by) if by.contains("from 127.0.0.1")));
+}
+
+#[tokio::test]
+async fn a_user_that_needs_tls_is_rotated_over_tls_alone() {
+    let (server, other) = tokio::join!(MySql::mariadb(&[]), MySql::mariadb(&[]));
+    server.run(SETUP).await;
+    server.run("ALTER USER app@'%' REQUIRE SSL").await;
+    let application = App(&server);
+    let mut examined = examined(&server, overlapping(), &application);
+    // In the clear the server refuses the right password too, which would pass for a proof.
+    let fault = connect(&examined).preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
+    assert!(fault.message.contains("tls: verify"), "{fault}");
+
+    examined.params.insert("ca_file", server.certificate().display().to_string());
+    let provider = connect(&examined);
+    let new = login("app", "the new password");
+    provider.preflight(Requirements::rotation(&overlapping())).await.unwrap();
+    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.verify(&new).await.unwrap();
+    examined.params.insert("ca_file", other.certificate().display().to_string());
+    let fault = connect(&examined).preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
+    assert_eq!(fault.class, FailureClass::Permanent, "{fault}");
+}
+
+#[tokio::test]
+async fn a_user_that_needs_a_certificate_is_rotated_by_showing_one() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    server.run("ALTER USER app@'%' REQUIRE X509").await;
+    let application = App(&server);
+    let mut examined = examined(&server, overlapping(), &application);
+    examined.params.insert("ca_file", server.certificate().display().to_string());
+    let strategy = overlapping();
+    let fault = connect(&examined).preflight(Requirements::rotation(&strategy)).await.unwrap_err();
+    assert!(fault.message.contains("client_certificate"), "{fault}");
+
+    let read = |name| std::fs::read_to_string(server.certificate().with_file_name(name)).unwrap();
+    let access = [
+        ("password", "administrator".to_owned()),
+        ("client_certificate", read("server.pem")),
+        ("client_key", read("server.key")),
+    ];
+    let access = Material::new(access.map(|(name, text)| (name.to_owned(), text.into())));
+    let provider = target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap();
+    let new = login("app", "the new password");
+    provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
+    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.verify(&new).await.unwrap();
+}
+
+#[tokio::test]
+async fn what_a_temporary_user_defined_is_listed_when_it_goes() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let lent = login("revolve_bg_1_test", "lent for a while");
+    let temporary = Temporary { login: lent.clone(), role: "orders".into(), may: None, valid_until: Time(0) };
+    provider.install_temporary(&temporary).await.unwrap();
+    let mut session = server.open(&lent.principal, lent.password()).await.unwrap();
+    session.ask("CREATE VIEW shop.seen AS SELECT 1 AS one").await.unwrap();
+    let said = provider.remove(&lent.principal, "orders").await.unwrap();
+    assert!(said.contains("view shop.seen"), "{said}");
+    assert!(provider.remove("app", "orders").await.is_err());
+}
+
+#[tokio::test]
+async fn a_role_with_every_table_of_mariadb_is_recognised_through_other_roles() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    let provider = connect(&examined(&server, overlapping(), &App(&server)));
+    assert_eq!(provider.right_to_all_data("orders").await.unwrap(), None);
+    server.run("CREATE ROLE wide; GRANT SELECT ON *.* TO wide; GRANT wide TO orders").await;
+    let found = provider.right_to_all_data("orders").await.unwrap();
+    assert_eq!(found.as_deref(), Some("SELECT on *.* for `wide`"));
+}

@@ -1,0 +1,185 @@
+//! A login with `may` has exactly that, and leaves nothing behind.
+
+use futures::future::join_all;
+use harness::{Postgres, surroundings::other_postgres};
+use model::resource::permissions::Permissions;
+use workers::target::Weight;
+
+use super::shop::{Shop, TEMPLATE, assert_denied, may, number};
+
+#[tokio::test]
+async fn a_login_has_its_tables_columns_and_rows_and_nothing_else() {
+    let shop = Shop::open(Postgres::start().await).await;
+    tables_and_columns(&shop).await;
+    rows(&shop).await;
+}
+
+#[tokio::test]
+async fn what_reaches_too_far_is_refused_and_what_everybody_has_is_named() {
+    let shop = Shop::open(Postgres::start().await).await;
+    refusals(&shop).await;
+    everybody(&shop).await;
+}
+
+#[tokio::test]
+async fn many_leases_on_one_table_come_and_go_at_once() {
+    let shop = Shop::open(Postgres::start().await).await;
+    let may = may(&["shop.orders"], &["reports.daily"]);
+    shop.mend(&may).await;
+    let before = shop.all_rights().await;
+    join_all((0..12).map(async |_| {
+        let (name, session) = shop.lease(&may).await;
+        assert_eq!(number(&session, "SELECT count(*) FROM shop.orders").await, 3);
+        shop.provider().remove(&name, "no-such-role").await.unwrap();
+    }))
+    .await;
+    assert_eq!(shop.all_rights().await, before);
+}
+
+async fn tables_and_columns(shop: &Shop) {
+    const ODD: &str = "shop.\"O\"\"; drop.--'\"";
+    shop.run(&format!("CREATE TABLE {ODD} (\"a\"\" b\" int, c int); REVOKE CONNECT ON DATABASE postgres FROM PUBLIC; GRANT CONNECT ON DATABASE postgres TO revolve")).await;
+    let odd = "shop.O\"; drop.--'";
+    let mut may = may(&["shop.orders", "shop.items", odd], &["reports.daily", odd]);
+    may.columns.insert("shop.orders".into(), ["id".into(), "region".into()].into());
+    may.columns.insert(odd.into(), ["a\" b".into()].into());
+    let fault = shop.install("revolve_bg_early", &may).await.unwrap_err();
+    assert!(fault.message.contains("TO \"revolve\" WITH GRANT OPTION"), "{fault}");
+    shop.mend(&may).await;
+    let before = shop.all_rights().await;
+
+    let (name, session) = shop.lease(&may).await;
+    let allowed = format!(
+        "SELECT id, region FROM shop.orders; TABLE shop.items; INSERT INTO reports.daily (total) VALUES (1); \
+         UPDATE reports.daily SET total = 2; DELETE FROM reports.daily; INSERT INTO {ODD} (\"a\"\" b\") VALUES (1); SELECT lo_create(0)"
+    );
+    session.batch_execute(&allowed).await.unwrap();
+    let denied = [
+        "SELECT card FROM shop.orders",
+        "TABLE shop.staff",
+        "DELETE FROM shop.items",
+        "TABLE reports.daily",
+        "TRUNCATE reports.daily",
+        "SELECT setval('reports.daily_id_seq', 1)",
+        "CREATE TABLE shop.mine ()",
+        "SET ROLE keeper",
+        &format!("DELETE FROM {ODD}"),
+        &format!("UPDATE {ODD} SET c = 1"),
+    ];
+    assert_denied(&session, &denied).await;
+    assert_eq!(shop.provider().granted(&name).await.unwrap(), may.rights());
+
+    let less = super::shop::may(&["shop.items"], &[]);
+    shop.install(&name, &less).await.unwrap();
+    assert_eq!(shop.provider().granted(&name).await.unwrap(), less.rights());
+    let note = shop.provider().remove(&name, TEMPLATE).await.unwrap();
+    assert!(note.contains("removed with what it made: large object"), "{note}");
+    assert_eq!(shop.all_rights().await, before);
+    shop.provider().remove(&name, TEMPLATE).await.unwrap();
+}
+
+async fn rows(shop: &Shop) {
+    let limited = |column: &str, value: &str| Permissions {
+        rows: [("shop.orders".into(), [(column.into(), value.into())].into())].into(),
+        ..may(&["shop.orders"], &["shop.orders"])
+    };
+    let may = limited("region", "o'\\");
+    let found = format!("{:?}", shop.obstacles(&may).await);
+    assert!(found.contains("ENABLE ROW LEVEL SECURITY") && found.contains("only its owner"), "{found}");
+    shop.mend(&may).await;
+    assert_eq!(shop.obstacles(&limited("id", "one")).await[0].weight, Weight::Refused);
+    assert!(shop.obstacles(&limited("lost", "1")).await[0].what.contains("no column `lost`"));
+    let before = shop.all_rights().await;
+
+    let (name, session) = shop.lease(&may).await;
+    let (other, all) = shop.lease(&super::shop::may(&["shop.orders"], &[])).await;
+    assert_eq!(number(&session, "SELECT sum(id) FROM shop.orders").await, 3);
+    assert_eq!(session.execute("UPDATE shop.orders SET card = 'x'", &[]).await.unwrap(), 1);
+    assert_denied(
+        &session,
+        &["INSERT INTO shop.orders VALUES (4, 'eu')", "UPDATE shop.orders SET region = 'eu'"],
+    )
+    .await;
+    assert_eq!(number(&all, "SELECT sum(id) FROM shop.orders").await, 6);
+    for name in [name, other] {
+        shop.provider().remove(&name, TEMPLATE).await.unwrap();
+    }
+    assert_eq!(shop.all_rights().await, before);
+}
+
+async fn refusals(shop: &Shop) {
+    shop.run(
+        "CREATE VIEW shop.hashes AS SELECT rolname, rolpassword FROM pg_authid; CREATE VIEW shop.above AS TABLE shop.hashes; \
+         CREATE MATERIALIZED VIEW shop.copy AS SELECT passwd FROM pg_shadow WITH NO DATA; \
+         CREATE VIEW shop.file AS SELECT pg_read_file('PG_VERSION')",
+    )
+    .await;
+    for (table, why) in [
+        ("pg_catalog.pg_authid", "system catalogue"),
+        ("information_schema.user_mapping_options", "system catalogue"),
+        ("shop.above", "reaches `pg_authid`"),
+        ("shop.copy", "reaches `pg_shadow`"),
+        ("shop.file", "`pg_read_file`"),
+        ("shop.a\0", "NUL"),
+    ] {
+        let may = may(&[table], &[]);
+        let found = shop.obstacles(&may).await;
+        assert!(found[0].weight == Weight::Refused && found[0].what.contains(why), "{found:?}");
+        assert!(shop.install("revolve_bg_refused", &may).await.unwrap_err().message.contains(why));
+    }
+    assert!(shop.obstacles(&may(&["orders"], &[])).await[0].what.contains("`schema.table`"));
+    assert!(!shop.server.roles().await.contains(&"revolve_bg_refused".to_owned()));
+}
+
+async fn everybody(shop: &Shop) {
+    let mut may = may(&["shop.orders"], &[]);
+    may.columns.insert("shop.orders".into(), ["id".into()].into());
+    shop.mend(&may).await;
+    shop.run(
+        "GRANT SELECT ON shop.orders, shop.above, shop.staff, reports.daily TO PUBLIC; GRANT CREATE ON SCHEMA public TO PUBLIC; \
+         CREATE FUNCTION shop.lookup() RETURNS text LANGUAGE sql SECURITY DEFINER AS 'SELECT min(passwd) FROM pg_shadow'; \
+         CREATE FUNCTION shop.today() RETURNS int LANGUAGE sql SECURITY DEFINER AS 'SELECT 1'",
+    )
+    .await;
+    let blocking: Vec<String> = shop.obstacles(&may).await.into_iter().filter_map(|it| it.mend).collect();
+    let expected =
+        ["SELECT ON TABLE shop.above", "SELECT ON TABLE shop.orders", "EXECUTE ON ROUTINE shop.lookup()"];
+    assert_eq!(blocking, expected.map(|right| format!("REVOKE {right} FROM PUBLIC")));
+    shop.install("revolve_bg_1_y", &may).await.unwrap_err();
+    shop.mend(&may).await;
+
+    let note = shop.install("revolve_bg_1_y", &may).await.unwrap();
+    for right in
+        ["TABLE shop.staff", "CREATE ON SCHEMA public", "shop.today()", "TEMPORARY", "DATABASE template1"]
+    {
+        assert!(note.contains(right), "{note}");
+    }
+    assert!(!note.contains("reports.daily"), "its schema is closed: {note}");
+    let granted = shop.provider().granted("revolve_bg_1_y").await.unwrap();
+    assert_eq!(granted, super::shop::may(&["shop.orders", "shop.staff"], &[]).rights());
+
+    for mend in shop.provider().check_permissions(&may).await.unwrap().into_iter().filter_map(|it| it.mend) {
+        shop.run(&mend).await;
+    }
+    assert!(!shop.install("revolve_bg_2_y", &may).await.unwrap().contains("everybody"));
+    let (_, session) = shop.lease(&may).await;
+    let denied =
+        ["TABLE shop.staff", "SELECT shop.today()", "CREATE TEMP TABLE t ()", "CREATE TABLE public.t ()"];
+    assert_denied(&session, &denied).await;
+}
+
+mod suite_topologies {
+    use super::*;
+
+    #[tokio::test]
+    async fn every_supported_version_grants_and_counts() {
+        join_all(other_postgres().iter().map(async |version| {
+            let shop = Shop::open(Postgres::start_version(version).await.with_statistics().await).await;
+            super::used::tables(&shop).await;
+            tables_and_columns(&shop).await;
+            rows(&shop).await;
+            refusals(&shop).await;
+        }))
+        .await;
+    }
+}

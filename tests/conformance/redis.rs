@@ -1,0 +1,240 @@
+//! Redis with two passwords for a user, and what it tells of itself. `redis_servers` has several.
+
+pub mod may;
+pub mod servers;
+
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use harness::{Redis, redis::Connection};
+use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
+use secrecy::SecretString;
+use workers::{
+    Login, Material,
+    exam::{Application, Session},
+    target::{
+        self, InstallRequest, NodeSettings, Obstacle, Probe, Provider, Requirements, RetireRequest, Use,
+        Weight,
+    },
+};
+
+use super::exam::{Examined, assert_covered};
+
+pub struct App<'a>(pub &'a Redis);
+struct Open(Connection);
+
+#[async_trait]
+impl Application for App<'_> {
+    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, String> {
+        let connection = self.0.open(&login.principal, login.password()).await?;
+        Ok(Box::new(Open(connection)))
+    }
+}
+
+#[async_trait]
+impl Session for Open {
+    async fn is_alive(&mut self) -> bool {
+        // A member of a cluster may send it to another one.
+        self.0.ask("SET app:key 1").await.map_or_else(|said| said.starts_with("-MOVED"), |_| true)
+    }
+}
+
+/// A server with what an application needs, and a user for Revolve that may do no more than it has to.
+async fn start() -> Redis {
+    let server = Redis::start("superuser").await;
+    prepare(&server).await;
+    server
+}
+
+pub async fn prepare(server: &Redis) {
+    for user in ["app", "app_a", "app_b", "operators"] {
+        server.run(&format!("ACL SETUSER {user} off ~app:* -@all +@read +@write")).await;
+    }
+    server
+        .run(
+            "ACL SETUSER revolve on >administrator +acl|dryrun +acl|list +acl|setuser +acl|deluser +acl|save \
+             +client|kill +client|list +cluster|nodes +config|get +config|rewrite +info",
+        )
+        .await;
+}
+
+pub fn examined<'a>(server: &Redis, strategy: Strategy, application: &'a App<'a>) -> Examined<'a> {
+    Examined {
+        kind: "redis",
+        params: [
+            ("host", "127.0.0.1".to_owned()),
+            ("port", server.port().to_string()),
+            ("admin_user", "revolve".to_owned()),
+        ]
+        .into(),
+        password: Some("administrator"),
+        strategy,
+        role: Some("operators"),
+        application: Some(application),
+        node: NodeSettings::default(),
+        outage: None,
+    }
+}
+
+pub fn connect(examined: &Examined<'_>) -> Box<dyn Provider> {
+    let access = SecretString::from("administrator").into();
+    target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap()
+}
+
+pub fn overlapping() -> Strategy {
+    Strategy::Overlapping { username: "app".into() }
+}
+
+pub fn login(password: &str) -> Login {
+    Login::new("app", SecretString::from(password))
+}
+
+#[tokio::test]
+async fn redis_keeps_every_promise_of_a_target() {
+    let server = start().await;
+    let application = App(&server);
+    let found = examined(&server, overlapping(), &application).pass().await;
+    let in_turn = Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] };
+    for strategy in [in_turn, Strategy::SingleUser { username: "app".into() }] {
+        examined(&server, strategy, &application).pass().await;
+    }
+    assert_covered("redis", "Redis 7.0", &found);
+}
+
+#[tokio::test]
+async fn a_rotation_outlives_a_restart_of_redis() {
+    let mut server = start().await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let (old, new) = (login("the_old_password"), login("the_new_password"));
+    for login in [&old, &new] {
+        provider.install(&InstallRequest::first(login)).await.unwrap();
+    }
+    server.restart().await;
+    assert_eq!((provider.probe(&old).await, provider.probe(&new).await), (Probe::Live, Probe::Live));
+    provider.retire(&RetireRequest { login: &old, survivor: Some(&new) }).await.unwrap();
+    server.restart().await;
+    assert!(matches!(provider.probe(&old).await, Probe::Refused(_)));
+    assert_eq!(provider.probe(&new).await, Probe::Live);
+}
+
+#[tokio::test]
+async fn what_revolve_lacks_at_redis_is_named_in_one_command_and_admin_rights_are_not_lent() {
+    let server = start().await;
+    server.run("ACL SETUSER revolve -client|kill -config|rewrite").await;
+    server.run("ACL SETUSER operators +@admin").await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let strategy = overlapping();
+    let wanted =
+        Requirements { break_glass_roles: &["operators".to_owned()], ..Requirements::rotation(&strategy) };
+    let missing = provider.check(wanted).await.unwrap();
+    assert_eq!(missing.len(), 1, "{missing:?}");
+    server.run(missing[0].mend.as_ref().unwrap()).await;
+    let refused = provider.check(wanted).await.unwrap();
+    assert_eq!(refused.iter().map(|one| one.weight).collect::<Vec<_>>(), [Weight::Refused], "{refused:?}");
+    server.run(refused[0].mend.as_ref().unwrap()).await;
+    assert_eq!(provider.check(wanted).await.unwrap(), Vec::<Obstacle>::new());
+}
+
+#[tokio::test]
+async fn redis_is_spoken_to_over_tls_when_its_certificate_is_trusted() {
+    let (server, other) = tokio::join!(start(), start());
+    let application = App(&server);
+    let mut examined = examined(&server, overlapping(), &application);
+    examined.params.insert("port", server.tls_port().to_string());
+    examined.params.insert("ca_file", server.certificate().display().to_string());
+    let new = login("the_new_password");
+    let provider = connect(&examined);
+    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.verify(&new).await.unwrap();
+    examined.params.insert("ca_file", other.certificate().display().to_string());
+    let fault = connect(&examined).install(&InstallRequest::first(&new)).await.unwrap_err();
+    assert_eq!(fault.class, FailureClass::Permanent, "{fault}");
+}
+
+#[tokio::test]
+async fn redis_that_asks_for_a_certificate_is_shown_one() {
+    let server = start().await;
+    server.run("CONFIG SET tls-auth-clients yes").await;
+    let application = App(&server);
+    let mut examined = examined(&server, overlapping(), &application);
+    examined.params.insert("port", server.tls_port().to_string());
+    examined.params.insert("ca_file", server.certificate().display().to_string());
+    let read = |path: PathBuf| SecretString::from(std::fs::read_to_string(path).unwrap());
+    let access = [
+        ("password", SecretString::from("administrator")),
+        ("client_certificate", read(server.certificate())),
+        ("client_key", read(server.certificate().with_extension("key"))),
+    ];
+    let access = Material::new(access.map(|(name, secret)| (name.to_owned(), secret)));
+    let provider = target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap();
+    assert_eq!(provider.check(Requirements::rotation(&overlapping())).await.unwrap(), []);
+    let fault = connect(&examined).check(Requirements::rotation(&overlapping())).await.unwrap_err();
+    assert!(fault.message.contains("client_certificate"), "{fault}");
+}
+
+#[tokio::test]
+async fn every_password_in_use_stays_until_the_overlap_ends() {
+    let server = start().await;
+    server.run("ACL SETUSER app on >the_password_in_use >another_password").await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let [used, other, new] = ["the_password_in_use", "another_password", "the_new_password"].map(login);
+    provider.install(&InstallRequest { current: Some(&used), ..InstallRequest::first(&new) }).await.unwrap();
+    for login in [&used, &other, &new] {
+        assert_eq!(provider.probe(login).await, Probe::Live);
+    }
+    provider.retire(&RetireRequest { login: &used, survivor: Some(&new) }).await.unwrap();
+    for login in [&used, &other] {
+        assert!(matches!(provider.probe(login).await, Probe::Refused(_)));
+    }
+    assert_eq!(provider.probe(&new).await, Probe::Live);
+}
+
+#[tokio::test]
+async fn who_uses_a_login_of_redis_is_told() {
+    let server = start().await;
+    server.run("ACL SETUSER app on >the_old_password +client|setname").await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let a_minute_ago = Time(u64::try_from(harness::certificates::now().as_millis()).unwrap() - 60_000);
+    let old = login("the_old_password");
+    assert_eq!(provider.usage(&old, a_minute_ago).await.unwrap(), Use::Unseen);
+    let mut open = server.open("app", old.password()).await.unwrap();
+    open.ask("CLIENT SETNAME billing").await.unwrap();
+    let seen = provider.usage(&old, a_minute_ago).await.unwrap();
+    assert_eq!(seen, Use::Seen("127.0.0.1 (`billing`): 1 connection".into()));
+    server.run("ACL SETUSER revolve -client|list").await;
+    assert_eq!(
+        provider.sessions().await.unwrap_err().class,
+        model::process::attempt::FailureClass::RejectedByTarget
+    );
+    assert_eq!(provider.usage(&old, a_minute_ago).await.unwrap(), Use::Untold);
+}
+
+#[tokio::test]
+async fn redis_without_its_command_for_settings_is_rotated() {
+    let server = Redis::start_with("superuser", |_| "rename-command CONFIG \"\"\n".to_owned()).await;
+    server.run("ACL SETUSER app off ~app:* -@all +@read +@write").await;
+    server.run("ACL SETUSER revolve on >administrator +acl +client +info").await;
+    let application = App(&server);
+    let provider = connect(&examined(&server, overlapping(), &application));
+    let found = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
+    assert_eq!(found.iter().map(|one| one.weight).collect::<Vec<_>>(), [Weight::Notice], "{found:?}");
+    assert!(found[0].what.contains("after a restart"), "{found:?}");
+    let new = login("the_new_password");
+    provider.install(&InstallRequest::first(&new)).await.unwrap();
+    provider.verify(&new).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_role_with_every_key_of_redis_is_recognised() {
+    let server = Redis::start("superuser").await;
+    prepare(&server).await;
+    let provider = connect(&examined(&server, overlapping(), &App(&server)));
+    for (rules, is_wide) in [("~app:*", false), ("allkeys", true), ("%R~*", true), ("~a (~* +get)", true)] {
+        server.run(&format!("ACL SETUSER operators resetkeys clearselectors {rules}")).await;
+        assert_eq!(provider.right_to_all_data("operators").await.unwrap().is_some(), is_wide, "{rules}");
+    }
+}

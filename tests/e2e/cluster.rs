@@ -1,0 +1,13 @@
+//! Clusters and agents as processes: membership, restarts, TLS, backup and restore.
+
+mod agent;
+mod diagnose;
+mod external_secrets;
+mod issued_values;
+mod members;
+mod mixed_versions;
+mod operate;
+mod restore;
+mod rolling_restart;
+mod service;
+mod tls;

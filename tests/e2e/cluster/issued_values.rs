@@ -1,0 +1,89 @@
+//! A system that issues its values itself, reached by programs: whoever dies in between, there is one value for each version that
+//! lives.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
+
+use client::v1;
+use harness::{Cluster, eventually};
+
+use harness::stage::{WITHIN, identity, no_overlap, schedule, told};
+
+const PROGRAMS: [(&str, &str); 4] = [
+    ("list", include_str!("../../programs/list")),
+    ("issue", include_str!("../../programs/issue")),
+    ("probe", include_str!("../../programs/probe")),
+    ("retire", include_str!("../../programs/retire")),
+];
+
+#[tokio::test]
+async fn a_node_may_die_with_a_value_that_the_target_has_just_issued() {
+    let folder = tempfile::tempdir().unwrap();
+    let orders = folder.path().join("die-at");
+    let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), orders.display().to_string())];
+    let mut cluster = Cluster::start_with(harness::Setup { environment, ..Default::default() }).await;
+    let programs = cluster.folder().join("programs/keys-of-it");
+    install(&programs);
+    let client = cluster.admin();
+    client.apply(v1::ApplyRequest { resources: declared(), ..Default::default() }).await.unwrap();
+
+    for (version, point) in [(1, "install.issued"), (2, "install.before"), (3, "install.after")] {
+        let draft = orders.with_extension("draft");
+        fs::write(&draft, point).unwrap();
+        fs::rename(&draft, &orders).unwrap();
+        let request = v1::TriggerScheduleRequest { name: "erp".into() };
+        let id = client.trigger_schedule(request).await.unwrap().rotation;
+        let dead = eventually(format!("a node to die at {point}"), WITHIN, async || {
+            let ended = cluster.reap();
+            if ended.is_empty() { None } else { Some(ended) }
+        })
+        .await;
+        dead.into_iter().for_each(|node| cluster.start_node(node));
+        eventually(format!("{id} to settle after a death at {point}"), WITHIN, async || {
+            let request = v1::GetRotationRequest { id: id.clone() };
+            let rotation = client.get_rotation(request).await.map_err(|error| format!("{error:?}"))?.rotation;
+            let rotation = rotation.ok_or("no rotation")?;
+            if rotation.stage == "settled" { Ok(()) } else { Err(told(&rotation)) }
+        })
+        .await;
+
+        let secret = client.get_secret(v1::GetSecretRequest { credential: "erp".into() }).await.unwrap();
+        assert_eq!((secret.version, secret.password.as_str()), (version, ""), "{point}");
+        assert_eq!(secret.secrets["id"], secret.username, "{point}");
+        let keys: Vec<_> =
+            fs::read_dir(programs.join("keys")).unwrap().map(|key| key.unwrap().path()).collect();
+        assert_eq!(keys, [programs.join("keys").join(&secret.username)], "{point}: nothing is left over");
+        let kept = fs::read_to_string(&keys[0]).unwrap();
+        assert_eq!(kept.trim_end(), secret.secrets["secret"], "{point}");
+    }
+}
+
+fn install(programs: &Path) {
+    fs::create_dir_all(programs.join("keys")).unwrap();
+    for folder in [programs.parent().unwrap(), programs] {
+        fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    for (verb, script) in PROGRAMS {
+        fs::write(programs.join(verb), script).unwrap();
+        fs::set_permissions(programs.join(verb), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+}
+
+fn declared() -> Vec<v1::Resource> {
+    let params = [("programs", "keys-of-it"), ("value", "issued"), ("overlap", "many")];
+    let target = v1::Target {
+        name: "erp".into(),
+        provider: "exec".into(),
+        params: params.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        ..v1::Target::default()
+    };
+    let credential = v1::Credential {
+        name: "erp".into(),
+        identity: identity().name,
+        target: "erp".into(),
+        strategy: "overlapping".into(),
+        usernames: vec!["erp".into()],
+        ..v1::Credential::default()
+    };
+    let schedule = v1::Schedule { name: "erp".into(), credential: "erp".into(), ..schedule(no_overlap()) };
+    vec![identity().into(), target.into(), credential.into(), schedule.into()]
+}

@@ -1,0 +1,308 @@
+//! `curl` through a gate to an HTTP service whose key it never sees.
+
+mod curl;
+mod upstream;
+
+use std::{collections::BTreeSet, fs, path::Path};
+
+use client::v1;
+use harness::{cluster::revolve, eventually, tls_front::TlsFront};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use serde_json::{Value, json};
+
+use self::{curl::Curl, upstream::Upstream};
+use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, Scene, WITHIN};
+use harness::{
+    dev::Dev,
+    stage::{AUDIENCE, Issuer, LOOPBACK, SUBJECT},
+};
+
+const FIXED_KEY: &str = "
+listeners:
+  - name: orders
+    listen: 127.0.0.1:0
+    credential: orders-db
+    password: {username: legacy, file: old.password}
+    http:
+      upstream: http://127.0.0.1:PORT
+      headers: {Authorization: 'Basic {{basic}}'}
+      callers: {passwordHeader: X-Api-Key}
+";
+
+const AGENTS: &str = "
+listeners:
+  - name: reports
+    listen: 127.0.0.1:0
+    lease: pg-main/readonly
+    limits: {bytes: 2KiB, requestsPerMinute: 10}
+    http:
+      upstream: http://127.0.0.1:PLAIN
+      headers: {Authorization: 'Basic {{basic}}'}
+      callers: {oauth: {resource: 'https://reports.example/api', issuers: ['ISSUER']}}
+  - name: private
+    listen: 127.0.0.1:0
+    credential: orders-db
+    identities: [orders-service]
+    tls: {cert: 'OWN', key: 'OWN', clientCertificates: true}
+    http: {upstream: 'https://localhost:SECURE', cacert: 'AUTHORITY', headers: {Authorization: 'Basic {{basic}}'}}
+";
+
+/// Rotations wait for the gate.
+const REQUIRED: &str = "
+apiVersion: revolve/v1
+kind: Consumer
+metadata: {name: gate-1}
+spec: {owner: team-platform, gate: true, required: true, subscription: {all: true}}
+";
+
+const NO_ADMIN: &str = r#"@remedy("ask the shop's team")
+    forbid (principal, action == Action::"request", resource) when { context.path like "/admin*" };"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fixed_key_works_through_rotations_and_nothing_gets_round_the_gate() {
+    let scene = Scene::start().await;
+    scene.apply(REQUIRED);
+    scene.policy("no-admin", NO_ADMIN);
+    let upstream = Upstream::start(scene.postgres.port()).await;
+    let mut gate = scene.gate(&FIXED_KEY.replace("PORT", &upstream.port.to_string())).await;
+    let nobody = Curl::new(format!("http://{}", gate.address("orders")));
+    let app = nobody.header(&format!("X-Api-Key: {OLD_PASSWORD}"));
+
+    let refused = nobody.with(&["-u", "legacy:wrong"]).refused("/orders", 401, "password").await;
+    assert!(refused.head.contains("www-authenticate: basic"), "{refused:?}");
+    assert!(upstream.seen().is_empty());
+    nobody.with(&["--anyauth", "-u", &format!("legacy:{OLD_PASSWORD}")]).call("/orders").await;
+    nobody.with(&["--oauth2-bearer", OLD_PASSWORD]).ok("/orders?card=4111-1111").await;
+    assert_eq!(upstream.seen().len(), 2);
+
+    calls_go_on_through_rotations(&scene, &upstream, &app).await;
+    a_request_that_meets_a_rotation_is_repeated(&scene, &upstream, &app).await;
+    the_upstream_gets_what_was_judged(&upstream, &app).await;
+    bodies_pass_and_the_secret_does_not(&upstream, &app, gate.folder()).await;
+
+    assert!(gate.stop().await.success());
+    let calls = scene.run(&format!("task calls orders --records {} -o json", gate.state().display()));
+    assert!(calls.contains("GET /admin/users") && calls.contains("no-admin"), "{calls}");
+    let written = calls + &gate.log();
+    assert!(!written.contains("4111-1111") && !written.contains(OLD_PASSWORD), "{written}");
+    assert!(upstream.seen().iter().all(|seen| !written.contains(&seen.password)));
+}
+
+async fn calls_go_on_through_rotations(scene: &Scene, upstream: &Upstream, app: &Curl) {
+    let calling = async {
+        loop {
+            app.ok("/orders").await;
+        }
+    };
+    let rotating = async {
+        for _ in 0..2 {
+            scene.rotate().await;
+            app.ok("/orders").await;
+        }
+    };
+    tokio::select! { () = calling => {}, () = rotating => {} }
+    let passwords: BTreeSet<_> = upstream.seen().into_iter().map(|seen| seen.password).collect();
+    assert_eq!(passwords.len(), 3);
+}
+
+async fn a_request_that_meets_a_rotation_is_repeated(scene: &Scene, upstream: &Upstream, app: &Curl) {
+    let asked = || upstream.seen().into_iter().filter(|seen| seen.line == "POST /stale").collect::<Vec<_>>();
+    let rotating = async {
+        eventually("the request to arrive", WITHIN, async || !asked().is_empty()).await;
+        let rotation = scene.trigger(CREDENTIAL).await;
+        eventually("the gate to use the new login", WITHIN, async || {
+            app.ok("/orders").await;
+            upstream.last().password != asked()[0].password
+        })
+        .await;
+        upstream.release();
+        scene.reached(&rotation, "settled").await;
+    };
+    let posting = app.with(&["-d", "item=tea"]);
+    tokio::join!(posting.ok("/stale"), rotating);
+    let [first, second] = &asked()[..] else { panic!("{:?}", asked()) };
+    assert!(first.password != second.password && second.body == b"item=tea", "{second:?}");
+}
+
+async fn the_upstream_gets_what_was_judged(upstream: &Upstream, app: &Curl) {
+    let before = upstream.seen().len();
+    for path in ["/admin/users", "//admin", "/orders/../admin", "/orders/%2e%2E/%61dmin"] {
+        let refused = app.refused(path, 403, "no-admin").await;
+        assert!(refused.body.contains("ask the shop's team"), "{refused:?}");
+    }
+    for path in ["/orders/..%2fadmin", "/orders/..;/admin", "/%2561dmin"] {
+        app.refused(path, 400, "the path").await;
+    }
+    app.header("X-HTTP-Method-Override: DELETE").refused("/orders", 400, "second method").await;
+    app.with(&["-X", "TRACE"]).refused("/orders", 400, "TRACE").await;
+    app.with(&["--request-target", "http://localhost/orders"]).refused("/", 400, "proxy").await;
+    app.header("Host: rebound.example").refused("/orders", 403, "callers.hosts").await;
+    app.header("Origin: https://page.example").refused("/orders", 403, "callers.origins").await;
+    let large = app.header(&format!("X-Large: {}", "x".repeat(66_000))).call("/orders").await;
+    assert!(matches!(large.status, 0 | 431), "{large:?}");
+    assert_eq!(upstream.seen().len(), before);
+
+    let headers =
+        ["X-Original-URL: /admin", "Cookie: a=b", "Revolve-Task: t", "Range: bytes=0-3", "X-Kept: 1"];
+    let careless = headers.iter().fold(app.with(&["--http2", "--compressed"]), |curl, it| curl.header(it));
+    careless.ok("/a/../orders//%37?next=/a/../b").await;
+    let seen = upstream.last();
+    assert_eq!(seen.line, "GET /orders/7?next=/a/../b");
+    let names: Vec<_> = seen.headers.keys().collect();
+    assert_eq!(names, ["accept", "accept-encoding", "authorization", "host", "user-agent", "x-kept"]);
+    assert_eq!(seen.headers["accept-encoding"], "identity");
+    assert_eq!(seen.headers["host"], format!("127.0.0.1:{}", upstream.port));
+}
+
+async fn bodies_pass_and_the_secret_does_not(upstream: &Upstream, app: &Curl, folder: &Path) {
+    let (file, bytes) = (folder.join("upload"), (0..=250).cycle().take(2 << 20).collect::<Vec<u8>>());
+    fs::write(&file, &bytes).unwrap();
+    for framing in ["X-Kept: 1", "Transfer-Encoding: chunked"] {
+        app.header(framing).with(&["--data-binary", &format!("@{}", file.display())]).ok("/upload").await;
+        assert!(upstream.last().body == bytes, "{framing}");
+    }
+    let head = app.with(&["--head"]).call("/large").await;
+    assert!(head.is_whole && head.head.contains("content-length: 5000"), "{head:?}");
+
+    let echo = app.call("/echo").await;
+    let stars = "*".repeat(upstream.last().password.len());
+    assert!(echo.is_whole && echo.body.starts_with(&format!("<{stars}> *")), "{echo:?}");
+    assert_eq!(echo.body.replace(['*', '='], ""), "<> ");
+    assert!(echo.head.contains("x-echo: ****") && !echo.head.contains("cookie"), "{echo:?}");
+    app.refused("/zipped", 502, "compressed").await;
+
+    let moved = app.call("/moved").await;
+    assert!(moved.status == 302 && moved.head.contains("location: /orders?a=1"), "{moved:?}");
+    assert_eq!(upstream.last().line, "GET /moved");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_with_its_own_proof_is_let_in_judged_limited_and_cut() {
+    let (issuer, mut tls) = (Issuer::start().await, TlsFront::default());
+    let scene =
+        Scene::start_with(harness::Setup { configuration: LOOPBACK.into(), ..Default::default() }).await;
+    let (root, certificate) = workload_certificate("spiffe://shop/orders");
+    let by_token = json!({"issuer": issuer.name(), "audience": AUDIENCE, "claims": {"sub": SUBJECT}});
+    let by_certificate = json!({"certificate": "spiffe://shop/orders", "authorities": root});
+    scene.apply(&format!(
+        "{}---\n{}",
+        identity(AGENT, &by_token),
+        identity("orders-service", &by_certificate)
+    ));
+    scene.policy("no-admin", NO_ADMIN);
+    let upstream = Upstream::start(scene.postgres.port()).await;
+    let (authority, own) =
+        (tls.ca_file().display().to_string(), tls.certificate_file().display().to_string());
+    let yaml = AGENTS
+        .replace("PLAIN", &upstream.port.to_string())
+        .replace("SECURE", &tls.port(upstream.port).await.to_string())
+        .replace("ISSUER", &issuer.name())
+        .replace("'AUTHORITY'", &format!("'{authority}'"))
+        .replace("'OWN'", &format!("'{own}'"));
+    let gate = scene.gate(&yaml).await;
+
+    let nobody = Curl::new(format!("http://{}", gate.address("reports")));
+    a_stranger_is_told_how_to_sign_in(&nobody, &issuer).await;
+    let agent = nobody.with(&["--oauth2-bearer", &issuer.token(&[])]);
+    let task = |name: &str| agent.header(&format!("Revolve-Task: {name}"));
+    let reading = task("reading");
+    assert_eq!(reading.ok("/orders").await, reading.ok("/orders").await);
+    let leases = scene.client.list_leases(v1::ListLeasesRequest::default()).await.unwrap().leases;
+    assert_eq!(leases.iter().map(|lease| lease.task.as_str()).collect::<Vec<_>>(), ["reading"]);
+    reading.refused("/admin", 403, "no-admin").await;
+    reading.refused("/large", 429, "bytes").await;
+    let part = task("streaming").call("/endless").await;
+    assert!(!part.is_whole && part.body.len() <= 2048, "{part:?}");
+    reading.until("/orders", 429).await;
+    assert!(reading.refused("/orders", 429, "minute").await.head.contains("retry-after: "));
+
+    gate.write("client.pem", &certificate);
+    let private = Curl::new(format!("https://{}", gate.address("private"))).with(&["--cacert", &authority]);
+    private.refused("/orders", 401, "no proof").await;
+    let service = private.with(&["--cert", &gate.folder().join("client.pem").display().to_string()]);
+    assert!(service.ok("/orders").await.starts_with("hello app_"));
+
+    let watching = task("watching");
+    let (prices, mut orders) =
+        (watching.stream("/events/prices").await, watching.stream("/events/orders").await);
+    scene.policy("no-prices", &NO_ADMIN.replace("/admin*", "/events/prices"));
+    prices.cut().await;
+    upstream.streams_closed(1).await;
+    assert!(orders.is_open());
+    scene.run(&format!("identity lock {AGENT} --reason misused --yes"));
+    orders.cut().await;
+    upstream.streams_closed(2).await;
+    watching.refused("/orders", 403, "identity unlock").await;
+}
+
+async fn a_stranger_is_told_how_to_sign_in(nobody: &Curl, issuer: &Issuer) {
+    let path = "/.well-known/oauth-protected-resource/api";
+    let refused = nobody.refused("/orders", 401, "Bearer").await;
+    assert!(
+        refused.head.contains(&format!("resource_metadata=\"https://reports.example{path}\"")),
+        "{refused:?}"
+    );
+    let metadata: Value =
+        serde_json::from_str(&nobody.header("Host: reports.example").ok(path).await).unwrap();
+    assert_eq!(metadata["resource"], "https://reports.example/api");
+    assert_eq!(metadata["authorization_servers"], json!([issuer.name()]));
+    let for_another = nobody.with(&["--oauth2-bearer", &issuer.token(&[("aud", json!("another"))])]);
+    assert!(for_another.refused("/orders", 401, "").await.head.contains("error=\"invalid_token\""));
+}
+
+/// An authority, and a certificate of it with its key.
+fn workload_certificate(id: &str) -> (String, String) {
+    let mut root = CertificateParams::default();
+    root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    root.distinguished_name.push(DnType::CommonName, "workloads");
+    let root = CertifiedIssuer::self_signed(root, KeyPair::generate().unwrap()).unwrap();
+    let (mut own, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    own.subject_alt_names = vec![SanType::URI(id.try_into().unwrap())];
+    (root.pem(), own.signed_by(&key, &root).unwrap().pem() + &key.serialize_pem())
+}
+
+fn identity(name: &str, authentication: &Value) -> String {
+    format!(
+        "apiVersion: revolve/v1\nkind: Identity\nmetadata: {{name: {name}}}\nspec: {{owner: team, purpose: calls, \
+         workload: {name}, environment: test, reviewBy: 2099-01-01, authentication: {authentication}}}\n"
+    )
+}
+
+#[tokio::test]
+async fn the_commands_that_dev_prints_for_its_gate_do_what_they_say() {
+    let data = tempfile::tempdir().unwrap();
+    let data = data.path().join("dev").display().to_string();
+    let dev = Dev::start(&["--gate", "--data", &data]).await;
+    eventually("the gate's commands", WITHIN, async || dev.output().contains("task calls")).await;
+    let output = dev.output();
+    let printed = |words: &str| output.lines().find(|line| line.contains(words)).unwrap().trim();
+    let run = |line: &str| {
+        let mut words = line.split(' ');
+        let mut command = match words.next() {
+            Some("curl") => std::process::Command::new("curl"),
+            _ => revolve([]),
+        };
+        command.args(words).env("no_proxy", "*");
+        command.envs(["REVOLVE_ADDR", "REVOLVE_TOKEN_FILE"].map(|name| (name, dev.variable(name))));
+        let output = command.output().unwrap();
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
+    };
+
+    let (_, before) = run(printed("curl"));
+    assert!(before.starts_with("logged in as app with ********"), "{before}");
+    eventually("a rotation", WITHIN, async || run(printed("schedule trigger")).0).await;
+    let (_, after) = run(printed("curl"));
+    assert!(after.starts_with("logged in as app") && after != before, "{after}");
+    let (_, refusal) = run(printed("DELETE"));
+    assert!(refusal.contains("demo-keep-orders") && refusal.contains("cancel the order"), "{refusal}");
+    eventually("the calls to be on record", WITHIN, async || {
+        let (_, calls) = run(printed("task calls"));
+        if calls.contains("GET /orders") && calls.contains("DELETE /orders") { Ok(()) } else { Err(calls) }
+    })
+    .await;
+
+    // After `kill -9`, a run without a gate does not wait for the last one.
+    drop(dev);
+    let dev = Dev::start(&["--data", &data]).await;
+    assert!(dev.output().contains("every required consumer has moved"), "{}", dev.output());
+}

@@ -1,0 +1,19 @@
+//! The end-to-end tests of the named suites, with real processes and real servers.
+//!
+//! A test belongs to the suite that its top-level module is named after, unless it is in a nested module `suite_NAME`.
+//! `cargo xtask test --list` describes the suites.
+#![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
+
+mod aws;
+mod cluster;
+mod dashboard;
+mod faults;
+mod gate;
+mod http_api;
+mod integrations;
+mod operations;
+mod own_logins;
+mod postgres;
+mod redis;
+mod sdk;
+mod test_tools;

@@ -1,0 +1,21 @@
+//! Rotations, revocations, grants and leases at a real PostgreSQL server.
+
+mod break_glass;
+mod crash;
+mod declared_tasks;
+mod drain;
+mod feed_protocols;
+mod jobs;
+mod leases;
+mod least_privilege;
+mod legacy_keys;
+mod lost_reply;
+mod provider;
+mod quickstart;
+mod reach;
+mod revocation;
+mod split;
+mod target_down;
+mod task_receipts;
+mod templates;
+mod windows;

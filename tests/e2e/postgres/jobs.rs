@@ -1,0 +1,177 @@
+//! A job keeps its PostgreSQL login through a rotation. One that is killed holds nothing, and a revocation waits for none.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Output};
+
+use client::v1;
+use harness::{Child, cluster::revolve, eventually, http};
+use secrecy::ExposeSecret as _;
+use serde_json::json;
+use tempfile::TempDir;
+
+use harness::stage::{
+    CREDENTIAL, Setup, Stage, WITHIN, alive, alternating_users, no_overlap, schedule, told,
+};
+
+const CONSUMER: &str = "batch";
+const HOUR_MS: u64 = 3_600_000;
+/// Logs in, works until it is told to finish, and logs in again. It does not outlive `revolve exec`.
+const IMPORT: &str = r#"
+log_in() {
+    PGPASSWORD=$ORDERS_DB_PASSWORD psql -XAtw -h "$ORDERS_DB_HOST" -p "$ORDERS_DB_PORT" -U "$ORDERS_DB_USERNAME" \
+        -d postgres -c 'SELECT current_user'
+}
+log_in
+until [ -e finish ]; do kill -0 $PPID; sleep 0.1; done
+rm finish
+log_in
+exit 7
+"#;
+
+#[tokio::test]
+async fn a_job_keeps_its_login_until_it_ends_dies_or_is_revoked() {
+    let story = Story::start().await;
+    a_job_outlives_the_wait_and_the_overlap(&story).await;
+    a_killed_job_is_noticed_and_holds_nothing(&story).await;
+    a_revocation_waits_for_no_job(&story).await;
+}
+
+async fn a_job_outlives_the_wait_and_the_overlap(story: &Story) {
+    let stage = &story.stage;
+    let old = stage.secret().await;
+    let session = old.session(&stage.postgres).await;
+    let mut job = story.exec("import", "1m").await;
+    let id = stage.trigger().await;
+    let waiting = stage.rotation(&id).await;
+    assert_eq!((waiting.stage.as_str(), waiting.to_version), ("prepare", 0), "{}", told(&waiting));
+    let shown = text(&stage.cluster.cli(["rotation", "get", &id]));
+    assert!(shown.contains("waitingForJobs") && shown.contains("name: import."), "{shown}");
+
+    story.job(&["start", "export"]);
+    story.set_job_wait(1).await;
+    let drain = stage.reached(&id, "drain").await;
+    assert_eq!(drain.waiting_for_jobs.len(), 2, "{}", told(&drain));
+    story.job(&["renew", "export"]);
+    let listed = text(&stage.cluster.cli(["job", "list"]));
+    assert_eq!(listed.matches(&id).count(), 2, "{listed}");
+    story.job(&["end", "export"]);
+    let waited = stage.cluster.cli(["rotation", "get", &id, "--wait", "--timeout", "1ms"]);
+    assert_eq!(waited.status.code(), Some(124));
+    assert!(text(&waited).contains("drain, waiting for job import."), "{}", text(&waited));
+    let new = stage.secret().await;
+    assert!(new != old && new.works(&stage.postgres).await && alive(&session).await);
+
+    fs::write(story.folder.path().join("finish"), "").unwrap();
+    assert_eq!(job.wait(WITHIN).await.code(), Some(7), "{}", job.tail());
+    assert_eq!(job.stdout(), format!("{0}\n{0}\n", old.username), "one start, and two logins");
+    stage.settled(&id).await;
+    assert!(!old.works(&stage.postgres).await && !alive(&session).await);
+    assert_eq!(story.findings().await, [""; 0]);
+}
+
+async fn a_killed_job_is_noticed_and_holds_nothing(story: &Story) {
+    let stage = &story.stage;
+    story.set_job_wait(HOUR_MS).await;
+    let old = stage.secret().await;
+    let mut job = story.exec("doomed", "4s").await;
+    let id = stage.trigger().await;
+    stage
+        .seen(&id, "a heartbeat", |rotation| {
+            rotation.waiting_for_jobs.iter().any(|job| job.expires_ms > job.started_ms + job.ttl_ms)
+        })
+        .await;
+    job.kill();
+    stage.settled(&id).await;
+    assert!(!old.works(&stage.postgres).await);
+    let findings = story.findings().await;
+    assert!(matches!(&findings[..], [only] if only.contains("job `doomed.")), "{findings:?}");
+}
+
+async fn a_revocation_waits_for_no_job(story: &Story) {
+    let stage = &story.stage;
+    let old = stage.secret().await;
+    let token = fs::read_to_string(&story.token).unwrap();
+    let post = async |path, body| http::ask(&stage.cluster, 1, path, &token, Some(&body)).await.unwrap();
+    let (status, started) = post("/v1/jobs", json!({ "name": "report", "credential": CREDENTIAL })).await;
+    assert_eq!((status, &started["version"]), (200, &json!(old.version)), "{started}");
+    let mut job = story.exec("revoked", "6s").await;
+    let id = stage.trigger().await;
+
+    let why = ["--reason-code", "key-compromise", "--reason", "it has leaked", "--yes"];
+    let revoked =
+        stage.cluster.cli(["revocation", "create", "credential", CREDENTIAL].into_iter().chain(why));
+    assert!(revoked.status.success(), "{}", text(&revoked));
+    stage.settled(&id).await;
+    assert!(!old.works(&stage.postgres).await && stage.secret().await.works(&stage.postgres).await);
+    assert_eq!(job.wait(WITHIN).await.code(), Some(5), "{}", job.tail());
+    assert!(job.stderr().contains("the program was stopped"), "{}", job.tail());
+    let (_, refused) = post("/v1/jobs/report/renew", json!({ "credential": CREDENTIAL })).await;
+    assert_eq!(refused["code"], "no_secret");
+    let (status, answer) = post("/v1/jobs/report/end", json!({ "credential": CREDENTIAL })).await;
+    assert!((200..300).contains(&status), "{answer}");
+    let (_, left) = http::ask(&stage.cluster, 1, "/v1/jobs", &token, None).await.unwrap();
+    assert_eq!(left["items"], json!([]));
+}
+
+struct Story {
+    stage: Stage,
+    folder: TempDir,
+    /// The file with the consumer's token.
+    token: PathBuf,
+}
+
+impl Story {
+    async fn start() -> Self {
+        let setup = Setup { cluster: harness::Setup { nodes: 1, ..Default::default() }, ..Setup::default() };
+        let stage = Stage::start(setup, &alternating_users(), no_overlap()).await;
+        let subscription = v1::Subscription { credentials: vec![CREDENTIAL.into()], ..Default::default() };
+        let consumer = v1::Consumer {
+            name: CONSUMER.into(),
+            owner: "team-batch".into(),
+            subscription: Some(subscription),
+            ..Default::default()
+        };
+        stage.apply(vec![consumer.into()]).await;
+        let folder = tempfile::tempdir().unwrap();
+        let token = folder.path().join("batch.token");
+        fs::write(&token, stage.cluster.consumer_token(CONSUMER).await.expose_secret()).unwrap();
+        fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
+        Self { stage, folder, token }
+    }
+
+    async fn set_job_wait(&self, job_wait_ms: u64) {
+        self.stage.apply(vec![schedule(v1::RotationPolicy { job_wait_ms, ..no_overlap() }).into()]).await;
+    }
+
+    /// Returns when the program has logged in.
+    async fn exec(&self, name: &str, ttl: &str) -> Child {
+        let mut command = revolve(["exec", "--job", name, "--ttl", ttl, "--credential", CREDENTIAL]);
+        command.args(["--", "sh", "-ec", IMPORT]).current_dir(self.folder.path());
+        command.env("REVOLVE_ADDR", format!("http://{}", self.stage.cluster.client_address(1)));
+        command.env("REVOLVE_TOKEN_FILE", &self.token).env("XDG_CONFIG_HOME", self.folder.path());
+        let mut child = Child::spawn(name, self.folder.path(), command);
+        eventually("the job to log in", WITHIN, async || {
+            assert_eq!(child.ended(), None, "{}", child.tail());
+            !child.stdout().is_empty()
+        })
+        .await;
+        child
+    }
+
+    fn job(&self, words: &[&str]) {
+        let words = [&["job"], words, &["--credential", CREDENTIAL]].concat();
+        let output = self.stage.cluster.cli_as(&self.token, words);
+        assert!(output.status.success(), "{}", text(&output));
+    }
+
+    /// The texts of `job-expired`.
+    async fn findings(&self) -> Vec<String> {
+        let request = || v1::ListFindingsRequest { kind: "job-expired".into() };
+        let found =
+            self.stage.asked("findings", async || self.stage.client.list_findings(request()).await).await;
+        found.findings.into_iter().map(|finding| finding.text).collect()
+    }
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
+}

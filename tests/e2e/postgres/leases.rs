@@ -1,0 +1,170 @@
+//! A machine has a login for one task: by a token that it has anyway, and no longer than the task.
+
+use std::time::{Duration, Instant};
+
+use api::v1;
+use client::v1 as released;
+use harness::{eventually, http::ask, surroundings};
+use jsonwebtoken::get_current_timestamp;
+use serde_json::{Value, json};
+use workers::http::Http;
+
+use harness::stage::{
+    AUDIENCE, GROUP, Issuer, LOOPBACK, Login, ROLES, ROTATOR_PASSWORD, SUBJECT, Setup, Stage, TARGET, WITHIN,
+    alive,
+};
+
+const IDENTITY: &str = "nightly-report";
+/// After the end of its task, a login has to be refused within this time.
+const DEAD_WITHIN: Duration = Duration::from_secs(10);
+
+/// A stage on which the workload may read as members of [`GROUP`] do.
+async fn stage(issuer: &Issuer) -> Stage {
+    let cluster = harness::Setup { configuration: LOOPBACK.to_owned(), ..harness::Setup::default() };
+    let stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
+    let authentication = v1::Authentication {
+        issuer: issuer.name(),
+        audience: AUDIENCE.into(),
+        claims: [("sub".to_owned(), SUBJECT.to_owned())].into(),
+        keys: String::new(),
+        ..Default::default()
+    };
+    let identity = v1::Identity {
+        name: IDENTITY.into(),
+        authentication: Some(authentication),
+        ..harness::stage::identity()
+    };
+    let other = v1::Identity { name: "other".into(), ..harness::stage::identity() };
+    let template = v1::LeaseTemplate {
+        name: "read-orders".into(),
+        target: TARGET.into(),
+        role: GROUP.into(),
+        max_ttl_ms: 3_600_000,
+        identities: vec![IDENTITY.into()],
+        ..Default::default()
+    };
+    let target = stage.target(ROTATOR_PASSWORD);
+    let resources = vec![identity.into(), other.into(), target.into(), template.into()];
+    stage
+        .asked("the declarations", async || {
+            let request = v1::ApplyRequest { resources: resources.clone(), ..Default::default() };
+            stage.client.apply_resources(request).await
+        })
+        .await;
+    stage
+}
+
+/// Asks a node for a token of the cluster (RFC 8693).
+async fn exchange(stage: &Stage, node: u64, proof: &str) -> (u16, Value) {
+    let http = Http::new(None, WITHIN).unwrap();
+    let url = format!("http://{}/oauth/token", stage.cluster.client_address(node));
+    let form = format!(
+        "grant_type=urn:ietf:params:oauth:grant-type:token-exchange&subject_token={proof}\
+         &subject_token_type=urn:ietf:params:oauth:token-type:jwt"
+    );
+    let request = http.request("POST".parse().unwrap(), &url);
+    let request = request.header("content-type", "application/x-www-form-urlencoded").body(form);
+    let reply = http.send(request).await.unwrap();
+    (reply.status.as_u16(), reply.json().unwrap())
+}
+
+#[tokio::test]
+async fn the_token_of_a_pipeline_opens_a_login_that_dies_with_its_task_while_the_leader_is_killed() {
+    let issuer = Issuer::start().await;
+    let mut stage = stage(&issuer).await;
+    let node = stage.cluster.leader().await;
+
+    let stranger = Issuer::start().await;
+    for (why, proof) in [
+        ("another branch", issuer.token(&[("sub", "repo:shop/reports:ref:refs/heads/mine".into())])),
+        ("another audience", issuer.token(&[("aud", "sts.example".into())])),
+        ("it has ended", issuer.token(&[("exp", (get_current_timestamp() - 600).into())])),
+        ("another's key", stranger.token(&[("iss", issuer.name().into())])),
+        ("an unknown issuer", stranger.token(&[])),
+    ] {
+        let (status, refused) = exchange(&stage, node, &proof).await;
+        assert_eq!((status, refused["error"].as_str()), (400, Some("invalid_request")), "{why}: {refused}");
+    }
+    let (status, exchanged) = exchange(&stage, node, &issuer.token(&[])).await;
+    assert_eq!((status, &exchanged["expires_in"]), (200, &json!(600)), "{exchanged}");
+    let token = exchanged["access_token"].as_str().unwrap();
+
+    let wanted = json!({ "target": TARGET, "role": GROUP, "task": "nightly-2031", "ttl": "15m" });
+    let (status, issued) = ask(&stage.cluster, node, "/v1/leases", token, Some(&wanted)).await.unwrap();
+    assert_eq!(status, 200, "{issued}");
+    let text = |name: &str| issued[name].as_str().unwrap().to_owned();
+    let login = Login { version: 0, username: text("username"), password: text("password") };
+    let session = login.session(&stage.postgres).await;
+    let member = format!("SELECT pg_has_role(current_user, '{GROUP}', 'MEMBER')");
+    assert!(session.query_one(&member, &[]).await.unwrap().get::<_, bool>(0));
+
+    for (what, body) in [
+        ("another's", json!({ "target": TARGET, "role": GROUP, "task": "t", "identity": "other" })),
+        ("another role", json!({ "target": TARGET, "role": "postgres", "task": "t" })),
+    ] {
+        let (status, refused) = ask(&stage.cluster, node, "/v1/leases", token, Some(&body)).await.unwrap();
+        assert_eq!(status, 403, "{what}: {refused}");
+    }
+    let (status, _) = ask(&stage.cluster, node, "/v1/credentials", token, None).await.unwrap();
+    assert_eq!(status, 403, "it reads nothing");
+
+    stage.cluster.kill_node(node);
+    let left = stage.cluster.leader().await;
+    let over = Instant::now();
+    let done = json!({ "task": "nightly-2031", "reason": "the report is written" });
+    eventually("the end of the task to be taken", WITHIN, async || {
+        match ask(&stage.cluster, left, "/v1/leases/end", token, Some(&done)).await {
+            Ok((204, _)) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    eventually("the login to be refused", WITHIN, async || !login.works(&stage.postgres).await).await;
+    assert!(over.elapsed() < DEAD_WITHIN, "it took {:?}", over.elapsed());
+    eventually("its role to go", WITHIN, async || {
+        let roles = stage.postgres.roles().await;
+        if roles == ROLES { Ok(()) } else { Err(format!("{roles:?}")) }
+    })
+    .await;
+    assert!(!alive(&session).await, "its session was cut");
+
+    let issued: Vec<_> = stage.audit(&format!("identity/{IDENTITY}")).await;
+    let issued = issued.iter().filter(|record| record.action == "lease.issue" && record.refused.is_empty());
+    assert_eq!(issued.map(|record| record.actor.as_str()).collect::<Vec<_>>(), [IDENTITY]);
+    let ends = stage.events().await;
+    assert_eq!(ends.iter().map(released::Event::kind).collect::<Vec<_>>(), [released::EventKind::GrantEnded]);
+}
+
+#[tokio::test]
+async fn a_program_runs_with_a_login_of_its_own_for_the_proof_of_its_pipeline() {
+    let issuer = Issuer::start().await;
+    let stage = stage(&issuer).await;
+    let proof = stage.cluster.folder().join("pipeline.token");
+    std::fs::write(&proof, issuer.token(&[]) + "\n").unwrap();
+    let addresses: Vec<String> = stage
+        .cluster
+        .ids()
+        .into_iter()
+        .map(|id| format!("http://{}", stage.cluster.client_address(id)))
+        .collect();
+    let lease = format!("{TARGET}/{GROUP}");
+    let output = tokio::process::Command::new(surroundings::revolve_bin())
+        .args(["exec", "--lease", &lease, "--task", "nightly", "--env", "PGPASSWORD=password", "--proof"])
+        .arg(&proof)
+        .args(["--", "sh", "-c", "echo $LEASE_USERNAME $PGPASSWORD; exit 3"])
+        .env("REVOLVE_ADDR", addresses.join(","))
+        .env_remove("REVOLVE_TOKEN")
+        .output()
+        .await
+        .unwrap();
+    let said = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(3), "{said}{}", String::from_utf8_lossy(&output.stderr));
+    let (username, password) = said.trim().split_once(' ').unwrap();
+    let login = Login { version: 0, username: username.into(), password: password.into() };
+    eventually("the login to be refused", WITHIN, async || !login.works(&stage.postgres).await).await;
+    eventually("its role to go", WITHIN, async || {
+        let roles = stage.postgres.roles().await;
+        if roles == ROLES { Ok(()) } else { Err(format!("{roles:?}")) }
+    })
+    .await;
+}

@@ -1,0 +1,115 @@
+//! What logins did at a real server is shown beside what they may do, and gives a narrower template.
+
+use api::v1;
+use harness::{eventually, http::get};
+use secrecy::ExposeSecret as _;
+
+use harness::stage::{GROUP, Login, Setup, Stage, TARGET, WITHIN, identity, no_overlap, single_user};
+
+#[tokio::test]
+async fn a_role_is_narrowed_to_what_its_leases_have_used() {
+    let stage = stage().await;
+    let name = identity().name;
+    let suggest =
+        || stage.cluster.cli(["template", "suggest", "extract", "--min-tasks", "2", "--min-age", "0s"]);
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
+
+    assert_eq!(run(&stage, &["SELECT * FROM shop.orders"]).await, [true]);
+    measured(&stage, 1).await;
+    let early = suggest();
+    let said = text(early.stderr);
+    assert!(early.status.code() == Some(5) && said.contains("has 1 wholly measured tasks"), "{said}");
+    assert_eq!(run(&stage, &["SELECT * FROM shop.orders"]).await, [true]);
+    let reach = measured(&stage, 2).await;
+    let verdicts = |access: &v1::AccessUsage| -> Vec<String> {
+        access.rights.iter().map(|it| format!("{} {} {}", it.object, it.verdict, it.uses)).collect()
+    };
+    assert_eq!(verdicts(&reach[0]), ["shop.customers unused 0", "shop.orders used 2"], "{reach:?}");
+    assert_eq!(verdicts(&reach[1]), ["shop.customers used 1", "shop.orders unused 0"], "{reach:?}");
+
+    let screen = text(stage.cluster.cli(["identity", "reach", &name, "--window", "1h"]).stdout);
+    assert!(screen.contains("2 of 2 tasks wholly measured by pg_stat_statements"), "{screen}");
+    let token = stage.cluster.admin_token();
+    for (path, code, said) in [
+        (format!("/v1/identities/{name}/reach?window=1h"), 200, "unused"),
+        ("/v1/templates/extract/suggestion?minTasks=2&minAge=0s".to_owned(), 200, "read shop.customers"),
+        ("/v1/templates/extract/suggestion?minTasks=2".to_owned(), 409, "no_suggestion"),
+    ] {
+        let answer = get(&stage.cluster, 1, &path, Some(token.expose_secret())).await;
+        assert!(answer.0 == code && answer.1.contains(said), "{path}: {answer:?}");
+    }
+
+    let file = stage.cluster.folder().join("narrower.yaml");
+    std::fs::write(&file, suggest().stdout).unwrap();
+    let applied = stage.cluster.cli(["apply", "-f", file.to_str().unwrap()]);
+    assert!(applied.status.success(), "{}", text(applied.stderr));
+    assert_eq!(
+        run(&stage, &["SELECT * FROM shop.orders", "SELECT * FROM shop.customers"]).await,
+        [true, false]
+    );
+}
+
+/// A server that counts statements, a standing login that has read one table, and a template for a role with two.
+async fn stage() -> Stage {
+    let limits = vec![("watch_every_ms".to_owned(), 1_000)];
+    let cluster = harness::Setup { nodes: 1, limits, ..harness::Setup::default() };
+    let mut stage = Stage::bare(Setup { cluster, ..Setup::default() }).await;
+    let preload = "ALTER SYSTEM SET shared_preload_libraries = 'pg_stat_statements'";
+    stage.postgres.admin().await.batch_execute(preload).await.unwrap();
+    stage.postgres.stop().await;
+    stage.postgres.start_again().await;
+    let admin = stage.postgres.admin().await;
+    let tables = format!(
+        "CREATE EXTENSION pg_stat_statements; CREATE SCHEMA shop; \
+         CREATE TABLE shop.orders (id int); CREATE TABLE shop.customers (id int); \
+         GRANT USAGE ON SCHEMA shop TO {GROUP}, revolve WITH GRANT OPTION; \
+         GRANT SELECT ON ALL TABLES IN SCHEMA shop TO {GROUP}; \
+         GRANT SELECT ON ALL TABLES IN SCHEMA shop TO revolve WITH GRANT OPTION; \
+         SET ROLE app; SELECT * FROM shop.customers"
+    );
+    admin.batch_execute(&tables).await.unwrap();
+    stage.declare(&single_user(), no_overlap()).await;
+    let template = v1::LeaseTemplate {
+        name: "extract".into(),
+        target: TARGET.into(),
+        role: GROUP.into(),
+        max_ttl_ms: 600_000,
+        identities: vec![identity().name],
+        ..Default::default()
+    };
+    let request = v1::ApplyRequest { resources: vec![template.into()], ..Default::default() };
+    stage.client.apply_resources(request).await.unwrap();
+    stage.rotate().await;
+    stage
+}
+
+/// Runs one task, and says which of its statements were allowed.
+async fn run(stage: &Stage, statements: &[&str]) -> Vec<bool> {
+    let wanted = v1::IssueLeaseRequest {
+        identity: identity().name,
+        target: TARGET.into(),
+        role: GROUP.into(),
+        task: "nightly".into(),
+        ..Default::default()
+    };
+    let issued = stage.client.issue_lease(wanted).await.unwrap();
+    let login = Login { version: 0, username: issued.username, password: issued.password };
+    let session = login.session(&stage.postgres).await;
+    let mut allowed = Vec::new();
+    for statement in statements {
+        allowed.push(session.batch_execute(statement).await.is_ok());
+    }
+    let done = v1::EndLeasesRequest { task: "nightly".into(), reason: "done".into(), ..Default::default() };
+    stage.client.end_leases(done).await.unwrap();
+    allowed
+}
+
+/// The template and the credential, once so many tasks and the standing login are measured.
+async fn measured(stage: &Stage, tasks: u64) -> Vec<v1::AccessUsage> {
+    eventually("the logins to be measured", WITHIN, async || {
+        let request = v1::GetReachRequest { name: identity().name, window_ms: 0 };
+        let found = stage.client.get_reach(request).await.map_err(|error| error.to_string())?.accesses;
+        if found[0].runs == tasks && found[1].runs == 1 { Ok(found) } else { Err(format!("{found:?}")) }
+    })
+    .await
+}

@@ -1,0 +1,51 @@
+//! A break-glass grant needs a second person, gives a login of its own, and leaves nothing behind.
+
+use client::v1;
+use harness::stage::break_glass::{People, ended, grant_request};
+use harness::stage::demo::DemoStage;
+use harness::{Setup, refusal_code};
+
+const HOUR_MS: u64 = 3_600_000;
+
+#[tokio::test]
+async fn a_grant_can_be_denied_ended_and_never_approved_by_its_requester() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let people = People::of(&stage).await;
+    let approve = |id: &str| v1::ApproveGrantRequest { id: id.into() };
+
+    let denied = people.request(HOUR_MS).await;
+    assert_eq!(
+        refusal_code(people.alice.approve_grant(approve(&denied)).await),
+        "permission_denied",
+        "an operator"
+    );
+    assert_eq!(
+        refusal_code(people.alice_approving.approve_grant(approve(&denied)).await),
+        "own_grant",
+        "the same person"
+    );
+    people
+        .bob
+        .deny_grant(v1::DenyGrantRequest { id: denied.clone(), reason: "not needed".into() })
+        .await
+        .unwrap();
+    assert_eq!(refusal_code(people.bob.approve_grant(approve(&denied)).await), "wrong_stage");
+
+    let (id, login) = people.granted(HOUR_MS).await;
+    let mut session = stage.log_in(&login).await.expect("the granted login works");
+    assert_eq!(
+        refusal_code(people.bob.reveal_grant(v1::RevealGrantRequest { id: id.clone() }).await),
+        "not_the_requester"
+    );
+    people.alice.end_grant(v1::EndGrantRequest { id: id.clone(), reason: "done".into() }).await.unwrap();
+    let over = ended(&stage, &people.bob, &id).await;
+    assert_eq!(over.end_reason, "ended by alice");
+    assert!(over.ended_ms < over.expires_ms && over.refused_ms > 0, "{over:?}");
+    assert!(!session.is_alive().await, "its session was closed");
+    assert!(stage.log_in(&login).await.is_none(), "its login is refused");
+
+    let too_long = grant_request(4 * HOUR_MS + 1);
+    assert_eq!(refusal_code(people.alice.request_grant(too_long).await), "duration_out_of_bounds");
+    let superuser = v1::RequestGrantRequest { role: "superuser".into(), ..grant_request(HOUR_MS) };
+    assert_eq!(refusal_code(people.alice.request_grant(superuser).await), "role_not_allowed");
+}

@@ -1,0 +1,61 @@
+//! A rotation keeps the old value working until its consumers have switched, and then proves that it is refused. It
+//! does so exactly once, even if the leader dies midway.
+
+use client::v1::EventKind::{CredentialRevoked, CredentialRotated};
+use harness::Setup;
+use harness::stage::demo::DemoStage;
+use harness::stage::{Consumer, told};
+
+#[tokio::test]
+async fn the_old_value_works_until_the_consumer_has_switched_and_is_then_refused() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let billing = stage.consumer("billing").await;
+    let old = stage.secret().await;
+    let mut session = stage.log_in(&old).await.expect("the first version works");
+
+    let id = stage.trigger().await;
+    let waiting = stage.reached(&id, "drain").await;
+    assert_eq!(waiting.waiting_for, ["billing"], "{}", told(&waiting));
+    let new = stage.secret().await;
+    assert_ne!(new.password, old.password);
+    assert!(stage.log_in(&new).await.is_some());
+    assert!(stage.log_in(&old).await.is_some() && session.is_alive().await, "both versions work meanwhile");
+
+    let _billing = Consumer::follow(&billing);
+    stage.settled(&id).await;
+    assert!(stage.log_in(&old).await.is_none());
+    assert!(!session.is_alive().await);
+    assert!(stage.log_in(&new).await.is_some());
+    assert_eq!(
+        stage.told_by_feed().await,
+        [(CredentialRotated, 1), (CredentialRotated, 2), (CredentialRevoked, 1)]
+    );
+    stage.assert_nodes_agree().await;
+}
+
+#[tokio::test]
+async fn a_rotation_finishes_exactly_once_when_the_leader_is_killed_midway() {
+    let mut stage = DemoStage::with_credential(Setup::default()).await;
+    let billing = stage.consumer("billing").await;
+    let old = stage.secret().await;
+    let id = stage.trigger().await;
+    stage.reached(&id, "drain").await;
+    let new = stage.secret().await;
+
+    let killed = stage.kill_leader().await;
+    assert_eq!(stage.reached(&id, "drain").await.waiting_for, ["billing"]);
+    assert_eq!(stage.secret().await, new, "the new leader has the same value");
+    assert!(stage.log_in(&old).await.is_some(), "the old value still works");
+
+    let _billing = Consumer::follow(&billing);
+    stage.settled(&id).await;
+    assert!(stage.log_in(&old).await.is_none());
+    assert!(stage.log_in(&new).await.is_some());
+    assert_eq!(stage.rotations().await.len(), 2, "the first version, and this rotation");
+    assert_eq!(
+        stage.told_by_feed().await,
+        [(CredentialRotated, 1), (CredentialRotated, 2), (CredentialRevoked, 1)]
+    );
+    stage.cluster.start_node(killed);
+    stage.assert_nodes_agree().await;
+}

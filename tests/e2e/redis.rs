@@ -1,0 +1,3 @@
+//! A workflow that uses Redis and PostgreSQL together.
+
+mod nightly_job;

@@ -1,0 +1,3 @@
+//! Clients that are generated from the OpenAPI document.
+
+mod generated_clients;

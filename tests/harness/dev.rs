@@ -1,0 +1,46 @@
+//! `revolve dev` as a process.
+
+use tempfile::TempDir;
+
+use crate::{Child, cluster::revolve, eventually, port, stage::WITHIN};
+
+/// The last heading of the introduction; after it the demo continues by itself.
+const OPENING_ENDS: &str = "Try, in another terminal:";
+
+/// `revolve dev`, once it has printed its introduction.
+pub struct Dev {
+    pub process: Child,
+    _folder: TempDir,
+}
+
+impl Dev {
+    pub async fn start(arguments: &[&str]) -> Self {
+        let folder =
+            tempfile::Builder::new().prefix("revolve-dev-").tempdir().expect("a temporary directory");
+        let port = port::free_range(6).to_string();
+        let mut command = revolve(["dev", "--port", &port]);
+        command.args(arguments).env("TMPDIR", folder.path());
+        let mut process = Child::spawn("dev", folder.path(), command);
+        eventually("the opening of `revolve dev`", WITHIN, async || {
+            assert!(process.ended().is_none(), "it ended\n{}", process.tail());
+            process.stdout().contains(OPENING_ENDS).then_some(()).ok_or_else(|| process.stdout())
+        })
+        .await;
+        // The variables follow in the last lines of the introduction.
+        eventually("the variables to be printed", WITHIN, async || process.stdout().contains("--wait=acked"))
+            .await;
+        Self { process, _folder: folder }
+    }
+
+    /// What it has printed so far.
+    pub fn output(&self) -> String {
+        self.process.stdout()
+    }
+
+    /// The value that it says a variable should have.
+    pub fn variable(&self, name: &str) -> String {
+        let output = self.process.stdout();
+        let given = output.split_whitespace().find_map(|word| word.strip_prefix(&format!("{name}=")));
+        given.unwrap_or_else(|| panic!("`{name}` was not printed:\n{output}")).to_owned()
+    }
+}

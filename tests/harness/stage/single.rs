@@ -1,0 +1,84 @@
+//! One node with mutual TLS, as `revolve cluster init` makes it, and a shell beside it.
+
+use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
+
+use crate::{eventually, port, process::Child, surroundings};
+use tempfile::TempDir;
+
+use super::WITHIN;
+
+pub struct SingleNode {
+    folder: TempDir,
+    port: u16,
+}
+
+impl SingleNode {
+    pub fn init() -> Self {
+        let (folder, port) = (tempfile::tempdir().unwrap(), port::free_range(2));
+        symlink(fs::canonicalize(surroundings::revolve_bin()).unwrap(), folder.path().join("revolve"))
+            .unwrap();
+        let node = Self { folder, port };
+        node.run(&format!(
+            "revolve cluster init --dir . --listen-client 127.0.0.1:{port} --listen-peer 127.0.0.1:{}",
+            port + 1
+        ));
+        node
+    }
+
+    /// Starts the node with further variables, and waits until it takes calls.
+    pub async fn start(&self, variables: &str) -> Child {
+        let child = self.spawn("node", &format!("env {variables} revolve server --config node-1.toml"));
+        self.until("revolve token list").await;
+        child
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    pub fn spawn(&self, name: &str, line: &str) -> Child {
+        Child::spawn(name, self.folder.path(), self.shell(&format!("exec {line}")))
+    }
+
+    /// Both outputs of a script, as an error when it fails.
+    pub fn attempt(&self, script: &str) -> Result<String, String> {
+        let output = self.shell(script).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    pub fn run(&self, script: &str) -> String {
+        self.attempt(script).unwrap_or_else(|text| panic!("{script}\n{text}"))
+    }
+
+    pub fn assert_refused(&self, script: &str, reason: &str) {
+        let text = self.attempt(script).unwrap_err();
+        assert!(text.contains(reason), "{script}\n{text}");
+    }
+
+    pub async fn until(&self, script: &str) -> String {
+        eventually(script.to_owned(), WITHIN, async || self.attempt(script)).await
+    }
+
+    /// The script that declares a resource.
+    pub fn apply(kind: &str, name: &str, spec: &str) -> String {
+        format!(
+            "revolve apply -f - <<'END'\n{{apiVersion: revolve/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}}}}}\nEND"
+        )
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let folder = self.folder.path();
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &format!("umask 077; {script}")]).current_dir(folder).env_clear();
+        shell.env("PATH", format!("{}:/usr/bin:/bin", folder.display()));
+        shell.env("REVOLVE_ADDR", format!("https://127.0.0.1:{}", self.port));
+        shell.envs([
+            ("REVOLVE_TOKEN_FILE", "admin.token"),
+            ("REVOLVE_CACERT", "ca.pem"),
+            ("REVOLVE_CLIENT_CERT", "admin.pem"),
+            ("REVOLVE_CLIENT_KEY", "admin.key"),
+        ]);
+        shell
+    }
+}
