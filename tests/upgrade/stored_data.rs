@@ -1,0 +1,47 @@
+//! The current binary reads what a release stored.
+
+use std::fs;
+
+use harness::surroundings::revolve_bin;
+use serde_json::Value;
+
+use crate::cluster::NODE_IDS;
+use crate::fixture::{BACKUP_FILE, Fixture, LEDGER_FILE, assert_state};
+use crate::release::Release;
+
+/// Starts all three nodes from their data directories.
+pub async fn check_data_directories(release: &Release) {
+    let (mut cluster, expected) = Fixture::unpack(release).into_cluster();
+    cluster.start_all(&revolve_bin()).await;
+    assert_state(cluster.cli(), &expected).await;
+    cluster.wait_until_states_match().await;
+}
+
+/// Restores the backup after all nodes were lost. The scenario revokes a token after it has saved the backup, so the
+/// tokens only match if the ledger is applied too.
+pub async fn check_restore(release: &Release) {
+    let (mut cluster, mut expected) = Fixture::unpack(release).into_cluster();
+    for id in NODE_IDS {
+        fs::remove_dir_all(cluster.path().join(format!("node-{id}"))).unwrap();
+    }
+    let restore =
+        format!("cluster snapshot restore {BACKUP_FILE} --ledger {LEDGER_FILE} --config node-1.toml --yes");
+    cluster.cli().run(&restore).await;
+    cluster.start_all(&revolve_bin()).await;
+
+    // The restore repeats the revocation from the ledger, which therefore has a new time.
+    let mut tokens = cluster.cli().json("token list").await;
+    let revoked_at = revocation_time(&mut tokens).clone();
+    assert!(revoked_at.is_string(), "the revocation in the ledger was not applied");
+    *revocation_time(expected.get_mut("token list").unwrap()) = revoked_at;
+    // The audit records written after the backup were lost with the nodes.
+    let audit = expected.get_mut("audit list").unwrap().as_array_mut().unwrap();
+    audit.truncate(audit.iter().position(|record| record["object"] == "token/leaked").unwrap());
+    assert_state(cluster.cli(), &expected).await;
+    cluster.wait_until_states_match().await;
+}
+
+fn revocation_time(tokens: &mut Value) -> &mut Value {
+    let mut tokens = tokens.as_array_mut().unwrap().iter_mut();
+    &mut tokens.find(|token| token["name"] == "leaked").unwrap()["revoked"]
+}
