@@ -92,7 +92,7 @@ async fn break_glass(scenario: &Scenario) {
     admin.wait_until("breakglass list", |list| list[0]["stage"] == "active").await;
     admin.run("breakglass reveal bg-1").await;
     admin.run("breakglass end bg-1 --reason fixed --yes").await;
-    admin.wait_until("breakglass list", |list| list[0]["refused"].is_string()).await;
+    admin.wait_until("breakglass list", |list| list[0]["stage"] == "awaiting-review").await;
     approver.run("breakglass review bg-1 --note justified").await;
 
     admin.run(&format!("{request} --duration 4h --ticket INC-2 --reason 'a slow query'")).await;

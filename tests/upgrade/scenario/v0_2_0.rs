@@ -18,7 +18,11 @@ pub async fn run(scenario: &mut Scenario) {
 
     // The policy forbids leases at a high risk level, so the cluster revokes the lease that is still open.
     admin.run("identity risk reports high --reason 'requests from an unknown network'").await;
-    admin.wait_until("lease list", |list| all(list, |lease| lease["refused"].is_string())).await;
+    admin
+        .wait_until("lease list", |list| {
+            all(list, |lease| lease["state"] == "ended" && lease["refused"].is_string())
+        })
+        .await;
     admin.run("identity risk reports low --reason 'the network is a new office'").await;
 
     let answers =
