@@ -96,7 +96,7 @@ async fn mariadb_keeps_every_promise_of_a_target() {
         examined(&server, strategy, &application).pass().await;
     }
     assert_eq!(server.run("SELECT User FROM mysql.user WHERE User LIKE 'revolve\\_%'").await, "");
-    assert_covered("mysql", "MariaDB 10.11, MySQL 9.7", &found);
+    assert_covered("mysql", "MariaDB 10.11, MySQL 9.6", &found);
 }
 
 #[tokio::test]

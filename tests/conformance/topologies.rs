@@ -36,7 +36,7 @@ topologies! {
         => crate::postgres::with_a_standby_and_a_pooler;
     mariadb_in_a_galera_cluster: "mysql", "MariaDB 10.11", "a Galera cluster of two, declared by one of them" => mysql::galera;
     mariadb_with_a_replica: "mysql", "MariaDB 10.11", "a primary with a replica" => mysql::mariadb_with_a_replica;
-    mysql_with_a_replica: "mysql", "MySQL 9.7", "a primary with a replica" => mysql::mysql_with_a_replica;
+    mysql_with_a_replica: "mysql", "MySQL 9.6", "a primary with a replica" => mysql::mysql_with_a_replica;
 }
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/proven.md");

@@ -63,7 +63,8 @@ pub struct Setup {
 /// A cluster and a PostgreSQL server, prepared as docs/guides/postgres.md asks.
 #[derive(Debug)]
 pub struct Stage {
-    deployment: Deployment,
+    /// The cluster, which the stage dereferences to.
+    pub deployment: Deployment,
     /// The server whose roles are rotated.
     pub postgres: Postgres,
     /// What stands before the server, if asked for.

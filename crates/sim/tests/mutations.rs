@@ -2,13 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    thread,
-};
+use std::sync::{Mutex, PoisonError};
 
 use model::mutations::{Mutation, activate};
 use sim::Invariant;
@@ -58,25 +52,8 @@ fn catch(bug: Mutation, promise: Invariant, first: u64) {
 
 /// The first world found, from `first` on, that breaks the promise.
 fn first_caught(promise: Invariant, first: u64) -> Option<(u64, String)> {
-    let (next, found) = (AtomicU64::new(first), AtomicBool::new(false));
-    let look = || {
-        while !found.load(Ordering::Relaxed) {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= first + SEEDS {
-                return None;
-            }
-            let violation = sim::run(seed, false).violation;
-            if let Some(violation) = violation.filter(|violation| violation.invariant == promise) {
-                found.store(true, Ordering::Relaxed);
-                return Some((seed, violation.detail));
-            }
-        }
-        None
-    };
-    let threads = thread::available_parallelism().map_or(2, usize::from);
-    let caught: Vec<_> = thread::scope(|scope| {
-        let runs: Vec<_> = (0..threads).map(|_| scope.spawn(look)).collect();
-        runs.into_iter().filter_map(|run| run.join().unwrap()).collect()
-    });
-    caught.into_iter().min_by_key(|(seed, _)| *seed)
+    (first..first + SEEDS).find_map(|seed| {
+        let violation = sim::run(seed, false).violation?;
+        (violation.invariant == promise).then_some((seed, violation.detail))
+    })
 }

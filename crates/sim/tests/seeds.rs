@@ -11,7 +11,8 @@ use std::{
 
 use fuzzing::cases;
 
-/// Seeds of an ordinary run.
+/// Seeds of the quick tests, and of the suite `scale`.
+const QUICK_SEEDS: u64 = 8;
 const SEEDS: u32 = 40;
 /// What is to happen to the membership in some of them.
 const TURNOVER: [&str; 6] = [
@@ -37,18 +38,8 @@ const SITUATIONS: [&str; 9] = [
 ];
 
 #[test]
-fn every_promise_holds_in_every_world() {
-    let seeds = u64::from(cases(SEEDS));
-    let reports = run_whole(0..seeds);
-    let mut faults = BTreeMap::<&str, u64>::new();
-    for (kind, count) in reports.iter().flat_map(|report| &report.tally.faults) {
-        *faults.entry(kind).or_default() += count;
-    }
-    println!("{faults:#?}");
-    let least = (seeds / 50).max(1);
-    for kind in TURNOVER {
-        assert!(faults.get(kind).is_some_and(|count| *count >= least), "{kind} is rare: {faults:#?}");
-    }
+fn every_promise_holds_in_the_first_worlds() {
+    run_whole(0..QUICK_SEEDS);
 }
 
 #[test]
@@ -64,14 +55,15 @@ fn every_promise_holds_with_windows_freezes_jobs_and_remote_workers() {
 fn the_same_seed_gives_the_same_trace_byte_for_byte() {
     // An extended world costs as much as all the others.
     let is_thorough = cases(SEEDS) > SEEDS;
+    let mut hashes = std::collections::BTreeSet::new();
     for seed in [1, 7, 42, 4_711].into_iter().chain(is_thorough.then_some(sim::EXTENDED_FROM)) {
         let (first, second) = (sim::run(seed, true), sim::run(seed, true));
         assert!(first.trace.count > 200, "something happens");
         let differs = first.trace.lines.iter().zip(&second.trace.lines).position(|(one, two)| one != two);
         assert_eq!(differs.map(|at| (&first.trace.lines[at], &second.trace.lines[at])), None, "seed {seed}");
         assert_eq!(first, second);
+        assert!(hashes.insert(first.trace.hash), "another seed is another world");
     }
-    assert_ne!(sim::run(1, true).trace.hash, sim::run(2, true).trace.hash, "another seed is another world");
 }
 
 #[test]
@@ -109,4 +101,24 @@ fn describe(report: &sim::Report, violation: &sim::Violation) -> String {
         report.trace.lines.join("\n"),
         report.seed,
     )
+}
+
+mod suite_scale {
+    use super::*;
+
+    #[test]
+    #[ignore = "`cargo xtask test scale` runs it"]
+    fn every_promise_holds_in_every_world() {
+        let seeds = u64::from(cases(SEEDS));
+        let reports = run_whole(0..seeds);
+        let mut faults = BTreeMap::<&str, u64>::new();
+        for (kind, count) in reports.iter().flat_map(|report| &report.tally.faults) {
+            *faults.entry(kind).or_default() += count;
+        }
+        println!("{faults:#?}");
+        let least = (seeds / 50).max(1);
+        for kind in TURNOVER {
+            assert!(faults.get(kind).is_some_and(|count| *count >= least), "{kind} is rare: {faults:#?}");
+        }
+    }
 }

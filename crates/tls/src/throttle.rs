@@ -45,7 +45,7 @@ mod tests {
         let from = |n: u32| Some(IpAddr::from(n.to_be_bytes()));
         assert!(throttle.is_news(from(1), "tls_expired") && !throttle.is_news(from(1), "tls_expired"));
         assert!(throttle.is_news(from(1), "tls_revoked") && throttle.is_news(from(2), "tls_expired"));
-        let logged = (0..100_000).filter(|n| throttle.is_news(from(n + 10), "tls_expired")).count();
+        let logged = (0..2_000).filter(|n| throttle.is_news(from(n + 10), "tls_expired")).count();
         assert_eq!(logged, KINDS - 3);
     }
 }

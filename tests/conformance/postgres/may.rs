@@ -175,7 +175,7 @@ mod suite_topologies {
     async fn every_supported_version_grants_and_counts() {
         join_all(other_postgres().iter().map(async |version| {
             let shop = Shop::open(Postgres::start_version(version).await.with_statistics().await).await;
-            super::used::tables(&shop).await;
+            crate::postgres::used::tables(&shop).await;
             tables_and_columns(&shop).await;
             rows(&shop).await;
             refusals(&shop).await;

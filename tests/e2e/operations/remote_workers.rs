@@ -106,7 +106,8 @@ impl Scene {
         for id in cluster.ids() {
             network.let_out_to(cluster.client_address(id).parse().unwrap());
         }
-        let stage = Stage { client: cluster.admin(), cluster, postgres, proxy: None, moto: None };
+        let stage =
+            Stage { deployment: harness::stage::Deployment::new(cluster), postgres, proxy: None, moto: None };
         let target = v1::Target { network: "dmz".into(), ..stage.target(ROTATOR_PASSWORD) };
         let policy = v1::RotationPolicy { step_timeout_ms: STEP_TIMEOUT.as_secs() * 1_000, ..no_overlap() };
         let credential = credential(&alternating_users());

@@ -140,7 +140,7 @@ async fn a_first_node_that_cannot_keep_its_members_forms_no_cluster_and_goes_on_
     let begun = Instant::now();
     while nodes.node(first).status().members_kept {
         assert!(begun.elapsed() < PATIENCE, "it says that they are not kept");
-        tokio::task::yield_now().await;
+        tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
     nodes.stop(first).await;
 
@@ -161,7 +161,7 @@ async fn what_would_stop_the_cluster_is_refused() {
     let begun = Instant::now();
     while by.status().peers.get(&others[0]).is_none_or(|peer| peer.reachable) {
         assert!(begun.elapsed() < PATIENCE, "{:?}", by.status());
-        tokio::task::yield_now().await;
+        tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
     let refused = by.may_remove(others[1]).await.unwrap_err().to_string();
     assert!(refused.contains("without"), "{refused}");

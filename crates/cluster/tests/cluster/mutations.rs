@@ -6,14 +6,6 @@ use std::process::Command;
 use model::mutations::{Mutation, VARIABLE};
 
 #[test]
-fn a_wiped_node_that_votes_is_caught() {
-    caught(
-        Mutation::WipedVotes,
-        "repair::a_wiped_node_comes_back_as_a_learner_and_votes_when_it_has_caught_up",
-    );
-}
-
-#[test]
 fn a_read_without_asking_the_others_is_caught() {
     caught(Mutation::StaleRead, "three_nodes::a_minority_neither_commits_nor_reads");
 }

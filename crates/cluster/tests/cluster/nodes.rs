@@ -24,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 pub const ROOT_KEY: [u8; 32] = [42; 32];
 /// Longest time that a test waits for anything.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Between two checks of a condition. Polling without a pause would take a core from the nodes.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Below the ports that Linux gives to outgoing connections: one of those could take the port of a node that is down,
 /// even the connection that another node tries to make to it.
 const PORTS: std::ops::Range<u16> = 12_000..20_000;

@@ -15,7 +15,7 @@ async fn eventually(what: &str, node: &Cluster, mut condition: impl FnMut() -> b
     let begun = Instant::now();
     while !condition() {
         assert!(begun.elapsed() < PATIENCE, "never {what}: {:?}", node.status());
-        tokio::task::yield_now().await;
+        tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
 }
 

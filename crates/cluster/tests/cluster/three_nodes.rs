@@ -163,7 +163,7 @@ async fn given_a_snapshot(node: &Cluster) {
     let begun = std::time::Instant::now();
     while node.status().snapshot.is_none() {
         assert!(begun.elapsed() < PATIENCE, "no snapshot: {:?}", node.status());
-        tokio::task::yield_now().await;
+        tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
 }
 
@@ -172,6 +172,6 @@ async fn purged_beyond(node: &Cluster, index: u64) {
     let begun = std::time::Instant::now();
     while node.status().purged <= Some(index) {
         assert!(begun.elapsed() < PATIENCE, "never purged: {:?}", node.status());
-        tokio::task::yield_now().await;
+        tokio::time::sleep(crate::nodes::POLL_INTERVAL).await;
     }
 }

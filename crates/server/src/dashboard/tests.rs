@@ -136,22 +136,27 @@ async fn an_address_without_a_page_says_so() {
     assert_eq!(ask("/revolve.v1.AdminService/Nope", "application/grpc").await.headers()["grpc-status"], "12");
 }
 
-/// The latency budget of a page. Debug builds are several times slower.
-const BEGINS_WITHIN: Duration = Duration::from_millis(if cfg!(debug_assertions) { 1_000 } else { 200 });
+mod suite_scale {
+    use super::*;
 
-#[tokio::test]
-async fn every_page_of_a_large_cluster_begins_at_once() {
-    let (node, pages) = empty();
-    testing::declare(&node.cluster, &node.context.keys, (0..100_000).map(|at| format!("login-{at:05}")));
-    let cookie = format!("revolve={}", token(&node, "ann"));
-    let more = ["/ui/credentials?q=99", "/ui/credentials/login-50000", "/ui/targets/db"];
-    for path in PAGES.into_iter().chain(more).filter(|path| !path.contains("verify")) {
-        let mut fastest = Duration::MAX;
-        for _ in 0..3 {
-            let began = Instant::now();
-            assert_eq!(get(&pages, path, &cookie).await.status(), StatusCode::OK, "{path}");
-            fastest = fastest.min(began.elapsed());
+    /// The latency budget of a page. Debug builds are several times slower.
+    const BEGINS_WITHIN: Duration = Duration::from_millis(if cfg!(debug_assertions) { 1_000 } else { 200 });
+
+    #[tokio::test]
+    #[ignore = "`cargo xtask test scale` runs it"]
+    async fn every_page_of_a_large_cluster_begins_at_once() {
+        let (node, pages) = empty();
+        testing::declare(&node.cluster, &node.context.keys, (0..100_000).map(|at| format!("login-{at:05}")));
+        let cookie = format!("revolve={}", token(&node, "ann"));
+        let more = ["/ui/credentials?q=99", "/ui/credentials/login-50000", "/ui/targets/db"];
+        for path in PAGES.into_iter().chain(more).filter(|path| !path.contains("verify")) {
+            let mut fastest = Duration::MAX;
+            for _ in 0..3 {
+                let began = Instant::now();
+                assert_eq!(get(&pages, path, &cookie).await.status(), StatusCode::OK, "{path}");
+                fastest = fastest.min(began.elapsed());
+            }
+            assert!(fastest < BEGINS_WITHIN, "{path} began after {fastest:?}");
         }
-        assert!(fastest < BEGINS_WITHIN, "{path} began after {fastest:?}");
     }
 }

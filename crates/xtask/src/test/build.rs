@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::suites::{QUICK, SUITES, Suite};
+use super::suites::{SUITES, Suite};
 use crate::cargo::{cargo, plain, root, shown, test_env};
 
 /// Takes the place of rustc, to lint each crate while it is compiled.
@@ -52,7 +52,7 @@ pub fn build(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
     command.arg("--lib");
     if lints == Lints::Reported {
         command.args(["--bins", "--tests"]);
-    } else if suites.iter().any(|suite| suite.name == QUICK) {
+    } else if suites.iter().any(|suite| suite.has_default_targets()) {
         command.arg("--tests");
     }
     command.arg("--message-format=json").stdout(Stdio::piped());

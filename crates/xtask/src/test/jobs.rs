@@ -51,7 +51,7 @@ pub fn collect(
             })?;
             if let Some(prepared) = suites.iter().find(|prepared| prepared.suite.name == suite.name) {
                 let mut command = binary.command();
-                // No test is skipped, not even one that is marked `#[ignore]`.
+                // `#[ignore]` keeps a test out of `cargo test`; here its suite decides.
                 command.args(["--exact", &test, "--include-ignored"]);
                 jobs.push(job(prepared, format!("{} {test}", binary.label()), command));
             }

@@ -40,6 +40,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("upgrade", &["upgrade"],
         &[&[Tool::Releases], tools::XZ, tools::FAKETIME, tools::POSTGRES, tools::AGE, tools::PYTHON, tools::GENERATORS],
         "Data, rolling upgrades, scripts and APIs of every earlier release").core(),
+    Suite::new("scale", &[], &[], "The unit tests that take long: more simulated worlds, and 100,000 credentials").core(),
     Suite::new("cluster", E2E, &[], "Agents, membership, restarts, TLS, backup and restore").core(),
     Suite::new("generic-targets", CONFORMANCE, &[], "The `demo`, `exec` and `http` kinds").core(),
     Suite::new("operations", E2E, &[tools::POSTGRES, tools::PROMTOOL, tools::AGE, tools::GNUPG, tools::IPROUTE],
@@ -84,6 +85,11 @@ impl Suite {
         Self { scripts, ..self }
     }
 
+    /// Whether its tests are in the test targets that a plain `cargo test` builds.
+    pub const fn has_default_targets(&self) -> bool {
+        self.targets.is_empty() && self.scripts.is_empty()
+    }
+
     pub fn tools(&self) -> Vec<Tool> {
         self.needs.concat()
     }
@@ -91,17 +97,16 @@ impl Suite {
 
 /// The suite of a test in the test target `target`, or `None` if its module is named after no suite that runs this target.
 pub fn suite_of(target: &str, test: &str) -> Option<&'static Suite> {
-    let mut candidates = SUITES.iter().filter(|suite| suite.targets.contains(&target)).peekable();
-    let name = match candidates.peek() {
-        None => return SUITES.iter().find(|suite| suite.name == QUICK),
-        Some(suite) if suite.name == target => target,
-        Some(_) => {
-            let (modules, _) = test.rsplit_once("::")?;
-            let nested = modules.split("::").find_map(|module| module.strip_prefix("suite_"));
-            nested.or_else(|| modules.split("::").next())?
-        }
+    let is_default_target = !SUITES.iter().any(|suite| suite.targets.contains(&target));
+    let modules = test.rsplit_once("::").map_or("", |(modules, _)| modules);
+    let name = match modules.split("::").find_map(|module| module.strip_prefix("suite_")) {
+        Some(name) => name,
+        None if is_default_target => QUICK,
+        None if SUITES.iter().any(|suite| suite.name == target) => target,
+        None => modules.split("::").next()?,
     };
-    candidates.find(|suite| suite.name == name.replace('_', "-"))
+    let suite = SUITES.iter().find(|suite| suite.name == name.replace('_', "-"))?;
+    (suite.targets.contains(&target) || (is_default_target && suite.has_default_targets())).then_some(suite)
 }
 
 #[cfg(test)]
@@ -113,6 +118,7 @@ mod tests {
     fn a_test_belongs_to_the_suite_of_its_module() {
         let name = |target, test| suite_of(target, test).map(|suite| suite.name);
         assert_eq!(name("model", "postgres::tests::one"), Some(QUICK));
+        assert_eq!(name("model", "tests::suite_scale::one"), Some("scale"));
         assert_eq!(name("e2e", "gate::postgres::one"), Some("gate"));
         assert_eq!(name("e2e", "http_api::one"), Some("http-api"));
         assert_eq!(name("e2e", "postgres::crash::suite_aws::one"), Some("aws"));

@@ -306,9 +306,14 @@ fn a_user_name_that_no_target_takes_is_refused() {
 fn grants_that_are_over_are_forgotten_beyond_the_newest() {
     let mut machine = requested();
     for id in 2..=u64::try_from(caps::ENDED_GRANTS).unwrap() + 3 {
-        machine.ok(request());
-        machine.ok_by("bob", DenyGrant { id: GrantId(id), reason: "no".into() });
+        // Not through the machine, which would check the whole state after each command.
+        let deny = DenyGrant { id: GrantId(id), reason: "no".into() };
+        for (actor, command) in [("alice", request().into()), ("bob", deny.into())] {
+            let stamped = crate::command::StampedCommand { at: machine.now, actor: actor.into(), command };
+            machine.state.apply(&stamped).unwrap();
+        }
     }
+    machine.state.assert_derived();
     assert_eq!(machine.state.grants().len(), caps::ENDED_GRANTS + 1);
     assert!(machine.state.grants().contains(&ID), "an open one is kept whatever its age");
     assert!(!machine.state.grants().contains(&GrantId(3)) && machine.state.grants().contains(&GrantId(4)));

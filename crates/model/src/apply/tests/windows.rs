@@ -303,44 +303,50 @@ fn what_makes_no_sense_is_refused_and_all_of_it_needs_the_third_level() {
     assert_eq!(commands.map(|it| it.level()), [Level::THIRD; 3]);
 }
 
-#[test]
-#[expect(clippy::disallowed_methods, reason = "it measures")]
-fn a_month_of_2000_schedules_with_three_freezes_is_planned_in_a_second() {
-    let mut state = crate::State::default();
-    let mut declare = |command: Command| {
-        state.apply(&StampedCommand { at: START, actor: "ann".into(), command }).unwrap();
-    };
-    declare(RaiseLevel { to: Level::THIRD }.into());
-    declare(identity("orders").into());
-    (0..40).for_each(|number| declare(target(&format!("db-{number}")).into()));
-    let zones = ["Europe/Prague", "America/New_York", "Asia/Tokyo"];
-    for number in 0..2_000_usize {
-        let (text, at) = (format!("app-{number}"), name(&format!("db-{}", number % 40)));
-        declare(
-            PutCredential { target: at, strategy: user(&text), ..credential(&text, overlapping()) }.into(),
-        );
-        let cron = |expression| Timing::Cron { expression, zone: zones[number % 3].into() };
-        let timing = match number / 40 % 3 {
-            0 => cron(format!("{} {} * * *", number % 4 * 15, number % 23)),
-            1 => cron(format!("30 9 * * {}", number % 7)),
-            _ => Timing::Every { period: Span::days(1), phase: Span::seconds(40 * number as u64) },
-        };
-        let window = (number % 4 != 0).then(|| cron("* 1-4 * * mon-sat".to_owned()));
-        let stagger = number.is_multiple_of(2).then_some(Stagger { at_once: 2, gap: Span::minutes(5) });
-        declare(PutSchedule { timing, window, stagger, ..schedule(&text, &text) }.into());
-    }
-    let frozen = [(day(3, 0), day(5, 0)), (day(14, 6), day(15, 0)), (day(26, 0), day(28, 0))];
-    for (text, (start, end)) in ["a", "b", "c"].into_iter().zip(frozen) {
-        declare(PutFreeze { name: name(text), ..freeze_between(start, end) }.into());
-    }
+mod suite_scale {
+    use super::*;
 
-    let begun = std::time::Instant::now();
-    let horizon = Horizon { from: START, until: day(31, 0), each: 100 };
-    let planned = state.forecast(state.clock(), START, horizon, state.schedules().values());
-    let took = begun.elapsed();
-    println!("{} rotations planned in {took:?}", planned.len());
-    assert!(planned.len() > 30_000, "{}", planned.len());
-    assert!(planned.iter().all(|it| frozen.iter().all(|(start, end)| it.at < *start || *end <= it.at)));
-    // An unoptimised build on a busy machine gets ten.
-    assert!(took.as_secs() < if cfg!(debug_assertions) { 10 } else { 1 }, "{took:?}");
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "it measures")]
+    #[ignore = "`cargo xtask test scale` runs it"]
+    fn a_month_of_2000_schedules_with_three_freezes_is_planned_in_a_second() {
+        let mut state = crate::State::default();
+        let mut declare = |command: Command| {
+            state.apply(&StampedCommand { at: START, actor: "ann".into(), command }).unwrap();
+        };
+        declare(RaiseLevel { to: Level::THIRD }.into());
+        declare(identity("orders").into());
+        (0..40).for_each(|number| declare(target(&format!("db-{number}")).into()));
+        let zones = ["Europe/Prague", "America/New_York", "Asia/Tokyo"];
+        for number in 0..2_000_usize {
+            let (text, at) = (format!("app-{number}"), name(&format!("db-{}", number % 40)));
+            declare(
+                PutCredential { target: at, strategy: user(&text), ..credential(&text, overlapping()) }
+                    .into(),
+            );
+            let cron = |expression| Timing::Cron { expression, zone: zones[number % 3].into() };
+            let timing = match number / 40 % 3 {
+                0 => cron(format!("{} {} * * *", number % 4 * 15, number % 23)),
+                1 => cron(format!("30 9 * * {}", number % 7)),
+                _ => Timing::Every { period: Span::days(1), phase: Span::seconds(40 * number as u64) },
+            };
+            let window = (number % 4 != 0).then(|| cron("* 1-4 * * mon-sat".to_owned()));
+            let stagger = number.is_multiple_of(2).then_some(Stagger { at_once: 2, gap: Span::minutes(5) });
+            declare(PutSchedule { timing, window, stagger, ..schedule(&text, &text) }.into());
+        }
+        let frozen = [(day(3, 0), day(5, 0)), (day(14, 6), day(15, 0)), (day(26, 0), day(28, 0))];
+        for (text, (start, end)) in ["a", "b", "c"].into_iter().zip(frozen) {
+            declare(PutFreeze { name: name(text), ..freeze_between(start, end) }.into());
+        }
+
+        let begun = std::time::Instant::now();
+        let horizon = Horizon { from: START, until: day(31, 0), each: 100 };
+        let planned = state.forecast(state.clock(), START, horizon, state.schedules().values());
+        let took = begun.elapsed();
+        println!("{} rotations planned in {took:?}", planned.len());
+        assert!(planned.len() > 30_000, "{}", planned.len());
+        assert!(planned.iter().all(|it| frozen.iter().all(|(start, end)| it.at < *start || *end <= it.at)));
+        // An unoptimised build on a busy machine gets ten.
+        assert!(took.as_secs() < if cfg!(debug_assertions) { 10 } else { 1 }, "{took:?}");
+    }
 }
