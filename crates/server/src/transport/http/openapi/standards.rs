@@ -143,7 +143,8 @@ fn streams() -> Vec<Route> {
     let stream = || reference("StreamConfiguration");
     let put = |method, name, summary, status, codes| {
         let refusals = Refusals::of_write(&[UnknownConsumer, TextRequired, Conflict, StaleKey]).and(codes);
-        let route = route(method, name, summary).body(JSON, true, stream());
+        // Without a body, a new stream has the default configuration.
+        let route = route(method, name, summary).body(JSON, method != "POST", stream());
         route.answers(status, JSON, stream()).refuses(refusals.with_keys())
     };
     vec![
