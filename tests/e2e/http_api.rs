@@ -3,7 +3,9 @@
 use std::{fs::File, path::Path, time::Duration};
 
 use client::v1;
-use harness::{Cluster, Setup, granted, private_network::PrivateNetwork, surroundings};
+use harness::{
+    Cluster, Setup, answered, granted, private_network::PrivateNetwork, refusal_code, surroundings,
+};
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::process::Command;
 
@@ -51,6 +53,12 @@ async fn run_schemathesis(cluster: &Cluster, token: &SecretString, routes: [&str
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
     assert!(stdout.contains(" passed"), "no request was sent: {stdout}");
+    // If a request had revoked the token, all later ones would have been refused and shown nothing.
+    let client = cluster.client(token.clone());
+    let response =
+        answered("a response", WITHIN, async || client.get_status(v1::GetStatusRequest {}).await).await;
+    let code = response.err().map(|error| refusal_code::<()>(Err(error)));
+    assert_ne!(code.as_deref(), Some("unauthenticated"), "{stdout}");
 }
 
 /// Declares the consumer `page`, which subscribes to everything, and returns its token.

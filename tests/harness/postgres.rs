@@ -1,5 +1,7 @@
 //! A real PostgreSQL server of its own for one test.
 
+use std::fs::File;
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
@@ -41,28 +43,27 @@ impl Postgres {
     ///
     /// When PostgreSQL is missing or does not start.
     pub async fn start() -> Self {
-        Self::begin(folder(), surroundings::postgres_bin()).await
+        Self::begin(surroundings::postgres_bin(), surroundings::shared_directory()).await
     }
 
-    /// The same with another version, whose programs are copied: the account that runs them may not see where they are.
+    /// The same with another installation, which has its programs in `bin`.
     ///
     /// # Panics
     ///
     /// As [`Postgres::start`].
     pub async fn start_version(version: &Path) -> Self {
-        let folder = folder();
-        let copied = Command::new("cp").arg("-a").arg(version).arg(folder.path().join("programs")).status();
-        assert!(copied.expect("there is `cp`").success(), "{} cannot be copied", version.display());
-        let programs = folder.path().join("programs/bin");
-        Self::begin(folder, programs).await
+        Self::begin(version.join("bin"), None).await
     }
 
-    async fn begin(folder: TempDir, programs: PathBuf) -> Self {
+    async fn begin(programs: PathBuf, shared: Option<PathBuf>) -> Self {
         let account = server_account();
         let password = Alphanumeric.sample_string(&mut rand::rng(), 24);
         let address = port::loopback(port::free());
-        let mut postgres = Self { server: None, folder, address, password, account, programs };
-        postgres.make_data();
+        let mut postgres = Self { server: None, folder: folder(), address, password, account, programs };
+        match shared {
+            Some(shared) => postgres.copy_shared_data(&shared),
+            None => postgres.make_data(),
+        }
         postgres.start_again().await;
         postgres
     }
@@ -269,6 +270,28 @@ impl Postgres {
         self.folder.path().join("data")
     }
 
+    /// Copies the data directory that the first test of the run has initialized, and sets this server's password in it.
+    /// Tests cannot share a running server, because they change its roles and `pg_hba.conf`, or stop it.
+    fn copy_shared_data(&self, shared: &Path) {
+        let template = shared.join("postgres");
+        let lock = File::create(template.with_extension("lock")).expect("the shared directory is writable");
+        lock.lock().expect("the template can be locked");
+        if !template.exists() {
+            self.make_data();
+            return copy_directory(&self.data(), &template);
+        }
+        drop(lock);
+        self.give_away(self.folder.path());
+        copy_directory(&template, &self.data());
+        let mut command = self.program("postgres");
+        command.args(["--single", "-F", "-c", "exit_on_error=on", "-D"]).arg(self.data()).arg("postgres");
+        let mut backend =
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("PostgreSQL starts");
+        let input = backend.stdin.as_mut().expect("stdin is a pipe");
+        writeln!(input, "ALTER ROLE {SUPERUSER} PASSWORD '{}'", self.password).expect("PostgreSQL reads it");
+        assert!(backend.wait().expect("PostgreSQL ends").success(), "failed to set the superuser's password");
+    }
+
     /// Runs initdb. The password travels in a file, gone before the server starts.
     fn make_data(&self) {
         let secret = self.folder.path().join("password");
@@ -330,6 +353,11 @@ pub async fn connect(
     // Its error reaches the client's pending call as well.
     tokio::spawn(async { drop(connection.await) });
     Ok(client)
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    let status = Command::new("cp").arg("-a").arg(from).arg(to).status();
+    assert!(status.expect("`cp` can be run").success(), "failed to copy {}", from.display());
 }
 
 fn folder() -> TempDir {

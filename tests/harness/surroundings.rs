@@ -118,6 +118,12 @@ pub fn revolve_bin() -> PathBuf {
     })
 }
 
+/// A directory for what the tests of one run share. There is none outside `cargo xtask test`.
+#[must_use]
+pub fn shared_directory() -> Option<PathBuf> {
+    std::env::var_os("REVOLVE_TEST_SHARED").map(PathBuf::from)
+}
+
 /// The library that keeps a journal of what a program does to a folder.
 #[must_use]
 pub fn volatile_layer() -> PathBuf {

@@ -115,22 +115,26 @@ fn run_suites(args: &TestArgs, report: &mut Report) -> Result<()> {
     let build_time = started.elapsed();
 
     let durations_file = test_env().join("durations.txt");
-    let jobs = jobs::collect(&prepared, &built, lints, &args.filters)?;
+    let mut jobs = jobs::collect(&prepared, &built, lints, &args.filters)?;
     ensure!(
         !jobs.is_empty(),
         "no test of the chosen suites matches the filter; `--list` shows the other suites"
     );
     // End-to-end tests spend about half of their time waiting.
     let default_jobs = 2 * thread::available_parallelism()?.get();
-    let output_directory = test_env().join("output");
-    fs::create_dir_all(&output_directory)?;
+    let run_directory = test_env().join(format!("run-{}", std::process::id()));
+    fs::create_dir_all(&run_directory)?;
+    for job in &mut jobs {
+        job.command.env("REVOLVE_TEST_SHARED", &run_directory);
+    }
     let runner = Runner {
         parallel_jobs: args.jobs.map_or(default_jobs, NonZeroUsize::get),
         timeout: if args.thorough { Duration::MAX } else { TEST_TIMEOUT },
-        output_directory: &output_directory,
+        output_directory: &run_directory,
     };
     let (started, total_jobs) = (Instant::now(), jobs.len());
     runner.run(jobs, |result| report.record(result, total_jobs));
+    fs::remove_dir_all(&run_directory)?;
     fs::write(&durations_file, report.durations())?;
     println!("\nThe build took {} s and the tests {} s.", build_time.as_secs(), started.elapsed().as_secs());
     println!("The duration of every test is in {}.", durations_file.display());

@@ -52,7 +52,7 @@ pub enum Tool {
 #[derive(Default)]
 pub struct InstallPlan {
     debian: BTreeSet<&'static str>,
-    /// What will be installed below the build directory.
+    /// What will be installed without the system's package manager.
     local: BTreeSet<String>,
     /// What the user has to do first.
     problems: BTreeSet<String>,
@@ -82,7 +82,7 @@ impl InstallPlan {
             println!("Will install with apt-get: {}", Vec::from_iter(self.debian.iter().copied()).join(" "));
         }
         if !self.local.is_empty() {
-            println!("Will prepare in {}:", test_env().display());
+            println!("Will prepare, by default in {}:", test_env().display());
             self.local.iter().for_each(|item| println!("  {item}"));
         }
         Ok(())
@@ -113,7 +113,7 @@ impl InstallPlan {
             }
             Tool::Conda(variable, environments, _) => {
                 for environment in environments.iter().filter(|it| !it.is_ready()) {
-                    self.local.insert(format!("`{}` from conda-forge", environment.package));
+                    self.local.insert(environment.description());
                     self.problems.extend(conda::missing_installer(variable));
                 }
             }
@@ -122,8 +122,9 @@ impl InstallPlan {
                 Err(error) => self.problems.extend([format!("{error:#}")]),
             },
             Tool::Root(purpose) if !is_root() => {
-                self.problems
-                    .insert(format!("root is needed to {purpose}. Run the same command with: sudo -E"));
+                self.problems.insert(format!(
+                    "root is needed to {purpose}. Run: sudo -E env PATH=\"$PATH\" cargo xtask test SUITE"
+                ));
             }
             Tool::Python(..) | Tool::Root(_) => {}
         }
@@ -138,7 +139,7 @@ pub fn install(tools: &[Tool]) -> Result<Variables> {
     prepare(tools)
 }
 
-/// Installs what is missing below the build directory, and returns the variables that point to all of `tools`.
+/// Installs what is missing except system packages, and returns the variables that point to all of `tools`.
 pub fn prepare(tools: &[Tool]) -> Result<Variables> {
     let (mut variables, mut programs) = (Variables::new(), Vec::new());
     for tool in tools {
@@ -175,7 +176,7 @@ pub fn prepare(tools: &[Tool]) -> Result<Variables> {
     Ok(variables)
 }
 
-/// A directory below the build directory that is filled once, and again when its list of packages changes.
+/// A directory that is filled once, and again when its list of packages changes.
 pub struct CachedInstall<'a> {
     pub directory: PathBuf,
     pub packages: &'a str,
@@ -193,7 +194,7 @@ impl CachedInstall<'_> {
 
     /// Calls `install` with the path of the directory, which does not exist then, unless it is ready.
     pub fn prepare(&self, install: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-        fs::create_dir_all(test_env())?;
+        fs::create_dir_all(self.directory.parent().context("the directory has no parent")?)?;
         // Two runs would otherwise fill the same directory at once.
         let lock = File::create(self.directory.with_extension("lock"))?;
         lock.lock().context("failed to lock the test environment")?;

@@ -16,13 +16,7 @@ pub fn run(quick: bool) -> ExitCode {
     }
     let mut steps = checks_without_build();
     if !quick {
-        steps.run("lints", || {
-            let targets = ["--all-targets", "--test", "*"];
-            whole(
-                &[&["clippy", "--workspace", "--locked"], &targets[..], &["--", "--deny", "warnings"]]
-                    .concat(),
-            )
-        });
+        steps.run("lints", || clippy(&["--locked", "--", "--deny", "warnings"]));
         steps.run("documentation", documentation);
     }
     steps.close("verify")
@@ -36,6 +30,13 @@ pub fn run_checks_without_build() -> bool {
 /// Runs the check of deploy/ alone.
 pub fn deploy() -> ExitCode {
     ended(tools::install(catalog::LINTERS).and_then(|_| deploy::check()))
+}
+
+/// Runs clippy on every target.
+pub fn clippy(args: &[&str]) -> Result<Coverage> {
+    // `--all-targets` leaves out the tests with `test = false`, and makes cargo ignore `--test`.
+    whole(&[&["clippy", "--workspace", "--all-targets"], args].concat())?;
+    whole(&[&["clippy", "--workspace", "--test", "*"], args].concat())
 }
 
 fn checks_without_build() -> Steps {

@@ -324,18 +324,22 @@ async fn changes_by_hand_are_found_and_a_lock_ends_logins_that_were_never_rotate
     let found = async || {
         assert!(stage.cluster.cli(["target", "check", TARGET]).status.success());
         let all = stage.client.list_findings(v1::ListFindingsRequest::default()).await.unwrap().findings;
-        all.into_iter().map(|it| it.text).collect::<Vec<_>>().join("\n")
+        all.into_iter().map(|it| (it.severity, it.text)).collect::<Vec<_>>()
     };
-    assert_eq!(found().await, "");
+    let of_any_new_cluster = ["`admin` is the only admin token", "there is no backup yet"];
+    assert_eq!(found().await, of_any_new_cluster.map(|text| ("notice".to_owned(), text.to_owned())));
     admin
         .batch_execute(&format!("GRANT SELECT ON salaries TO {GROUP}; CREATE ROLE backdoor LOGIN"))
         .await
         .unwrap();
-    let text = found().await;
+    let findings = found().await;
     for said in
         ["`app_a` at `orders` has gained SELECT on ", "salaries", "`backdoor` at `orders` is a new login"]
     {
-        assert!(text.contains(said), "{text}");
+        assert!(
+            findings.iter().any(|(severity, text)| severity != "notice" && text.contains(said)),
+            "{findings:?}"
+        );
     }
 
     let logins = ["app_a", "app_b"].map(|user| Login {

@@ -43,28 +43,22 @@ pub struct TestBinary {
 
 /// Builds the tests of `suites` and the `revolve` binary. With lints, it builds every target, so that all are checked.
 pub fn build(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
-    let mut command = workspace("build", lints);
-    // Cargo builds the binary of a package for its integration tests, with the features of its dev-dependencies.
-    let mut targets = BTreeSet::from(["golden"]);
-    let linted = if lints == Lints::Reported { SUITES } else { &[] };
-    targets.extend(suites.iter().copied().chain(linted).flat_map(|suite| suite.targets));
-    command.args(targets.iter().flat_map(|target| ["--test", target]));
-    command.arg("--lib");
-    if lints == Lints::Reported {
-        command.args(["--bins", "--tests"]);
-    } else if suites.iter().any(|suite| suite.has_default_targets()) {
-        command.arg("--tests");
-    }
-    command.arg("--message-format=json").stdout(Stdio::piped());
-    let mut child = command.spawn().context("failed to start `cargo`")?;
     let mut built = BuildOutput::default();
-    for line in BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines() {
-        built.read_message(&line?);
+    // Two builds, because `--tests` makes cargo ignore `--test NAME`.
+    if lints == Lints::Reported {
+        built.run_cargo(&["--lib", "--bins", "--tests"], lints)?;
+    } else if suites.iter().any(|suite| suite.has_default_targets()) {
+        built.run_cargo(&["--tests"], lints)?;
     }
-    let status = child.wait()?;
-    ensure!(status.success(), "`{}` ended with {status}", shown(&command));
-    // Cargo reports them in the order in which they were finished.
-    built.test_binaries.sort_by_key(|binary| std::cmp::Reverse(binary.label()));
+    let linted = if lints == Lints::Reported { SUITES } else { &[] };
+    let targets = suites.iter().copied().chain(linted).flat_map(|suite| suite.targets);
+    // With `golden`, cargo builds the `revolve` binary with the features of its dev-dependencies.
+    let mut selection = vec!["--lib", "--test", "golden"];
+    selection.extend(BTreeSet::from_iter(targets).into_iter().flat_map(|target| ["--test", target]));
+    built.run_cargo(&selection, lints)?;
+    // Cargo reports them in the order in which they were finished, and `golden` twice.
+    built.test_binaries.sort_by_key(|binary| (std::cmp::Reverse(binary.label()), binary.executable.clone()));
+    built.test_binaries.dedup();
     Ok(built)
 }
 
@@ -89,6 +83,18 @@ impl BuildOutput {
         // A rename, so that a server that still runs from the old file keeps it.
         std::fs::rename(&draft, &copy)?;
         Ok(copy)
+    }
+
+    fn run_cargo(&mut self, selection: &[&str], lints: Lints) -> Result<()> {
+        let mut command = workspace("build", lints);
+        command.args(selection).arg("--message-format=json").stdout(Stdio::piped());
+        let mut child = command.spawn().context("failed to start `cargo`")?;
+        for line in BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines() {
+            self.read_message(&line?);
+        }
+        let status = child.wait()?;
+        ensure!(status.success(), "`{}` ended with {status}", shown(&command));
+        Ok(())
     }
 
     /// Reads one of cargo's JSON messages, and prints it if it is a warning or an error.

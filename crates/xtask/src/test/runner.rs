@@ -47,7 +47,7 @@ impl Runner<'_> {
             for slot in 0..self.parallel_jobs {
                 let (sender, next) = (sender.clone(), &next);
                 scope.spawn(move || {
-                    let log = self.output_directory.join(format!("{}-{slot}.txt", std::process::id()));
+                    let log = self.output_directory.join(format!("output-{slot}.txt"));
                     while let Some(job) = next() {
                         sender.send(self.run_one(job, &log)).expect("the receiver outlives every sender");
                     }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::{CachedInstall, on_path};
+use super::{CachedInstall, is_root, on_path};
 use crate::cargo::{succeed, test_env};
 
 const INSTALLER: &str = "micromamba";
@@ -23,6 +23,11 @@ impl CondaEnvironment {
         self.cache().is_ready()
     }
 
+    /// What would be installed, and where.
+    pub fn description(&self) -> String {
+        format!("`{}` from conda-forge, in {}", self.package, self.cache().directory.display())
+    }
+
     /// Installs the environment if it is missing, and returns its directory.
     pub fn prepare(&self) -> Result<PathBuf> {
         let cache = self.cache();
@@ -35,7 +40,10 @@ impl CondaEnvironment {
     }
 
     fn cache(&self) -> CachedInstall<'static> {
-        CachedInstall { directory: test_env().join(format!("conda-{}", self.name)), packages: self.package }
+        // Under root the servers run as another user, who may not be able to read the build directory. An environment
+        // cannot be moved after its installation.
+        let parent = if is_root() { PathBuf::from("/var/cache/revolve-tests") } else { test_env() };
+        CachedInstall { directory: parent.join(format!("conda-{}", self.name)), packages: self.package }
     }
 }
 
