@@ -56,7 +56,7 @@ pub struct TestArgs {
     thorough: bool,
 }
 
-/// Runs the tests. Whatever happens, the last line says how many passed.
+/// Runs the tests. If any ran, the last line says how many passed.
 pub fn run(args: &TestArgs) -> ExitCode {
     if args.list {
         print_suites();
@@ -65,7 +65,7 @@ pub fn run(args: &TestArgs) -> ExitCode {
     let mut report = Report::default();
     if let Err(error) = run_suites(args, &mut report) {
         eprintln!("error: {error:#}");
-        report.fail("the preparation of the tests");
+        return ExitCode::FAILURE;
     }
     report.print_summary();
     if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -89,7 +89,10 @@ fn print_suites() {
         println!("{:<16} {:<5} {}", suite.name, if suite.is_core { "core" } else { "" }, suite.description);
     }
     println!("\n`cargo xtask test` runs `{QUICK}`, which needs only Rust and a C compiler.");
-    println!("The other suites print what they will install before they start.");
+    println!("The suites marked `core` run with `--core`, and so in CI; `--all` runs every suite.");
+    println!(
+        "Each suite prints what it will install before it starts. docs/testing.md lists what each needs."
+    );
 }
 
 fn run_suites(args: &TestArgs, report: &mut Report) -> Result<()> {
@@ -118,7 +121,9 @@ fn run_suites(args: &TestArgs, report: &mut Report) -> Result<()> {
     let mut jobs = jobs::collect(&prepared, &built, lints, &args.filters)?;
     ensure!(
         !jobs.is_empty(),
-        "no test of the chosen suites matches the filter; `--list` shows the other suites"
+        "no test in {} has `{}` in its name. A test in tests/e2e or tests/conformance is in the suite that its directory is named after",
+        Vec::from_iter(suites.iter().map(|suite| suite.name)).join(", "),
+        args.filters.join("` or `"),
     );
     // End-to-end tests spend about half of their time waiting.
     let default_jobs = 2 * thread::available_parallelism()?.get();
@@ -136,7 +141,7 @@ fn run_suites(args: &TestArgs, report: &mut Report) -> Result<()> {
     runner.run(jobs, |result| report.record(result, total_jobs));
     fs::remove_dir_all(&run_directory)?;
     fs::write(&durations_file, report.durations())?;
-    println!("\nThe build took {} s and the tests {} s.", build_time.as_secs(), started.elapsed().as_secs());
+    println!("\nThe build took {build_time:.1?} and the tests {:.1?}.", started.elapsed());
     println!("The duration of every test is in {}.", durations_file.display());
     Ok(())
 }

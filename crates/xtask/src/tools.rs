@@ -122,8 +122,10 @@ impl InstallPlan {
                 Err(error) => self.problems.extend([format!("{error:#}")]),
             },
             Tool::Root(purpose) if !is_root() => {
+                let arguments = Vec::from_iter(std::env::args().skip(1)).join(" ");
                 self.problems.insert(format!(
-                    "root is needed to {purpose}. Run: sudo -E env PATH=\"$PATH\" cargo xtask test SUITE"
+                    "root is needed to {purpose}. Use a virtual machine or a separate clone, because root will own the \
+                     build files, and run: sudo -E env PATH=\"$PATH\" cargo xtask {arguments}"
                 ));
             }
             Tool::Python(..) | Tool::Root(_) => {}

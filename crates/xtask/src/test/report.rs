@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use super::runner::JobResult;
 
 const SLOWEST_SHOWN: usize = 20;
+const PANIC_LINES: usize = 5;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The results so far.
@@ -14,7 +15,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Report {
     suites: BTreeMap<&'static str, SuiteTotals>,
     durations: Vec<(Duration, String)>,
-    /// The failed tests, and the other steps that failed.
+    /// For each failed test or other step, what the summary says about it.
     failures: Vec<String>,
     last_progress: Option<Instant>,
 }
@@ -37,7 +38,12 @@ impl Report {
             Err(error) => {
                 totals.failed += 1;
                 println!("\nFAILED {} ({error:#})\n{}", result.name, result.output);
-                self.failures.push(result.name.clone());
+                let rerun = format!("cargo xtask test {} -f '{}'", result.suite, result.name);
+                self.failures.push(format!(
+                    "{}\n{}  rerun: {rerun}",
+                    result.name,
+                    first_panic(&result.output)
+                ));
             }
         }
         self.durations.push((result.duration, result.name));
@@ -67,20 +73,25 @@ impl Report {
 
     /// Prints the summary. Its last line has the number of tests.
     pub fn print_summary(&self) {
-        let mut text = String::new();
-        if !self.durations.is_empty() {
-            text.push_str("\nSlowest tests:\n");
-            text.extend(self.durations().split_inclusive('\n').take(SLOWEST_SHOWN));
-            text.push_str("\nSuite             Passed  Failed  Sum of test times\n");
-        }
+        let mut text = String::from("\nSlowest tests:\n");
+        text.extend(self.durations().split_inclusive('\n').take(SLOWEST_SHOWN));
+        text.push_str("\nSuite             Passed  Failed  Sum of test times\n");
         for (name, SuiteTotals { passed, failed, duration }) in &self.suites {
-            writeln!(text, "{name:<17}{passed:>7}{failed:>8}{:>17.0} s", duration.as_secs_f64())
+            writeln!(text, "{name:<17}{passed:>7}{failed:>8}{:>17.1} s", duration.as_secs_f64())
                 .expect("a String can be written to");
         }
         text.extend(self.failures.iter().map(|failure| format!("\nFAILED {failure}")));
         let passed: u64 = self.suites.values().map(|suite| suite.passed).sum();
         println!("{text}\n{passed} passed, {} failed", self.failures.len());
     }
+}
+
+/// The location and the first lines of the message of a test's first panic, indented.
+fn first_panic(output: &str) -> String {
+    let from_panic = output.lines().skip_while(|line| !line.contains(" panicked at "));
+    let message = from_panic
+        .take_while(|line| !["stack backtrace:", "note: ", "--- "].iter().any(|end| line.starts_with(end)));
+    message.take(PANIC_LINES).fold(String::new(), |text, line| text + &format!("  {line:.300}\n"))
 }
 
 /// The sum over the lines `test result: ok. 3 passed; …`, which Rust's tests and the scripts print.
@@ -98,6 +109,13 @@ mod tests {
         let output = "test one ... ok\ntest result: ok. 3 passed; 0 failed\n12 passed\ntest result: ok. many\n\
                       test result: ok. 2 passed; 0 failed";
         assert_eq!(passed_tests(output), 5);
+    }
+
+    #[test]
+    fn the_summary_repeats_the_panic_without_the_logs() {
+        let output =
+            "running 1 test\nthread 'a' panicked at a.rs:1:2:\nnot equal\n--- node-1 stderr\nINFO started";
+        assert_eq!(first_panic(output), "  thread 'a' panicked at a.rs:1:2:\n  not equal\n");
     }
 
     #[test]
