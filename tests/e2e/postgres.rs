@@ -1,5 +1,6 @@
 //! Rotations, revocations, grants and leases at a real PostgreSQL server.
 
+mod abort;
 mod break_glass;
 mod crash;
 mod declared_tasks;

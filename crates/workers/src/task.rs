@@ -73,6 +73,8 @@ pub struct Rotation {
     pub next_version: u32,
     /// The candidate, once prepared; `Install`, `Verify`, `Publish` need it.
     pub candidate: Option<OpenedVersion>,
+    /// Whether an install of the candidate is known to have succeeded. If not, `Rollback` finds out by a login.
+    pub is_installed: bool,
     /// The version before; `Probe` checks it and `Rollback` goes back to it.
     pub current: Option<OpenedVersion>,
     /// The versions that must die; `Retire`, `Sever` and `ProveRefused` read them.

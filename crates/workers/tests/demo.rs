@@ -102,6 +102,16 @@ async fn a_rollback_leaves_the_version_before_and_nothing_of_the_candidate() {
 }
 
 #[tokio::test]
+async fn a_rollback_removes_a_candidate_whose_install_was_never_confirmed() {
+    let stage = Stage::new().await;
+    let first = stage.introduced(None, 1).await;
+    let second = stage.introduced(Some(&first), 2).await;
+    let back = Rotation { is_installed: false, ..rotation(Some(&second), Some(&first)) };
+    note(&stage.perform(Step::Rollback, &back).await);
+    assert_eq!(seen(&stage.perform(Step::Probe, &back).await), (Liveness::Refused, Liveness::Live));
+}
+
+#[tokio::test]
 async fn failures_are_classed_by_what_can_be_done_about_them() {
     let stage = Stage::new().await;
     let first = stage.introduced(None, 1).await;
@@ -242,6 +252,7 @@ fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) 
         retiring: Vec::new(),
         survivor: None,
         placements: Vec::new(),
+        is_installed: true,
         is_own_login: false,
         inherited: Vec::new(),
         recorded: Vec::new(),

@@ -72,6 +72,7 @@ impl Stage {
             retiring: candidate.filter(|_| step == Step::Retire).map(opened).into_iter().collect(),
             survivor: None,
             placements: Vec::new(),
+            is_installed: true,
             is_own_login: false,
             inherited: Vec::new(),
             recorded: recorded.iter().map(|name| (*name).to_owned()).collect(),

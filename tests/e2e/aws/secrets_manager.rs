@@ -302,6 +302,7 @@ impl Stage {
             retiring: Vec::new(),
             survivor: None,
             placements: vec![placed],
+            is_installed: true,
             is_own_login: false,
             inherited: Vec::new(),
             recorded: Vec::new(),

@@ -143,6 +143,7 @@ fn rotation(
         former_user: before.map(|version| version.principal.clone()),
         next_version: state.next_version(name),
         candidate,
+        is_installed: rotation.passed.contains(Stage::Install),
         current: state.version_in_use(rotation).map(opened).transpose()?.flatten(),
         retiring: rotation
             .retiring

@@ -349,6 +349,7 @@ impl<'a> TrialRotation<'a> {
             current,
             retiring: retiring.to_vec(),
             placements: Vec::new(),
+            is_installed: true,
             is_own_login: false,
             inherited: Vec::new(),
             recorded,

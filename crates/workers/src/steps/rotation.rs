@@ -237,6 +237,15 @@ async fn rollback(
 ) -> Result<StepOutcome, Fault> {
     let current = rotation.current.as_ref();
     let Some(candidate) = &rotation.candidate else { return Ok(done("nothing had been prepared")) };
+    let has_value = !candidate.login.material.is_empty();
+    // Retiring a candidate may disable its whole user, whose present password an application or Revolve may be using.
+    if has_value && !rotation.is_installed && !is_accepted(task, tools, provider, &candidate.login).await? {
+        restore(task, rotation, tools, candidate).await?;
+        return Ok(done(format!(
+            "the new value had not reached the target; `{}` is unchanged",
+            candidate.login.principal
+        )));
+    }
     if rotation.is_own_login && current.is_none() {
         return Err(Fault::permanent("there is no older value of Revolve's own login to return to"));
     }
@@ -247,7 +256,7 @@ async fn rollback(
         provider.verify(&current.login).await?;
     }
     crash_point!("rollback.target");
-    if candidate.login.material.is_empty() {
+    if !has_value {
         take_back_unrecorded(rotation, &candidate.login.principal, provider).await?;
         return Ok(done("the target had not issued a value"));
     }
@@ -270,6 +279,32 @@ async fn rollback(
         None => "there was no version before".to_owned(),
     });
     Ok(done(joined(notes)))
+}
+
+/// Whether some place of the target is seen to have this very value: it accepts the login, and not any password.
+async fn is_accepted(
+    task: &Task,
+    tools: &dyn Tools,
+    provider: &dyn Provider,
+    login: &Login,
+) -> Result<bool, Fault> {
+    let (mut is_live, mut unanswered) = (false, None);
+    for (_, probe) in provider.probe_everywhere(login).await {
+        match probe {
+            Probe::Live | Probe::Admitted(_) => is_live = true,
+            Probe::Unknown(fault) => unanswered = Some(fault),
+            Probe::Refused(_) | Probe::Unasked(_) => {}
+        }
+    }
+    if !is_live {
+        return unanswered.map_or(Ok(false), Err);
+    }
+    let wrong = Login::new(&login.principal, login.material.altered(&tools.password(&task.target.secrets)));
+    match provider.probe(&wrong).await {
+        Probe::Live | Probe::Admitted(_) => Ok(false),
+        Probe::Refused(_) | Probe::Unasked(_) => Ok(true),
+        Probe::Unknown(fault) => Err(fault),
+    }
 }
 
 async fn restore(

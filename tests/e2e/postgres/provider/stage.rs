@@ -192,6 +192,7 @@ fn rotation(strategy: Strategy) -> Rotation {
         retiring: Vec::new(),
         survivor: None,
         placements: Vec::new(),
+        is_installed: true,
         is_own_login: false,
         inherited: Vec::new(),
         recorded: Vec::new(),

@@ -1,0 +1,57 @@
+//! An abort undoes only what its rotation did. A login that Revolve has never changed keeps working.
+
+use client::v1;
+use harness::eventually;
+use harness::stage::revocation::revoke;
+use harness::stage::{
+    Login, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN, alive, alternating_users, no_overlap,
+};
+use model::resource::credential::Strategy;
+
+#[tokio::test]
+async fn an_abort_before_any_change_spares_a_login_that_was_never_adopted_and_a_revocation_still_closes_it() {
+    let stage = Stage::bare(Setup::default()).await;
+    stage.declare(&alternating_users(), no_overlap()).await;
+    // The second user lacks this role, so the rotation stops at its checks.
+    let sql = "ALTER ROLE app_a PASSWORD 'in-use'; CREATE ROLE reports; GRANT reports TO app_a";
+    stage.postgres.admin().await.batch_execute(sql).await.unwrap();
+    let login = Login { version: 0, username: "app_a".into(), password: "in-use".into() };
+    let session = login.session(&stage.postgres).await;
+
+    abort_when_quarantined(&stage).await;
+    assert!(login.works(&stage.postgres).await && alive(&session).await);
+
+    revoke(&stage, "key-compromise", 60_000).await;
+    eventually("the revoked login to be refused", WITHIN, async || !login.works(&stage.postgres).await).await;
+}
+
+#[tokio::test]
+async fn an_abort_does_not_disable_the_administrative_user() {
+    let stage = Stage::bare(Setup::default()).await;
+    stage.declare(&Strategy::SingleUser { username: ROTATOR.into() }, no_overlap()).await;
+    abort_when_quarantined(&stage).await;
+    stage.postgres.try_login(ROTATOR, ROTATOR_PASSWORD).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_rotation_of_a_user_that_revolve_may_not_change_can_be_aborted() {
+    let stage = Stage::bare(Setup::default()).await;
+    stage
+        .postgres
+        .admin()
+        .await
+        .batch_execute("CREATE ROLE boss LOGIN SUPERUSER PASSWORD 'in-use'")
+        .await
+        .unwrap();
+    stage.declare(&Strategy::SingleUser { username: "boss".into() }, no_overlap()).await;
+    abort_when_quarantined(&stage).await;
+    stage.postgres.try_login("boss", "in-use").await.unwrap();
+}
+
+async fn abort_when_quarantined(stage: &Stage) {
+    let id = stage.trigger().await;
+    stage.reached(&id, "quarantined").await;
+    let request = v1::AbortRotationRequest { id: id.clone(), reason: "not today".into() };
+    stage.client.abort_rotation(request).await.unwrap();
+    stage.reached(&id, "aborted").await;
+}
