@@ -2,6 +2,7 @@
 
 mod break_glass;
 mod contributing;
+mod exec;
 mod readme;
 mod revocation;
 mod rotation;

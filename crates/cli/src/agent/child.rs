@@ -11,7 +11,11 @@ use std::{
 use anyhow::Context as _;
 use futures::future::select_all;
 use nix::{
-    sys::signal::{Signal, kill, killpg},
+    errno::Errno,
+    sys::{
+        signal::{Signal, kill, killpg},
+        wait::{WaitPidFlag, WaitStatus, waitpid},
+    },
     unistd::Pid,
 };
 use secrecy::{ExposeSecret as _, SecretString};
@@ -24,8 +28,12 @@ use tokio::{
 
 use crate::exit::CommandError;
 
-/// How long the program may take to end before it is killed.
+/// How long the program and the processes that it started may take to exit before they are killed.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
+/// How long killed processes are waited for. One that its parent never reaps would be waited for forever.
+const KILLED_WITHIN: Duration = Duration::from_secs(5);
+/// Nothing reports the exit of a process that is not our child.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A program that cannot use a value mostly ends at once; one that runs this long has started.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
 /// Signals forwarded to the child.
@@ -46,6 +54,8 @@ pub enum Order {
     Start(Vec<(String, SecretString)>),
     Signal(Signal),
     Stop,
+    /// Exit with an error that no retry can fix.
+    Fail(CommandError),
 }
 
 pub type ChildRequest = (Order, oneshot::Sender<()>);
@@ -74,8 +84,8 @@ struct Program<'a> {
     words: &'a [OsString],
     signals: Signals,
     child: Option<Child>,
-    /// Whether the child has its own process group.
-    has_group: bool,
+    /// The child's own process group, while any process is left in it.
+    group: Option<Pid>,
     /// The shutdown signal, once received.
     last: Option<Signal>,
 }
@@ -86,12 +96,16 @@ pub async fn supervise(
     mut orders: mpsc::Receiver<ChildRequest>,
 ) -> Result<u8, CommandError> {
     let signals = Signals::new().context("cannot wait for signals")?;
-    let mut program = Program { words, signals, child: None, has_group: false, last: None };
+    let mut program = Program { words, signals, child: None, group: None, last: None };
     let mut starting: Option<(Instant, oneshot::Sender<()>)> = None;
     loop {
         let started_at = starting.as_ref().map(|(at, _)| *at);
         tokio::select! {
-            status = ended(&mut program.child) => return Ok(code(status?)),
+            status = ended(&mut program.child) => {
+                let status = status?;
+                program.stop().await?;
+                return Ok(code(status));
+            }
             signal = program.signals.next() => program.hand_on(signal),
             () = sleep_until(started_at.unwrap_or_else(Instant::now)), if started_at.is_some() => {
                 if let Some((_, done)) = starting.take() {
@@ -108,6 +122,10 @@ pub async fn supervise(
                             program.start(&variables)?;
                             starting = Some((Instant::now() + STARTED_AFTER, done));
                         }
+                    }
+                    Order::Fail(error) => {
+                        program.stop().await?;
+                        return Err(error);
                     }
                     Order::Signal(signal) => {
                         program.send(signal);
@@ -136,40 +154,69 @@ impl Program<'_> {
         command.args(arguments).env_remove("REVOLVE_TOKEN");
         command.envs(variables.iter().map(|(name, text)| (name, text.expose_secret())));
         // Only the foreground process group may read from a terminal.
-        self.has_group = !io::stdin().is_terminal();
-        if self.has_group {
+        let has_group = !io::stdin().is_terminal();
+        if has_group {
             command.process_group(0);
         }
         let started = command.spawn().map_err(|error| {
             CommandError::usage(format!("`{}` cannot be started: {error}", program.display()), "")
         })?;
+        self.group = pid_of(&started).filter(|_| has_group);
         self.child = Some(started);
         Ok(())
     }
 
-    /// Asks the program to end, and kills it when it does not.
+    /// Sends SIGTERM to the program's whole process group and waits for it. A start script usually exits at once,
+    /// while its server still finishes requests and holds its port.
     async fn stop(&mut self) -> anyhow::Result<()> {
-        self.send(Signal::SIGTERM);
-        let end = Instant::now() + STOP_WITHIN;
-        while let Some(child) = &mut self.child {
-            let left = end.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                tracing::warn!("the program did not end within {STOP_WITHIN:?} and is killed");
-                self.send(Signal::SIGKILL);
-                if let Some(mut child) = self.child.take() {
-                    child.wait().await.context("the program cannot be killed")?;
-                }
-                break;
-            }
-            tokio::select! {
-                waited = timeout(left, child.wait()) => if let Ok(status) = waited {
-                    status.context("the program cannot be waited for")?;
-                    self.child = None;
-                },
-                signal = self.signals.next() => self.hand_on(signal),
+        // Many servers take a second signal as an order to drop their requests.
+        if self.last != Some(Signal::SIGTERM) {
+            self.send(Signal::SIGTERM);
+        }
+        if !self.wait_for_exit(STOP_WITHIN).await? {
+            tracing::warn!("the program did not exit within {STOP_WITHIN:?} and is killed");
+            self.send(Signal::SIGKILL);
+            if !self.wait_for_exit(KILLED_WITHIN).await? {
+                tracing::warn!("some processes of the program are still there after SIGKILL");
+                (self.child, self.group) = (None, None);
             }
         }
         Ok(())
+    }
+
+    /// Forwards signals until every process has exited, and returns whether that happened `within` this time.
+    async fn wait_for_exit(&mut self, within: Duration) -> anyhow::Result<bool> {
+        let deadline = Instant::now() + within;
+        loop {
+            if let Some(child) = &mut self.child
+                && child.try_wait().context("failed to wait for the program")?.is_some()
+            {
+                self.child = None;
+            }
+            if self.child.is_none() {
+                self.group = self.group.filter(|group| has_processes(*group));
+            }
+            let has_exited = self.child.is_none() && self.group.is_none();
+            if has_exited || Instant::now() >= deadline {
+                return Ok(has_exited);
+            }
+            if let Ok(signal) = timeout(POLL_INTERVAL, self.signals.next()).await {
+                self.hand_on(signal);
+            }
+        }
+    }
+
+    fn send(&self, signal: Signal) {
+        // An id is not reused while the child is not reaped, or while its group has a process.
+        let result = match (self.group, self.child.as_ref().and_then(pid_of)) {
+            (Some(group), _) => killpg(group, signal),
+            (None, Some(child)) => kill(child, signal),
+            (None, None) => Ok(()),
+        };
+        match result {
+            Ok(()) | Err(Errno::ESRCH) => {}
+            Err(error) => tracing::warn!(%error, "failed to send {signal} to the program"),
+        }
     }
 
     fn hand_on(&mut self, signal: Signal) {
@@ -182,16 +229,18 @@ impl Program<'_> {
             self.send(signal);
         }
     }
+}
 
-    fn send(&self, signal: Signal) {
-        let id = self.child.as_ref().and_then(Child::id).and_then(|id| i32::try_from(id).ok());
-        // The child is not reaped yet, so its pid cannot have been reused.
-        if let Some(id) = id
-            && let Err(error) = if self.has_group { killpg } else { kill }(Pid::from_raw(id), signal)
-        {
-            tracing::warn!(%error, "the program cannot be sent {signal}");
-        }
-    }
+fn pid_of(child: &Child) -> Option<Pid> {
+    child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw)
+}
+
+/// Whether a process is left in a group whose leader has been reaped.
+fn has_processes(group: Pid) -> bool {
+    // As the first process of a container, `exec` inherits the orphans and has to reap them.
+    let reap = || waitpid(Pid::from_raw(-group.as_raw()), Some(WaitPidFlag::WNOHANG));
+    while reap().is_ok_and(|status| status != WaitStatus::StillAlive) {}
+    killpg(group, None) != Err(Errno::ESRCH)
 }
 
 async fn ended(child: &mut Option<Child>) -> anyhow::Result<ExitStatus> {

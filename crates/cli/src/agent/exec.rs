@@ -258,7 +258,11 @@ impl User {
     /// Starts the program with the values, or signals it.
     async fn hand_over(&mut self) -> Result<()> {
         let order = match (self.on_rotation, self.is_running) {
-            (OnRotation::Restart, _) | (_, false) => Some(Order::Start(self.environment()?)),
+            (OnRotation::Restart, true) => Some(Order::Start(self.environment()?)),
+            // A field that `--env` misspells will never come, and no program is running that could be kept.
+            (_, false) => {
+                Some(self.environment().map_or_else(|error| Order::Fail(error.into()), Order::Start))
+            }
             (OnRotation::Signal(signal), true) => Some(Order::Signal(signal)),
             (OnRotation::Nothing, true) => None,
         };
