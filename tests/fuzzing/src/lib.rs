@@ -4,7 +4,7 @@
 
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
-use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use proptest::test_runner::{Config, RngAlgorithm, RngSeed, TestRng, TestRunner};
 
 /// Inputs that every target is given, subject to [`cases`].
 pub const INPUTS: u32 = 5_000;
@@ -25,6 +25,14 @@ const RANDOM_BYTES: usize = 200;
 #[must_use]
 pub fn cases(few: u32) -> u32 {
     if std::env::var_os(THOROUGH).is_some() { few * TIMES } else { few }
+}
+
+/// The settings of a property test with [`cases`] cases. They are the same in every run, so that a change does not fail for
+/// an unrelated bug; only a thorough run draws new ones.
+#[must_use]
+pub fn property_config(few: u32) -> Config {
+    let rng_seed = if std::env::var_os(THOROUGH).is_some() { RngSeed::Random } else { RngSeed::Fixed(1) };
+    Config { cases: cases(few), rng_seed, ..Config::default() }
 }
 
 /// Gives `target` inputs that were made of `seeds`, the same ones in every run, and as many as [`cases`] says.

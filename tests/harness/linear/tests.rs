@@ -1,6 +1,6 @@
 use std::cell::Cell;
 
-use fuzzing::cases;
+use fuzzing::property_config;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use stateright::semantics::{ConsistencyTester as _, LinearizabilityTester, SequentialSpec};
@@ -285,8 +285,7 @@ fn told(draft: &Draft, truth: Answer) -> Effect {
 #[test]
 fn the_verdict_is_that_of_stateright() {
     let (fine, wrong) = (Cell::new(0), Cell::new(0));
-    let mut runner =
-        TestRunner::new(Config { cases: cases(2_000), failure_persistence: None, ..Config::default() });
+    let mut runner = TestRunner::new(Config { failure_persistence: None, ..property_config(2_000) });
     let agreed = runner.run(&proptest::collection::vec(draft(), 1..10), |drafts| {
         let history = happen(&drafts);
         let expected = stateright_finds_one(&history);

@@ -4,7 +4,7 @@ use std::{fmt, iter};
 
 use chrono::{DateTime, Datelike, NaiveDateTime, TimeDelta, TimeZone, Timelike};
 use chrono_tz::{TZ_VARIANTS, Tz};
-use fuzzing::cases;
+use fuzzing::property_config;
 use proptest::prelude::*;
 
 use super::tests::utc;
@@ -32,7 +32,7 @@ fn every_zone_agrees_with_its_own_clock_at_every_change_of_two_years() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases(32)))]
+    #![proptest_config(property_config(32))]
 
     #[test]
     fn cron_agrees_with_walking_along_the_clock(
@@ -93,7 +93,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases(1_000)))]
+    #![proptest_config(property_config(1_000))]
 
     #[test]
     fn no_text_panics(

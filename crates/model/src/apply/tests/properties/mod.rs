@@ -7,7 +7,7 @@ mod seen;
 
 use std::sync::LazyLock;
 
-use fuzzing::cases;
+use fuzzing::property_config;
 use proptest::{prelude::*, strategy::ValueTree};
 
 use super::machine::{
@@ -86,7 +86,7 @@ static BEGINNING: LazyLock<(State, Time)> = LazyLock::new(|| {
 });
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases(CASES / 2)))]
+    #![proptest_config(property_config(CASES / 2))]
 
     #[test]
     fn no_sequence_of_commands_breaks_a_promise(moves in sequences()) {

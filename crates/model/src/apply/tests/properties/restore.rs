@@ -1,6 +1,6 @@
 //! Backups: whatever has happened, and whenever the backup was taken, with the ledger nothing dead comes back.
 
-use fuzzing::cases;
+use fuzzing::property_config;
 use proptest::prelude::*;
 
 use super::{BEGINNING, invariants, load, moves::Move, sequences};
@@ -55,7 +55,7 @@ fn load_in_parts(state: &State, size: usize) -> State {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases(400)))]
+    #![proptest_config(property_config(400))]
 
     #[test]
     fn nothing_dead_comes_back_from_a_backup_and_a_ledger(

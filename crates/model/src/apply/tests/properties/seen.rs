@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fuzzing::cases;
+use fuzzing::property_config;
 use proptest::prelude::*;
 
 use super::{
@@ -70,7 +70,7 @@ fn all(truth: &State) -> FeedRecord {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(cases(300)))]
+    #![proptest_config(property_config(300))]
 
     #[test]
     fn what_a_consumer_was_told_is_dead_stays_dead(
