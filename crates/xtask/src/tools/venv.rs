@@ -17,13 +17,13 @@ pub struct Venv {
 
 impl Venv {
     pub fn is_ready(&self) -> bool {
-        self.cache().is_ready() && self.has_packages()
+        self.cache().is_ready() && self.is_working()
     }
 
     /// Creates the environment if it is missing, and returns its directory of programs.
     pub fn prepare(&self) -> Result<PathBuf> {
         let cache = self.cache();
-        if cache.is_ready() && !self.has_packages() {
+        if cache.is_ready() && !self.is_working() {
             cache.invalidate()?;
         }
         cache.prepare(|directory| {
@@ -38,9 +38,9 @@ impl Venv {
         Ok(cache.directory.join("bin"))
     }
 
-    /// An upgrade of the system's Python leaves an environment that finds none of its packages.
-    fn has_packages(&self) -> bool {
-        runs(Command::new(self.cache().directory.join("bin/python")).args(["-c", "import pip"]))
+    /// An environment breaks when the system's Python is upgraded, or when the checkout is moved.
+    fn is_working(&self) -> bool {
+        runs(Command::new(self.cache().directory.join("bin/pip")).arg("--version"))
     }
 
     fn cache(&self) -> CachedInstall<'static> {
