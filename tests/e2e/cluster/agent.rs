@@ -169,8 +169,8 @@ async fn running_copies_restart_one_after_the_other_while_the_old_login_works() 
     let resources = vec![v1::Consumer { instances: 3, ..consumer() }.into()];
     client.apply(v1::ApplyRequest { resources, ..Default::default() }).await.unwrap();
     let script = r#"
-        echo "$0 starts" >>log
         trap 'echo "$0 ends" >>log; exit' TERM
+        echo "$0 starts" >>log
         while :; do sleep 1 & wait $!; done
     "#;
     let _copies = COPIES.map(|copy| {
@@ -179,6 +179,11 @@ async fn running_copies_restart_one_after_the_other_while_the_old_login_works() 
         Child::spawn(copy, story.folder.path(), command)
     });
     story.rotate_to(1).await;
+    // A first rotation awaits no consumer, so a slow copy would otherwise start with the second version.
+    eventually("every copy to start", WITHIN, async || {
+        read(&story.path("log")).lines().count() == COPIES.len()
+    })
+    .await;
     story.rotate_to(2).await;
     let log = read(&story.path("log"));
     let lines: Vec<&str> = log.lines().skip(COPIES.len()).collect();
