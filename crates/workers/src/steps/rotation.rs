@@ -242,7 +242,7 @@ async fn rollback(
     if has_value && !rotation.is_installed && !is_accepted(task, tools, provider, &candidate.login).await? {
         restore(task, rotation, tools, candidate).await?;
         return Ok(done(format!(
-            "the new value had not reached the target; `{}` is unchanged",
+            "the new value was not found at the target; `{}` is unchanged",
             candidate.login.principal
         )));
     }
