@@ -24,8 +24,9 @@ impl Level {
     /// docs/internals/storage.md describes the levels.
     pub const SECOND: Self = Self(2);
     pub const THIRD: Self = Self(3);
+    pub const FOURTH: Self = Self(4);
     /// The highest that this build knows.
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self::FOURTH;
 }
 
 impl Default for Level {

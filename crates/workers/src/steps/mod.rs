@@ -6,6 +6,7 @@ mod ended_lease;
 mod grant;
 mod inherited;
 mod places;
+mod publish;
 mod rotation;
 mod stores;
 mod usage;

@@ -7,7 +7,7 @@ use model::{
     time::Span,
 };
 
-use super::{Tools, cut, done, inherited, joined, no_such_step, places, wait};
+use super::{Tools, cut, done, inherited, joined, no_such_step, places, publish, wait};
 use crate::{
     bundle::Bundle,
     crash::crash_point,
@@ -33,7 +33,7 @@ pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) ->
         Step::Install => install(task, rotation, tools, provider).await,
         Step::Probe => Ok(probe(task, rotation, tools, provider).await),
         Step::Verify => places::verify(rotation, provider).await,
-        Step::Publish => publish(task, rotation, tools).await,
+        Step::Publish => publish::publish(task, rotation, tools, provider).await,
         Step::Retire => {
             let known = done(retire(rotation, provider).await?);
             inherited::end(task, rotation, tools, provider, known).await
@@ -167,23 +167,6 @@ async fn probe(task: &Task, rotation: &Rotation, tools: &dyn Tools, provider: &d
     let [candidate, current] = seen;
     let retry_after = wait(task, tools, FailureClass::Unreachable);
     StepOutcome::Probed(ProbeResult { candidate, current, retry_after })
-}
-
-async fn publish(task: &Task, rotation: &Rotation, tools: &dyn Tools) -> Result<StepOutcome, Fault> {
-    let bundle = bundle(task, rotation, candidate(rotation)?)?;
-    for placed in &rotation.placements {
-        let within = |fault| at_store(fault, placed.store.name.as_str(), &placed.path);
-        let store = tools.store(placed).await.map_err(within)?;
-        // Staged again: a store may have been added, or the target have moved, since the install.
-        store.stage(&placed.path, &bundle).await.map_err(within)?;
-        crash_point!("publish.staged");
-        store.promote(&placed.path, &bundle).await.map_err(within)?;
-    }
-    Ok(done(match rotation.placements.len() {
-        0 => "no stores beside `builtin`".to_owned(),
-        1 => "1 store flipped".to_owned(),
-        many => format!("{many} stores flipped"),
-    }))
 }
 
 async fn retire(rotation: &Rotation, provider: &dyn Provider) -> Result<String, Fault> {
@@ -355,7 +338,7 @@ pub(super) fn candidate(rotation: &Rotation) -> Result<&OpenedVersion, Fault> {
     rotation.candidate.as_ref().ok_or_else(|| Fault::permanent("there is no candidate"))
 }
 
-fn bundle(task: &Task, rotation: &Rotation, held: &OpenedVersion) -> Result<Bundle, Fault> {
+pub(super) fn bundle(task: &Task, rotation: &Rotation, held: &OpenedVersion) -> Result<Bundle, Fault> {
     Bundle::new(&rotation.credential, held.number, &task.target, &held.login)
         .map_err(|error| Fault::permanent(format!("target `{}`: {error}", task.target.name)))
 }
@@ -370,6 +353,6 @@ fn harmless(mut fault: Fault) -> Fault {
     fault
 }
 
-fn at_store(fault: Fault, store: &str, path: &str) -> Fault {
+pub(super) fn at_store(fault: Fault, store: &str, path: &str) -> Fault {
     fault.within(&format!("store `{store}`, secret `{path}`"))
 }
