@@ -1,6 +1,6 @@
 //! What all services of a node share, and the way that every call takes: authentication, role, a free slot.
 
-use std::sync::Arc;
+use std::{ops::Deref, sync::Arc};
 
 use cluster::Cluster;
 use model::{command::who, refusal::Code};
@@ -46,7 +46,19 @@ pub(crate) struct NodeInfo {
 #[derive(Clone, Copy)]
 pub(crate) struct OnlyReads;
 
-pub(crate) struct ServiceContext {
+/// The parts stand behind a trait object to keep build times down. Without it, the compiler proves for every handler anew that
+/// each type within them is `Send` and `Sync`.
+pub(crate) struct ServiceContext(Box<dyn Deref<Target = ServiceParts> + Send + Sync>);
+
+impl Deref for ServiceContext {
+    type Target = ServiceParts;
+
+    fn deref(&self) -> &ServiceParts {
+        &self.0
+    }
+}
+
+pub(crate) struct ServiceParts {
     pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) operations: Arc<dyn Operations>,
     pub(crate) shared_read: Arc<SharedRead>,
@@ -88,7 +100,7 @@ impl ServiceContext {
     ) -> Arc<Self> {
         let consensus = Arc::clone(&cluster) as Arc<dyn Consensus>;
         let shared_read = Arc::new(SharedRead::new(Arc::clone(&consensus)));
-        Arc::new(Self {
+        let parts = Box::new(ServiceParts {
             authenticator: Authenticator::new(
                 Arc::clone(&consensus),
                 Arc::clone(&shared_read),
@@ -118,7 +130,8 @@ impl ServiceContext {
             limits,
             node,
             shutdown,
-        })
+        });
+        Arc::new(Self(Box::new(parts)))
     }
 
     /// Commits what calls leave to be committed together, and posts to webhooks. Ends after `shutdown`, when everything pending was tried.
