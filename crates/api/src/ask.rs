@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, de};
 pub use self::{
     apply::ApplyBody,
     envelope::{Drill, EnvelopeWanted},
-    feed::{Acknowledgement, FeedPlace, Range, Stage},
+    feed::{Acknowledgement, FeedPlace, InstanceDeparture, Range, Stage},
     job::{JobAgain, JobEnded, JobWanted, Jobs},
     usage::{ReachOf, SuggestionFor},
 };
@@ -163,7 +163,8 @@ asked! {
     struct ByName { name: String, } for
         ResumeScheduleRequest TriggerScheduleRequest TestNotificationRequest GetResourceRequest RemoveResourceRequest CheckRequest;
     struct ByNameWithReason { name: String, reason: String, } for
-        LockIdentityRequest UnlockIdentityRequest ReleaseCredentialRequest RevokeTokenRequest RevokeJoinTokenRequest;
+        LockIdentityRequest UnlockIdentityRequest ReleaseCredentialRequest RevokeTokenRequest RevokeJoinTokenRequest
+        ForgetOldServersRequest;
     struct ById { id: String, } for
         GetRotationRequest RetryRotationRequest GetRevocationRequest GetGrantRequest ApproveGrantRequest RevealGrantRequest
         PrintEnvelopeRequest ApproveCallRequest;

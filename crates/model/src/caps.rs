@@ -8,6 +8,8 @@ pub const NAME_BYTES: usize = 63;
 pub const TEXT_BYTES: usize = 1_024;
 /// Longest value of a parameter: some describe a whole interface.
 pub const PARAM_BYTES: usize = 8 * 1_024;
+/// Longest value of the parameter `ca_cert`, which may hold a bundle of certificates.
+pub const CA_CERT_BYTES: usize = 64 * 1_024;
 /// Longest sealed blob, in bytes; a credential bundle is far smaller.
 pub const SEALED_BYTES: usize = 16 * 1_024;
 /// Most values resealed by one command.
@@ -32,8 +34,20 @@ pub const INSTANCES: usize = 1_024;
 pub const INSTANCE_BYTES: usize = 253;
 /// One in so many instances moves to a new version at a time, as long as the old one works; at least one does.
 pub const INSTANCES_TO_ONE_TURN: u32 = 4;
-/// How long an instance may take to move before the next one begins.
+/// An instance that takes longer than this to switch has halted the rollout.
 pub const TURN: Span = Span::minutes(5);
+/// How long an instance counts as running after it was last reported as connected.
+pub const INSTANCE_TTL: Span = Span::minutes(5);
+/// How often a connected instance is reported again.
+pub const INSTANCE_REPORT_INTERVAL: Span = Span::seconds(90);
+/// The default of a schedule's `overlapQuiet`.
+pub const OVERLAP_QUIET: Span = Span::minutes(5);
+/// How often the target is checked for use of an old version.
+pub const WATCH_INTERVAL: Span = Span::seconds(5);
+/// How long the login of an envelope keeps working after its opening was noticed.
+pub const ENVELOPE_GRACE: Span = Span::hours(1);
+/// Most former servers of one target that may still accept its logins.
+pub const FORMER_SERVERS: usize = 8;
 /// Notes kept of one grant.
 pub const GRANT_NOTES: usize = 8;
 /// How long after it was last seen to log in an active version is tried again.

@@ -227,6 +227,8 @@ crate::resource::commands_with_resources! {
     45 "consumer.replay" ReplayConsumer in resource::consumer;
     46 "consumer.stream" ChangeStream in resource::signals;
     47 "consumer.turn" TakeTurn in feed::turn;
+    48 "consumer.instance" ReportInstance in feed::instance;
+    49 "consumer.leave" RemoveInstance in feed::instance;
     50 "breakglass.request" RequestGrant in process::grant;
     51 "breakglass.approve" ApproveGrant in process::grant;
     52 "breakglass.deny" DenyGrant in process::grant;
@@ -287,6 +289,7 @@ crate::resource::commands_with_resources! {
     221 "worker.enroll" EnrollWorker in access::worker;
     222 "worker.report" ReportWorkers in access::worker;
     230 "target.watch" RecordAccounts in watch;
+    235 "target.forget-old-servers" ForgetOldServers in resource::former_server;
     231 "breakglass.seal" SealEnvelope in process::envelope;
     232 "breakglass.print" PrintEnvelope in process::envelope;
     233 "breakglass.drill" DrillEnvelope in process::envelope;

@@ -91,6 +91,8 @@ pub(crate) enum Timer {
     Waivers(ConsumerName),
     /// A consumer job has been silent for its `ttl`.
     ConsumerJob(crate::process::consumer_job::JobKey),
+    /// An instance of a consumer was not reported as connected in time.
+    Instance(crate::feed::instance::InstanceKey),
 }
 
 /// Every table, in load and write order. The level comes early, so that an older build stops before tables it does
@@ -219,6 +221,8 @@ crate::resource::tables_with_resources! {
     pub task_calls: crate::calls::TaskCalls;
     call_retentions: crate::calls::CallRetention;
     pub approvals: crate::process::approval::Approval;
+    instances: crate::feed::instance::RunningInstance;
+    former_servers: crate::resource::former_server::FormerServers;
 }
 
 impl State {

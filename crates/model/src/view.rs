@@ -205,8 +205,11 @@ impl State {
     /// is still kept. Empty before there is such an event.
     pub fn awaited_by<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
         let news = rotation.published_revision;
-        self.asked_of(rotation)
-            .filter(move |consumer| news.is_some_and(|revision| !consumer.has_settled(revision)))
+        self.asked_of(rotation).filter(move |consumer| {
+            news.is_some_and(|revision| {
+                !consumer.has_settled(revision) || consumer.has_failed_instance(revision)
+            })
+        })
     }
 
     /// The required consumers that are to say when they have moved to `rotation`'s new version.
@@ -215,6 +218,7 @@ impl State {
         let news = rotation.published_revision.zip(target);
         self.consumers.values().filter(move |consumer| {
             consumer.required
+                && rotation.reverting.as_ref().is_none_or(|awaited| awaited.contains(&consumer.name))
                 && news.is_some_and(|(revision, target)| {
                     revision > consumer.since
                         && consumer.subscription.covers_credential(&rotation.credential, target)

@@ -41,6 +41,8 @@ calls! {
     Read resources = list_resources: ListResourcesRequest -> v1::ListResourcesResponse;
     /// Stops managing a credential and leaves its login working.
     Once release_credential: ReleaseCredentialRequest -> v1::ReleaseCredentialResponse;
+    /// Stops ending a target's logins on the servers that it named before its address changed.
+    Idempotent forget_old_servers: ForgetOldServersRequest -> v1::ForgetOldServersResponse;
     /// Checks a target as far as possible without changing anything there.
     Read check: CheckRequest -> v1::CheckResponse;
     /// Lists the logins at a target, each with its credential.

@@ -330,6 +330,7 @@ pub(crate) fn adopt(cluster: &FakeCluster, keys: &Keyring, username: &str, value
         unrotated: None,
         access_for: None,
         controls: None,
+        address: None,
     };
     cluster.apply("test", command.into()).unwrap();
 }

@@ -124,6 +124,7 @@ pub(crate) fn credential(number: u64, adopt: Option<Adopt>) -> PutCredential {
         unrotated: None,
         access_for: None,
         controls: None,
+        address: None,
     }
 }
 
@@ -148,6 +149,7 @@ pub(crate) fn schedule(number: u64, chance: &mut Chance) -> PutSchedule {
         stagger: None,
         max_delay: Span(0),
         job_wait: Span(0),
+        overlap_quiet: Span(0),
     }
 }
 

@@ -73,8 +73,10 @@ pub struct Rotation {
     pub next_version: u32,
     /// The candidate, once prepared; `Install`, `Verify`, `Publish` need it.
     pub candidate: Option<OpenedVersion>,
-    /// Whether an install of the candidate is known to have succeeded. If not, `Rollback` finds out by a login.
-    pub is_installed: bool,
+    /// What is known about the candidate at the target; read by `Rollback`.
+    pub install: InstallProgress,
+    /// An abort keeps the candidate working until its consumers have switched back, and then ends it like an old version.
+    pub is_reverting: bool,
     /// The version before; `Probe` checks it and `Rollback` goes back to it.
     pub current: Option<OpenedVersion>,
     /// The versions that must die; `Retire`, `Sever` and `ProveRefused` read them.
@@ -94,10 +96,22 @@ pub struct Rotation {
     pub needed_until: Time,
     /// When the new version was published; sessions that are older say nothing.
     pub published: Time,
+    /// When an old version was last seen in use.
+    pub last_used: Option<Time>,
     /// How long each value has to work, where a schedule says when the next one comes.
     pub lifetime: Option<Span>,
     /// What was seen of versions, place by place.
     pub places: BTreeMap<u32, Vec<AtPlace>>,
+}
+
+/// Whether the candidate of a rotation has reached the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InstallProgress {
+    /// Every attempt is known to have failed.
+    NotInstalled,
+    /// An attempt may have succeeded. Only a login can tell.
+    Uncertain,
+    Installed,
 }
 
 impl Rotation {
@@ -212,6 +226,8 @@ pub struct Check {
     pub is_own_login: bool,
     /// How long each of its values has to work.
     pub lifetime: Option<Span>,
+    /// The ids of the credential's values, if the target issues them and may hold others.
+    pub recorded: Option<Vec<String>>,
     /// If there is one, the target is asked about this alone.
     pub template: Option<TemplateAccess>,
 }

@@ -106,7 +106,10 @@ async fn a_rollback_removes_a_candidate_whose_install_was_never_confirmed() {
     let stage = Stage::new().await;
     let first = stage.introduced(None, 1).await;
     let second = stage.introduced(Some(&first), 2).await;
-    let back = Rotation { is_installed: false, ..rotation(Some(&second), Some(&first)) };
+    let back = Rotation {
+        install: workers::task::InstallProgress::Uncertain,
+        ..rotation(Some(&second), Some(&first))
+    };
     note(&stage.perform(Step::Rollback, &back).await);
     assert_eq!(seen(&stage.perform(Step::Probe, &back).await), (Liveness::Refused, Liveness::Live));
 }
@@ -252,7 +255,9 @@ fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) 
         retiring: Vec::new(),
         survivor: None,
         placements: Vec::new(),
-        is_installed: true,
+        install: workers::task::InstallProgress::Installed,
+        is_reverting: false,
+        last_used: None,
         is_own_login: false,
         inherited: Vec::new(),
         recorded: Vec::new(),

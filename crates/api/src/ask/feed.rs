@@ -22,6 +22,21 @@ pub struct FeedPlace {
     /// Every event, for the same roles
     #[serde(default)]
     pub all: bool,
+    /// The instance that reads. It counts as running, and rotations wait for its acknowledgement, until it leaves
+    pub instance: Option<String>,
+}
+
+/// An instance of a consumer that has shut down cleanly.
+#[derive(Clone, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InstanceDeparture {
+    pub instance: String,
+}
+
+impl Ask<v1::LeaveInstanceRequest> for InstanceDeparture {
+    fn into_message(self) -> Result<v1::LeaveInstanceRequest, FieldError> {
+        Ok(v1::LeaveInstanceRequest { instance: self.instance })
+    }
 }
 
 /// A consumer's acknowledgement of events.

@@ -39,7 +39,7 @@ document! {
         /// Whether rotations wait for it and its silence is escalated
         #[serde(default = "yes")]
         required: bool,
-        /// How many instances must enforce an event before the consumer counts as done; 1 by default
+        /// The fewest instances that must enforce an event; all running ones must in any case. 1 by default
         #[serde(default, skip_serializing_if = "is_one", deserialize_with = "scalar::nonzero")]
         #[schemars(range(min = 1))]
         instances: u32,
@@ -131,6 +131,9 @@ document! {
         /// Whether it can read only the versions it must switch to, until it enforces the outstanding events
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         suspended: bool,
+        /// The named instances that are connected, or were within the last five minutes
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        running_instances: Vec<String>,
     }
 }
 
@@ -282,6 +285,7 @@ pub fn to_wire(state: &State, row: &Consumer, now: Time) -> v1::Consumer {
         environment: row.environment.clone(),
         listen_only: row.listen_only,
         gate: row.gate,
+        running_instances: state.running_instances(&row.name).map(str::to_owned).collect(),
         unenforced: state.unenforced_by(row).into_iter().map(ToString::to_string).collect(),
     }
 }

@@ -8,12 +8,12 @@ use model::{
     ledger::LoginCheck,
     name::CredentialName,
     refusal::Code,
-    resource::credential::{Controls, Credential, Exception, Placement, Strategy, Version},
+    resource::credential::{ConsumerAddress, Controls, Credential, Exception, Placement, Strategy, Version},
     table::Table,
     time::Time,
 };
 
-use super::{Date, SecretRef, Summary, Timestamp, Tone, field::document};
+use super::{Date, SecretRef, Summary, Timestamp, Tone, field::document, scalar};
 use crate::{FieldError, or_zero, parse, resource::ResourceMessage, v1};
 
 /// Most versions shown with one credential: the newest, and all that still live.
@@ -33,6 +33,16 @@ document! {
         /// One user, or two for `alternating-users`
         #[serde(default)]
         usernames: Vec<String>,
+        /// The database that its consumers use; the target's by default
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        database: String,
+        /// The host at which its consumers connect, such as a pooler; the target's by default. Only an admin declares this
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        consumer_host: String,
+        /// The port at which its consumers connect; the target's by default. Only an admin declares this
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
+        #[schemars(range(min = 1, max = 65535))]
+        consumer_port: Option<u32>,
         /// Further stores; `builtin` holds every credential anyway
         #[serde(default)]
         stores: Vec<PlacementSpec>,
@@ -161,7 +171,11 @@ impl TryFrom<v1::Credential> for PutCredential {
 
     /// Leaves the adopted secret out: the server seals it.
     fn try_from(wire: v1::Credential) -> Result<Self, FieldError> {
+        let port = u16::try_from(wire.consumer_port)
+            .map_err(|_| FieldError::new("consumerPort", "is at most 65535").with_code(Code::OutOfRange))?;
+        let address = ConsumerAddress { database: wire.database, host: wire.consumer_host, port };
         Ok(Self {
+            address: (address != ConsumerAddress::default()).then(|| Box::new(address)),
             name: parse("name", &wire.name)?,
             identity: parse("identity", &wire.identity)?,
             target: parse("target", &wire.target)?,
@@ -191,7 +205,11 @@ pub fn to_wire(state: &State, row: &Credential) -> v1::Credential {
         .map(|(_, version)| v1::Version { look: login_probe(state, version), ..v1::Version::from(version) })
         .collect();
     versions.reverse();
+    let address = row.address.as_deref().cloned().unwrap_or_default();
     v1::Credential {
+        database: address.database,
+        consumer_host: address.host,
+        consumer_port: address.port.into(),
         name: row.name.to_string(),
         identity: row.identity.to_string(),
         target: row.target.to_string(),

@@ -6,6 +6,7 @@ use model::{
         attempt::{Job, Step},
         rotation::{self, Cause, Stage},
     },
+    resource::consumer::Consumer,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -30,6 +31,12 @@ document! {
         failure: Option<String>,
         /// Required consumers that have not moved yet
         waiting_for: Vec<String>,
+        /// Their running instances that have not moved yet, as `CONSUMER/INSTANCE`
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        waiting_for_instances: Vec<String>,
+        /// When its window opens or the freeze ends, if it has changed nothing and waits for that
+        #[serde(skip_serializing_if = "Option::is_none")]
+        deferred_until: Option<Timestamp> = (deferred_until),
         attempt_node: Option<String>,
         /// What a person has to do before it goes on
         by_hand: Option<String>,
@@ -53,6 +60,10 @@ document! {
 
 fn job_wait_until(wire: &v1::Rotation) -> Option<Timestamp> {
     (wire.job_wait_until_ms > 0).then_some(Timestamp(wire.job_wait_until_ms))
+}
+
+fn deferred_until(wire: &v1::Rotation) -> Option<Timestamp> {
+    (wire.deferred_until_ms > 0).then_some(Timestamp(wire.deferred_until_ms))
 }
 
 document! {
@@ -98,7 +109,9 @@ pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
         started_ms: row.started.0,
         ended_ms: or_zero(row.ended),
         history: row.history.iter().map(v1::Passage::from).collect(),
-        waiting_for: waiting_for(state, row),
+        waiting_for: awaited(state, row).map(|consumer| consumer.name.to_string()).collect(),
+        waiting_for_instances: awaited_instances(state, row),
+        deferred_until_ms: or_zero(row.deferred_until),
         attempt_node: row
             .progress
             .attempt
@@ -163,11 +176,15 @@ impl From<&rotation::HistoryEntry> for v1::Passage {
     }
 }
 
-fn waiting_for(state: &State, row: &rotation::Rotation) -> Vec<String> {
-    match (row.stage, row.published_revision) {
-        (Stage::Drain, Some(revision)) => {
-            state.missing_receipts(revision).map(|consumer| consumer.name.to_string()).collect()
-        }
-        (_, _) => Vec::new(),
-    }
+fn awaited<'a>(state: &'a State, row: &'a rotation::Rotation) -> impl Iterator<Item = &'a Consumer> {
+    (row.stage == Stage::Drain).then(|| state.awaited_by(row)).into_iter().flatten()
+}
+
+fn awaited_instances(state: &State, row: &rotation::Rotation) -> Vec<String> {
+    let revision = row.published_revision.unwrap_or_default();
+    let instances = awaited(state, row).flat_map(|consumer| {
+        let running = state.awaited_instances(consumer, revision).running;
+        running.into_iter().map(move |instance| format!("{}/{instance}", consumer.name))
+    });
+    instances.collect()
 }

@@ -119,6 +119,9 @@ document! {
         /// Maximum overlap of old and new version; `24h` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         overlap_max: Option<scalar::Span> = overlap_max_ms,
+        /// How long an old version that was seen in use must be idle before it is ended; `5m` by default
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
+        overlap_quiet: Option<scalar::Span> = overlap_quiet_ms,
         /// What happens at `overlapMax` if a consumer has not switched; `hold` by default
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schemars(extend("enum" = words(&OVERLAP_ENDS)))]
@@ -191,6 +194,7 @@ pub fn declared(
         }),
         max_delay: Span(wire.max_delay_ms),
         job_wait: Span(wire.policy.as_ref().map_or(0, |policy| policy.job_wait_ms)),
+        overlap_quiet: Span(wire.policy.as_ref().map_or(0, |policy| policy.overlap_quiet_ms)),
     })
 }
 
@@ -246,6 +250,7 @@ impl From<&Schedule> for v1::Schedule {
             policy: Some(v1::RotationPolicy {
                 overlap_min_ms: row.overlap_min.0,
                 job_wait_ms: row.job_wait.0,
+                overlap_quiet_ms: row.overlap_quiet.0,
                 ..(&row.policy).into()
             }),
             paused_reason: row.paused.clone().unwrap_or_default(),
@@ -289,6 +294,7 @@ impl From<&RotationPolicy> for v1::RotationPolicy {
             step_timeout_ms: policy.step_timeout.0,
             overlap_min_ms: 0,
             job_wait_ms: 0,
+            overlap_quiet_ms: 0,
         }
     }
 }
@@ -436,6 +442,7 @@ mod tests {
             stagger: None,
             max_delay: put.max_delay,
             job_wait: put.job_wait,
+            overlap_quiet: put.overlap_quiet,
             paused_until: None,
             deferral: None,
         };

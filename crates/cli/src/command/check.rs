@@ -3,7 +3,7 @@
 use api::{
     document::{Obstacle, Place},
     resource::Kind,
-    v1::{self, CheckRequest, ReleaseCredentialRequest},
+    v1::{self, CheckRequest, ForgetOldServersRequest, ReleaseCredentialRequest},
 };
 use clap::Subcommand;
 
@@ -27,6 +27,18 @@ pub enum Target {
         /// List only the places that accept its logins
         #[arg(long)]
         places: bool,
+    },
+    /// Stop ending its logins on the servers that it named before its address changed
+    ForgetOldServers {
+        /// Name
+        #[arg(value_parser = text())]
+        name: String,
+        /// Reason, for the audit log
+        #[arg(long, value_parser = text())]
+        reason: String,
+        /// Skip confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Run the conformance test on a target, without a cluster; exit 2 on failure
     Test(exam::Args),
@@ -80,6 +92,15 @@ pub async fn target(app: &App, verb: Target) -> Outcome {
         Target::Check { name, places } => {
             let shows = if places { Shows::PlacesAlone } else { Shows::Everything };
             check(app, Kind::Target, name, shows).await
+        }
+        Target::ForgetOldServers { name, reason, yes } => {
+            let question = format!(
+                "forgetting the old servers of target `{name}` (logins that still work there are not ended)"
+            );
+            confirm(&app.output, yes, &question, &name)?;
+            app.client()?.forget_old_servers(ForgetOldServersRequest { name: name.clone(), reason }).await?;
+            app.output.note(&format!("target `{name}` has no old servers any more"));
+            Ok(Exit::Done)
         }
         Target::Test(args) => exam::run(app, args).await,
         Target::Kinds => kind::list(app, &kind::targets()),

@@ -136,7 +136,8 @@ pub async fn open(app: &App, args: Open) -> Result<(), CommandError> {
     if let Some(why) = &opened.unmarked {
         app.output.note(&format!("warning: the opening has left no mark at the target, so report it: {why}"));
     }
-    app.output.note("the cluster ends this login as soon as it sees the opening");
+    app.output
+        .note("the cluster raises an alarm when it sees the opening, and ends this login an hour later");
     Ok(app.output.screen(&Login {
         version: None,
         username: header.username.clone(),

@@ -56,10 +56,19 @@ pub fn standing(rotation: &Rotation) -> String {
     line
 }
 
-/// The consumers and jobs that it waits for.
+/// What it waits for: consumers with their instances, jobs, or its window.
 fn awaited(rotation: &Rotation) -> String {
     let jobs = rotation.waiting_for_jobs.iter().map(|job| format!("job {} of {}", job.name, job.consumer));
-    rotation.waiting_for.iter().cloned().chain(jobs).collect::<Vec<_>>().join(", ")
+    let consumers = rotation.waiting_for.iter().map(|consumer| {
+        let prefix = format!("{consumer}/");
+        let instances: Vec<_> =
+            rotation.waiting_for_instances.iter().filter_map(|it| it.strip_prefix(&prefix)).collect();
+        if instances.is_empty() { consumer.clone() } else { format!("{consumer} ({})", instances.join(", ")) }
+    });
+    let window = rotation
+        .deferred_until
+        .map(|until| format!("its window or a freeze, until {}", when::seconds(Time(until.0))));
+    consumers.chain(jobs).chain(window).collect::<Vec<_>>().join(", ")
 }
 
 fn versions(rotation: &Rotation) -> String {

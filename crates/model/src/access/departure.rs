@@ -176,8 +176,12 @@ impl State {
             || row.unrotated.as_ref().is_some_and(|it| it.ends > self.now())
             || self.is_held(name, self.next_version(name))
             || self.is_observing();
-        if !is_held_back && self.rotation_in_the_way(name).is_none() {
-            self.next_rotation(name, Cause::Departure, self.policy_of(name));
+        match self.rotation_in_the_way(name) {
+            Some(id) => self.resume_deferred(id),
+            None if is_held_back => {}
+            None => {
+                self.next_rotation(name, Cause::Departure, self.policy_of(name));
+            }
         }
     }
 }

@@ -106,7 +106,8 @@ pub(crate) fn params(
     let longest = if level >= Level::SECOND { caps::PARAM_BYTES } else { caps::TEXT_BYTES };
     for (key, value) in params {
         check::text("params", key, Code::TextRequired)?;
-        at_most(key, value, longest)?;
+        let is_ca_bundle = key == "ca_cert" && level >= Level::FOURTH;
+        at_most(key, value, if is_ca_bundle { caps::CA_CERT_BYTES } else { longest })?;
     }
     Ok(())
 }

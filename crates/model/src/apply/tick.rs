@@ -32,6 +32,7 @@ impl Apply for Tick {
                 Timer::Event(revision) => state.escalate(*revision),
                 Timer::Waivers(consumer) => state.end_waivers(consumer),
                 Timer::ConsumerJob(key) => state.expire_job(key),
+                Timer::Instance(key) => state.expire_instance(key),
                 Timer::Job(job) => state.wake(*job, now),
             }
         }

@@ -1,6 +1,7 @@
 //! The feed: numbered events, revocations, and what consumers answer.
 
 pub mod event;
+pub mod instance;
 pub mod lock;
 pub mod ranges;
 pub mod receipt;

@@ -184,7 +184,7 @@ impl State {
     }
 
     /// The events that rotations under way wait for: they are owed even after they have left the history.
-    fn awaited_news(&self) -> Vec<(u64, CredentialName, TargetName)> {
+    pub(super) fn awaited_news(&self) -> Vec<(u64, CredentialName, TargetName)> {
         let news = |id: &RotationId| {
             let rotation = self.rotations.get(id)?;
             let credential = self.credentials.get(&rotation.credential)?;
@@ -227,21 +227,18 @@ impl State {
         if let Receipt::Failed { detail } = &answer.receipt {
             check::optional_text("detail", detail)?;
         }
-        let has_moved =
-            |revision| answer.ranges.iter().any(|(first, last)| (*first..=*last).contains(&revision));
-        if answer.receipt == Receipt::Enforced {
-            consumer.turns.retain(|name, turn| name != instance || !has_moved(turn.revision));
-        }
+        self.update_rollout(&mut consumer, answer, instance, news.iter().map(|(revision, ..)| *revision));
         for &(first, last) in &answer.ranges {
             self.measure(&mut consumer, &answer.receipt, last);
             consumer.received.cover(first, last);
             match &answer.receipt {
                 Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {}
-                Receipt::Enforced if consumer.instances > 1 => {
+                Receipt::Enforced if !self.is_only_instance(&consumer, instance) => {
                     let awaited = news.iter().map(|(revision, ..)| *revision);
                     let counting = awaited.filter(|revision| (first..=last).contains(revision));
                     let kept = self.events.range(first..=last).map(|(revision, _)| *revision);
-                    consumer.enforce_by(instance, (first, last), counting.chain(kept));
+                    consumer.enforce_by(instance, first, last);
+                    self.enforce_where_complete(&mut consumer, counting.chain(kept));
                 }
                 Receipt::Enforced => {
                     consumer.enforced.cover(first, last);
@@ -262,6 +259,22 @@ impl State {
                 }
             }
         }
+        self.advance_cursors(&mut consumer, news);
+        consumer.last_answer = Some(self.now());
+        if !consumer.is_gone {
+            consumer.end_outage();
+        }
+        consumer.needs_snapshot &= answer.ranges.iter().all(|(first, _)| *first > 0);
+        self.consumers.put(answer.consumer.clone(), consumer);
+        Ok(())
+    }
+
+    /// Moves a consumer's cursors past the events that it is not owed, and forgets what lies behind them.
+    pub(super) fn advance_cursors(
+        &self,
+        consumer: &mut Consumer,
+        news: &[(u64, CredentialName, TargetName)],
+    ) {
         let probe = consumer.clone();
         let first_owed = |from: u64, to: u64| {
             let kept = self.events.range(from..to).find(|(_, event)| probe.is_owed(event)).map(|(at, _)| *at);
@@ -274,13 +287,6 @@ impl State {
         consumer.enforced.close_up(first_owed);
         consumer.forget_instances();
         consumer.waived = consumer.waived.split_off(&(consumer.enforced.cursor() + 1));
-        consumer.last_answer = Some(self.now());
-        if !consumer.is_gone {
-            consumer.end_outage();
-        }
-        consumer.needs_snapshot &= answer.ranges.iter().all(|(first, _)| *first > 0);
-        self.consumers.put(answer.consumer.clone(), consumer);
-        Ok(())
     }
 
     /// How long the last event of a range has taken, if it is news.

@@ -17,7 +17,7 @@ use crate::{
     process::{
         attempt::Step,
         grant::GrantEnd,
-        rotation::{Cause, Event, Order, Rotation, Stage, transition},
+        rotation::{Cause, Event, Order, Rotation, Stage, TargetChange, transition},
     },
     refusal::{Code, Refusal},
     resource::{
@@ -306,6 +306,12 @@ impl State {
         if called_off.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
             passed = passed.with(Stage::Uncertain);
         }
+        rotation.target_change = TargetChange::Possible;
+        // An abort ends as one only if the version that it has restored survives.
+        let stays_reverted = rotation.is_reverted() && rotation.to.is_some_and(|to| !numbers.contains(&to));
+        if !stays_reverted && rotation.reverting.take().is_some() {
+            rotation.from = self.version_in_use(&rotation);
+        }
         if rotation.to.is_some_and(|to| numbers.contains(&to)) {
             rotation.to = None;
             rotation.published_revision = None;
@@ -319,7 +325,9 @@ impl State {
         if passed.contains(Stage::Rollback) {
             self.withdraw(&rotation);
         }
-        rotation.from = rotation.from.filter(|from| !numbers.contains(from));
+        if !stays_reverted {
+            rotation.from = rotation.from.filter(|from| !numbers.contains(from));
+        }
         // A version that was to be retired in due course, but is not revoked, is left alone for now.
         let dying = |number: &u32| {
             let key = (rotation.credential.clone(), *number);

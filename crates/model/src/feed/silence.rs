@@ -106,8 +106,11 @@ impl Apply for WaiveReceipt {
             state.outstanding_of(consumer).map(|event| event.revision).chain(for_now.copied()).collect()
         } else {
             state.check_owed(consumer, self.revision)?;
-            let is_open =
-                |revision: &u64| !consumer.has_settled(*revision) || for_now.clone().any(|it| it == revision);
+            let is_open = |revision: &u64| {
+                !consumer.has_settled(*revision)
+                    || consumer.has_failed_instance(*revision)
+                    || for_now.clone().any(|it| it == revision)
+            };
             Some(self.revision).filter(is_open).into_iter().collect()
         };
         if excused.is_empty() {
@@ -117,6 +120,7 @@ impl Apply for WaiveReceipt {
         state.timed(Timer::Waivers(self.consumer.clone()), |state| {
             state.consumers.update(&self.consumer, |row| {
                 row.waived.extend(&excused);
+                row.instance_failures.retain(|_, failure| !excused.contains(&failure.revision));
                 row.waived_until.retain(|revision, _| !excused.contains(revision));
                 if self.lasts.0 > 0 {
                     row.waived_until.extend(excused.iter().map(|revision| (*revision, until)));

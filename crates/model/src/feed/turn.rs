@@ -1,18 +1,22 @@
 //! Rolling restarts: while the old version still works, a consumer's instances take turns, so that some stay
-//! available.
+//! available. An instance that fails on the new version, or never finishes its turn, halts the rollout.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    apply::{Apply, check, refuse},
+    apply::{Apply, check, clip, refuse},
     caps,
+    feed::{
+        event::{EventKind, EventSubject},
+        receipt::{Answer, Receipt},
+    },
     level::Level,
     name::ConsumerName,
     outcome::{CommandEffect, Outcome},
-    process::rotation::Stage,
+    process::rotation::{Rotation, Stage},
     refusal::Code,
-    resource::{consumer::Consumer, credential::Strategy},
+    resource::consumer::Consumer,
     time::Time,
 };
 
@@ -21,6 +25,26 @@ use crate::{
 pub struct Turn {
     pub revision: u64,
     pub since: Time,
+}
+
+/// An instance could not work with the version that an event announces.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceFailure {
+    pub revision: u64,
+    pub at: Time,
+    /// What the instance reported.
+    pub detail: String,
+}
+
+/// An instance that halts a rollout.
+#[derive(Clone, Copy, Debug)]
+pub struct HaltingInstance<'a> {
+    pub consumer: &'a Consumer,
+    /// Empty if the consumer does not name its instances.
+    pub name: &'a str,
+    pub since: Time,
+    /// What it reported; `None` if it took its turn and was not heard from again.
+    pub failure: Option<&'a str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +87,7 @@ impl Apply for TakeTurn {
             return Ok(CommandEffect::Unchanged);
         }
         let since = state.now();
-        consumer.turns.retain(|_, turn| !turn.is_over(since));
+        consumer.turns.retain(|_, turn| state.is_turn_held(turn));
         consumer.turns.insert(self.instance.clone(), Turn { revision: self.revision, since });
         state.consumers.put(self.consumer.clone(), consumer);
         Ok(CommandEffect::Changed)
@@ -71,9 +95,26 @@ impl Apply for TakeTurn {
 }
 
 impl Turn {
-    /// Turns expire, so a silent instance cannot block the others.
-    fn is_over(&self, now: Time) -> bool {
+    fn is_overdue(&self, now: Time) -> bool {
         now.since(self.since) > caps::TURN
+    }
+}
+
+impl Consumer {
+    /// Whether an instance has failed on the version that an event announces.
+    pub(crate) fn has_failed_instance(&self, revision: u64) -> bool {
+        self.instance_failures.values().any(|failure| failure.revision == revision)
+    }
+
+    /// An instance that switches without a turn has just started, in place of one that has failed or died.
+    fn replace_stuck_instance(&mut self, revision: u64) {
+        let failed = self.instance_failures.iter().filter(|(_, it)| it.revision == revision);
+        let switching = self.turns.iter().filter(|(_, turn)| turn.revision == revision);
+        let stuck = failed.map(|(name, _)| name).chain(switching.map(|(name, _)| name)).next().cloned();
+        if let Some(name) = stuck {
+            self.instance_failures.remove(&name);
+            self.turns.remove(&name);
+        }
     }
 }
 
@@ -81,14 +122,113 @@ impl State {
     /// Whether an instance of a consumer may move now to the event's version.
     #[must_use]
     pub fn may_move(&self, consumer: &Consumer, instance: &str, revision: u64) -> MayMove {
+        if self.is_withdrawn(revision) {
+            return MayMove::Later;
+        }
         let is_known = |turn: &Turn| turn.revision == revision;
         if !self.leaves_time(revision) || consumer.turns.get(instance).is_some_and(is_known) {
             return MayMove::Now;
         }
-        let is_other = |(name, turn): &(&String, &Turn)| *name != instance && !turn.is_over(self.now());
+        let is_halted =
+            consumer.instance_failures.iter().any(|(name, it)| name != instance && it.revision == revision)
+                || self.level() >= Level::FOURTH
+                    && consumer.turns.values().any(|turn| is_known(turn) && turn.is_overdue(self.now()));
+        let is_other = |(name, turn): &(&String, &Turn)| *name != instance && self.is_turn_held(turn);
         let others = consumer.turns.iter().filter(is_other).count();
-        let at_once = usize::try_from(consumer.instances / caps::INSTANCES_TO_ONE_TURN).unwrap_or(usize::MAX);
-        if others < at_once.max(1) { MayMove::WithTurn } else { MayMove::Later }
+        let at_once = self.instance_count(consumer) / caps::INSTANCES_TO_ONE_TURN;
+        let is_free = others < usize::try_from(at_once.max(1)).unwrap_or(usize::MAX);
+        if is_free && !is_halted { MayMove::WithTurn } else { MayMove::Later }
+    }
+
+    /// The instances of required consumers that keep the others from switching to a rotation's new version.
+    pub fn halting_instances<'a>(
+        &'a self,
+        rotation: &'a Rotation,
+        now: Time,
+    ) -> impl Iterator<Item = HaltingInstance<'a>> {
+        let announced =
+            rotation.published_revision.filter(|it| self.level() >= Level::FOURTH && self.leaves_time(*it));
+        self.awaited_by(rotation).flat_map(move |consumer| {
+            let failures =
+                consumer.instance_failures.iter().filter(move |(_, it)| Some(it.revision) == announced);
+            let failed = failures.map(move |(name, it)| HaltingInstance {
+                consumer,
+                name,
+                since: it.at,
+                failure: Some(&it.detail),
+            });
+            let turns = consumer.turns.iter().filter(move |(name, turn)| {
+                Some(turn.revision) == announced
+                    && turn.is_overdue(now)
+                    && !consumer.instance_failures.contains_key(*name)
+            });
+            failed.chain(turns.map(move |(name, turn)| HaltingInstance {
+                consumer,
+                name,
+                since: turn.since.plus(caps::TURN),
+                failure: None,
+            }))
+        })
+    }
+
+    /// Applies a receipt to the rollouts of the `announced` events. Call it before the receipt itself is recorded.
+    pub(super) fn update_rollout(
+        &self,
+        consumer: &mut Consumer,
+        answer: &Answer,
+        instance: &str,
+        announced: impl Iterator<Item = u64>,
+    ) {
+        let covers =
+            |revision: u64| answer.ranges.iter().any(|(first, last)| (*first..=*last).contains(&revision));
+        let is_rolling_out = |revision: &u64| self.level() >= Level::FOURTH && self.leaves_time(*revision);
+        consumer.instance_failures.retain(|_, failure| is_rolling_out(&failure.revision));
+        for revision in announced.filter(|it| covers(*it)).filter(is_rolling_out) {
+            let has_enforced =
+                consumer.instance_enforced.get(instance).is_some_and(|it| it.contains(revision));
+            let is_known = has_enforced
+                || consumer.turns.contains_key(instance)
+                || consumer.instance_failures.contains_key(instance);
+            if let Receipt::Failed { detail } = &answer.receipt
+                && consumer.instance_failures.len() < caps::INSTANCES
+            {
+                let detail = clip(detail, caps::PLACE_BYTES).to_owned();
+                let at = consumer.instance_failures.get(instance).map_or(self.now(), |earlier| earlier.at);
+                consumer
+                    .instance_failures
+                    .insert(instance.to_owned(), InstanceFailure { revision, at, detail });
+            } else if answer.receipt == Receipt::Enforced && !is_known {
+                consumer.replace_stuck_instance(revision);
+            }
+        }
+        if answer.receipt == Receipt::Enforced {
+            consumer.turns.retain(|name, turn| name != instance || !covers(turn.revision));
+            consumer.instance_failures.retain(|name, it| name != instance || !covers(it.revision));
+        }
+    }
+
+    /// Below feature level 4 a turn expires. From then on it is held for as long as the old version works.
+    fn is_turn_held(&self, turn: &Turn) -> bool {
+        if self.level() < Level::FOURTH {
+            !turn.is_overdue(self.now())
+        } else {
+            self.leaves_time(turn.revision)
+        }
+    }
+
+    /// Whether the event announces a version that an abort is taking back. A later event says which one to use.
+    fn is_withdrawn(&self, revision: u64) -> bool {
+        let event = self.events.get(&revision).filter(|event| event.kind == EventKind::CredentialRotated);
+        let Some(EventSubject::Version { credential, version }) = event.map(|event| &event.about) else {
+            return false;
+        };
+        let Some(row) = self.credentials.get(credential).filter(|row| row.strategy.has_overlap()) else {
+            return false;
+        };
+        let rotation = row.rotation.and_then(|id| self.rotations.get(&id));
+        let is_rolling_back =
+            rotation.is_some_and(|it| it.stage == Stage::Rollback && it.to == Some(*version));
+        self.level() >= Level::FOURTH && (is_rolling_back || row.current.is_some_and(|it| it < *version))
     }
 
     /// Whether the version before the one that the event announces still works.
@@ -97,9 +237,7 @@ impl State {
         let Some(rotation) = announced.find(|rotation| rotation.published_revision == Some(revision)) else {
             return false;
         };
-        let strategy = self.credentials.get(&rotation.credential).map(|credential| &credential.strategy);
-        let overlaps =
-            matches!(strategy, Some(Strategy::AlternatingUsers { .. } | Strategy::Overlapping { .. }));
-        overlaps && matches!(rotation.stage, Stage::Drain | Stage::Quarantined)
+        self.credentials.get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
+            && matches!(rotation.stage, Stage::Drain | Stage::Quarantined)
     }
 }

@@ -84,6 +84,10 @@ impl<'a> Search<'a> {
             Kind::RotationMissing => Box::new(self.never_rotated()),
             Kind::EndOutstanding => Box::new(self.ends_outstanding()),
             Kind::OldLoginUsed => Box::new(self.rotations().filter_map(move |row| self.old_login_used(row))),
+            Kind::RolloutHalted => Box::new(self.rotations().filter_map(move |row| self.rollout_halted(row))),
+            Kind::ReplacementMissing => {
+                Box::new(self.rotations().filter_map(move |row| self.replacement_missing(row)))
+            }
             Kind::StoreOutdated => Box::new(self.wrong_stores()),
             Kind::EnvironmentsMixed => Box::new(self.environments_mixed()),
             Kind::BreakglassUsed => {
@@ -138,8 +142,9 @@ impl<'a> Search<'a> {
             EventSubject::Grant(id) => id.to_string(),
         };
         let text = format!(
-            "consumer `{name}` has not acknowledged {count} events in time, the first is {revision} ({} of {what})",
-            first.kind.as_str()
+            "consumer `{name}` has not acknowledged {count} events in time, the first is {revision} ({} of {what}){}",
+            first.kind.as_str(),
+            self.instances_awaited(row, revision)
         );
         let next = format!("revolve consumer get {name}");
         let object = format!("consumer/{name}");

@@ -10,12 +10,15 @@ use super::{
 use crate::{
     name::TargetName,
     process::{
-        attempt::{AtPlace, Retry},
+        attempt::{AtPlace, Retry, STILL_LIVE},
         grant::{Grant, GrantStage},
-        rotation::{Rotation, Stage},
+        rotation::{Order, Rotation, Stage},
     },
     resource::{credential::Version, schedule::OverlapEnd},
 };
+
+/// Rounds in which the old version of an ordinary rotation may still log in before that is a finding.
+const REFUTED_ROUNDS: u32 = 3;
 
 impl<'a> Search<'a> {
     /// Logins that an attempt failed to end.
@@ -32,7 +35,7 @@ impl<'a> Search<'a> {
         let ending = || row.retiring.iter().filter_map(version);
         let unreached: BTreeSet<String> = ending().flat_map(Version::unreached).map(describe_place).collect();
         let why = if unreached.is_empty() {
-            failure(&row.progress.retry)?
+            failure(&row.progress.retry).or_else(|| still_live(row))?
         } else {
             let all: Vec<String> = unreached.into_iter().collect();
             format!(
@@ -61,7 +64,8 @@ impl<'a> Search<'a> {
     fn grant_lives_on(self, row: &Grant) -> Option<Finding> {
         let is_ending =
             matches!(row.stage, GrantStage::Retire | GrantStage::Sever | GrantStage::ProveRefused);
-        let why = is_ending.then(|| failure(&row.progress.retry))??;
+        let still_live = || row.notes.iter().rfind(|note| note.starts_with(STILL_LIVE)).cloned();
+        let why = is_ending.then(|| failure(&row.progress.retry).or_else(still_live))??;
         let owners = self.owners_at(&row.target)?;
         let since = row.ended.as_ref().map_or(row.requested, |(_, at)| *at);
         let text = format!(
@@ -94,12 +98,19 @@ impl<'a> Search<'a> {
     pub(super) fn old_login_used(self, row: &Rotation) -> Option<Finding> {
         let is_used = row.stage == Stage::Drain && !row.used_by.is_empty();
         let owner = is_used.then(|| self.owner_of(&row.credential))??;
-        let then = match row.policy.on_overlap_end {
+        let then = match self.state.overlap_end_of(row) {
             OverlapEnd::Retire => "it ends",
             OverlapEnd::Hold => "somebody has to decide",
             OverlapEnd::Abort => "the rotation rolls back",
         };
         let end = row.drain_until.map_or_else(String::new, |end| format!("; {then} at {}", seconds(end)));
+        let end = match row.last_used {
+            Some(_) => format!(
+                "{end}, unless it is idle for {} before",
+                self.state.overlap_quiet_of(&row.credential)
+            ),
+            None => end,
+        };
         let text = format!(
             "every consumer of `{}` says that it has moved, and the old login is still used{end}: {}",
             row.credential,
@@ -109,6 +120,20 @@ impl<'a> Search<'a> {
         let object = format!("rotation/{}/used", row.id);
         Some(Finding::new(Kind::OldLoginUsed, object, row.last_moved(), text, next).of([owner]))
     }
+}
+
+/// Why an ended version is known to log in still. After an ordinary overlap a replica may lag for a moment, so that is
+/// reported only when it is seen repeatedly.
+fn still_live(row: &Rotation) -> Option<String> {
+    let is_overlap_end = row.order == Order::OverlapFirst;
+    if row.refuted < if is_overlap_end { REFUTED_ROUNDS } else { 1 } {
+        return None;
+    }
+    let seen = row.history.iter().rposition(|entry| entry.note.starts_with(STILL_LIVE))?;
+    let retired = row.history[..seen].iter().rfind(|entry| entry.stage == Stage::Retire);
+    let retired = retired.map_or_else(String::new, |entry| format!(" (`retire` was {})", entry.note));
+    let blocked = if row.order == Order::RevokeFirst { ". No new version is made before that" } else { "" };
+    Some(format!("{}{retired}. End it at the target{blocked}", row.history[seen].note))
 }
 
 fn failure(retry: &Retry) -> Option<String> {

@@ -7,10 +7,7 @@ use super::{
 };
 use crate::{
     caps,
-    process::{
-        envelope::Envelope,
-        grant::{Grant, GrantEnd},
-    },
+    process::{envelope::Envelope, grant::Grant},
     time::Time,
 };
 
@@ -18,13 +15,19 @@ impl<'a> Search<'a> {
     /// Each lasts until the review.
     pub(super) fn envelopes_opened(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.open_envelopes().filter_map(move |(row, envelope)| {
-            let Some((GrantEnd::Opened, since)) = row.ended else { return None };
+            let since = row.opened_at()?;
             let mut owners = self.owners_at(&row.target)?;
             owners.extend(self.state.consumer_owners_at(&row.target));
             owners.extend(envelope.holders.iter().map(|it| it.name.clone()));
             let (id, seen) = (row.id, quoted(&row.notes[..row.notes.len().min(2)].join("; ")));
             let text = format!("{}, held by {}, was opened: {seen}", named(row), quoted(&envelope.quorum()));
-            let next = format!("revolve breakglass review {id} --note NOTE");
+            let (text, next) = match row.expires.filter(|_| row.ended.is_none()) {
+                Some(end) => (
+                    format!("{text}; its login works until {}", seconds(end)),
+                    format!("revolve breakglass end {id} --reason REASON"),
+                ),
+                None => (text, format!("revolve breakglass review {id} --note NOTE")),
+            };
             Some(Finding::new(Kind::EnvelopeOpened, format!("grant/{id}"), since, text, next).of(owners))
         })
     }

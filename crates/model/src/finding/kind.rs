@@ -188,6 +188,10 @@ kinds! {
         "The work is failing, or somebody tries what the login can reach.";
     ApprovalWaiting = "approval-waiting", Warning, "calls wait for approval",
         "An agent cannot go on until a person decides.";
+    RolloutHalted = "rollout-halted", Critical, "rollouts have halted",
+        "An instance is down or cannot use the new login. The others keep the old one.";
+    ReplacementMissing = "replacement-missing", Critical, "revoked logins have no replacement",
+        "Applications have no login that works.";
 }
 
 impl Kind {

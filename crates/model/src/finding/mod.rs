@@ -24,6 +24,7 @@ mod network;
 mod operation;
 mod reach;
 mod recorded;
+mod rollout;
 mod usage;
 
 pub use kind::{Kind, Severity, UnknownKind};

@@ -91,8 +91,9 @@ impl<'a> Search<'a> {
         consumers.filter(move |row| self.receipt_overdue(row).is_none()).filter_map(move |row| {
             let (name, first) =
                 (&row.name, self.state.outstanding_of(row).find(|event| self.has_event(event))?);
+            let (revision, instances) = (first.revision, self.instances_awaited(row, first.revision));
             let text =
-                format!("consumer `{name}` has unacknowledged events, from revision {}", first.revision);
+                format!("consumer `{name}` has unacknowledged events, from revision {revision}{instances}");
             let is_late = self.state.outstanding_of(row).any(|event| row.deadline(event) <= self.now);
             let kind = if is_late { Kind::ReceiptLate } else { Kind::ReceiptPending };
             let next = format!("revolve consumer get {name}");

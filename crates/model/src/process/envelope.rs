@@ -202,7 +202,7 @@ impl Apply for RecordOpening {
         self.evidence.clone()
     }
 
-    /// Ends the login, and makes a new one for the same holders.
+    /// Ends the login after a grace period, so that a repair is not cut short, and makes a new one for the same holders.
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         let (grant, envelope) = state.sealed_envelope(self.id)?;
         if envelope.tried != self.tried {
@@ -226,7 +226,13 @@ impl Apply for RecordOpening {
                 ..Grant::asked(id, &grant.requester, &grant.target, &grant.role, grant.duration, state.now())
             });
         }
-        state.finish_early(grant, GrantEnd::Opened)
+        if state.level() < Level::FOURTH {
+            return state.finish_early(grant, GrantEnd::Opened);
+        }
+        grant.opened = Some(state.now());
+        grant.expires = grant.expires.map(|end| end.min(state.now().plus(caps::ENVELOPE_GRACE)));
+        state.write_grant(grant);
+        Ok(CommandEffect::Changed)
     }
 }
 
@@ -250,6 +256,7 @@ impl State {
         let grant = self.known_grant(id)?;
         match grant.envelope.as_deref() {
             None => refuse(Code::WrongStage, format!("{id} is no envelope")),
+            Some(_) if grant.opened.is_some() => refuse(Code::WrongStage, format!("{id} was opened")),
             Some(envelope) if grant.is_live(self.now()) => Ok((grant, envelope)),
             Some(_) => refuse(Code::WrongStage, format!("{id} is `{}`, not sealed", grant.stage.as_str())),
         }

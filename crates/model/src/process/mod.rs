@@ -154,6 +154,7 @@ impl State {
             return self.lose_attempt(job);
         }
         if let Job::Rotation(id) = job {
+            self.resume_deferred(id);
             self.check_waits(id);
         }
     }

@@ -91,7 +91,11 @@ impl State {
     pub fn overdue_schedules(&self, now: Time) -> impl Iterator<Item = &ScheduleName> {
         self.timers.iter().take_while(move |(at, _)| *at < now).filter_map(|(_, timer)| match timer {
             Timer::Schedule(name) => Some(name),
-            Timer::Job(_) | Timer::Event(_) | Timer::Waivers(_) | Timer::ConsumerJob(_) => None,
+            Timer::Job(_)
+            | Timer::Event(_)
+            | Timer::Waivers(_)
+            | Timer::ConsumerJob(_)
+            | Timer::Instance(_) => None,
         })
     }
 
@@ -182,6 +186,7 @@ impl State {
             part.events.iter().map(|(revision, _)| Timer::Event(*revision)).collect(),
             part.consumers.iter().map(|(name, _)| Timer::Waivers(name.clone())).collect(),
             part.consumer_jobs.keys().cloned().map(Timer::ConsumerJob).collect(),
+            part.instances.keys().cloned().map(Timer::Instance).collect(),
         ];
         for timer in timers.into_iter().flatten() {
             if let Some(at) = part.instant_of(&timer) {
@@ -210,6 +215,7 @@ impl State {
             Timer::ConsumerJob(key) => {
                 self.consumer_jobs.get(key).filter(|_| !self.is_observing()).map(|job| job.expires)
             }
+            Timer::Instance(key) => self.instances.get(key).map(|row| row.expires),
             Timer::Waivers(name) => self.consumers.get(name)?.waived_until.values().min().copied(),
             Timer::Job(job) => {
                 let process = self.process(*job)?;

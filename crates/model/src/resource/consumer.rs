@@ -16,7 +16,7 @@ use crate::{
     feed::{
         event::{Event, EventSubject},
         silence::Silence,
-        turn::Turn,
+        turn::{InstanceFailure, Turn},
     },
     growth::AddedFields,
     level::Level,
@@ -82,6 +82,10 @@ pub struct Consumer {
     pub listen_only: bool,
     /// Whether it is a gate, which lets workloads in and holds their leases.
     pub gate: bool,
+    /// How many of the declared instances have shut down cleanly and were not replaced.
+    pub departed: u32,
+    /// The instances that have failed on a new version, by name. Each halts the rollout of that version.
+    pub instance_failures: BTreeMap<String, InstanceFailure>,
 }
 
 impl Row for Consumer {
@@ -100,7 +104,8 @@ impl Row for Consumer {
         let judged = delivery.with(2, &self.by_label).with(2, &self.silence).with(2, &self.waived_until);
         let measured = judged.with(2, &self.received_after).with(2, &self.enforced_after);
         let third = measured.with(3, &self.turns).with(3, &self.undelivered_since).with(3, &self.is_gone);
-        third.with(3, &self.environment).with(3, &self.listen_only).with(3, &self.gate)
+        let third = third.with(3, &self.environment).with(3, &self.listen_only).with(3, &self.gate);
+        third.with(4, &self.departed).with(4, &self.instance_failures)
     }
 }
 
@@ -117,24 +122,11 @@ impl Consumer {
         self.enforced.contains(revision) || self.waived.contains(&revision)
     }
 
-    /// Notes that one of several instances has enforced a range. `revisions` are those that count in it; the consumer has enforced
-    /// what enough of them have.
-    pub(crate) fn enforce_by(
-        &mut self,
-        instance: &str,
-        (first, last): (u64, u64),
-        revisions: impl Iterator<Item = u64>,
-    ) {
+    /// Records that one of several instances has enforced a range.
+    pub(crate) fn enforce_by(&mut self, instance: &str, first: u64, last: u64) {
         let all = self.enforced.cursor();
         let one = self.instance_enforced.entry(instance.to_owned());
         one.or_insert_with(|| Receipts::up_to(all)).cover(first, last);
-        let enough = usize::try_from(self.instances).unwrap_or(usize::MAX);
-        for revision in revisions {
-            let have = self.instance_enforced.values().filter(|one| one.contains(revision)).count();
-            if have >= enough {
-                self.enforced.cover(revision, revision);
-            }
-        }
     }
 
     /// Forgets the instances that have nothing beyond what all have, and those furthest behind when there are too many: they ended.
@@ -251,6 +243,8 @@ impl PutConsumer {
             environment: String::new(),
             listen_only: false,
             gate: false,
+            departed: 0,
+            instance_failures: BTreeMap::new(),
         }
     }
 
@@ -355,15 +349,16 @@ impl Apply for PutConsumer {
         consumer.silence = self.silence.clone();
         consumer.owner.clone_from(&self.owner);
         consumer.required = self.required;
-        consumer.instances = self.instances;
+        if consumer.instances != self.instances {
+            (consumer.instances, consumer.departed) = (self.instances, 0);
+        }
         consumer.environment.clone_from(&self.environment);
         consumer.listen_only = self.listen_only;
         if consumer.gate && !self.gate {
             state.close_gate(&self.name, actor);
         }
         consumer.gate = self.gate;
-        state.consumers.put(self.name.clone(), consumer);
-        state.check_drains();
+        state.recount_instances(consumer);
         Ok(CommandEffect::Changed)
     }
 }
@@ -397,6 +392,7 @@ impl Apply for RemoveConsumer {
         }
         state.timed(Timer::Waivers(self.name.clone()), |state| state.consumers.remove(&self.name));
         state.forget_reader(&self.name);
+        state.drop_instances_of(&self.name);
         state.check_drains();
         Ok(CommandEffect::Changed)
     }

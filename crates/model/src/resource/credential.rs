@@ -1,5 +1,6 @@
 //! Credentials: what identities authenticate with at a target.
 
+mod address;
 mod controls;
 mod strategy;
 
@@ -25,6 +26,7 @@ use crate::{
 pub use super::exception::Exception;
 pub use super::own_login::{AccessFor, System};
 pub use super::version::{Version, VersionState};
+pub use address::ConsumerAddress;
 pub use controls::Controls;
 pub use strategy::Strategy;
 
@@ -55,6 +57,8 @@ pub struct Credential {
     pub access_for: Option<Box<AccessFor>>,
     /// What compensates for `unrotated`.
     pub controls: Option<Box<Controls>>,
+    /// Where its consumers connect, if that differs from the target's address.
+    pub address: Option<Box<ConsumerAddress>>,
 }
 
 impl Row for Credential {
@@ -64,7 +68,7 @@ impl Row for Credential {
 
     fn added_fields(&self) -> AddedFields {
         let second = AddedFields::default().with(2, &self.unrotated);
-        second.with(3, &self.owed).with(3, &self.access_for).with(3, &self.controls)
+        second.with(3, &self.owed).with(3, &self.access_for).with(3, &self.controls).with(4, &self.address)
     }
 }
 
@@ -118,12 +122,14 @@ pub struct PutCredential {
     pub access_for: Option<Box<AccessFor>>,
     /// What compensates for `unrotated`.
     pub controls: Option<Box<Controls>>,
+    /// Where its consumers connect, if that differs from the target's address.
+    pub address: Option<Box<ConsumerAddress>>,
 }
 
 /// A secret that is in use already.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adopt {
-    /// The user it logs in as.
+    /// The user it logs in as, or its id where the target issues the values.
     pub username: String,
     /// The version it was sealed for: what [`crate::State::next_version`] says, else it is refused.
     pub version: u32,
@@ -150,7 +156,11 @@ impl Apply for PutCredential {
     }
 
     fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(2, &self.unrotated).with(3, &self.access_for).with(3, &self.controls)
+        AddedFields::default()
+            .with(2, &self.unrotated)
+            .with(3, &self.access_for)
+            .with(3, &self.controls)
+            .with(4, &self.address)
     }
 
     fn object(&self) -> String {
@@ -188,6 +198,7 @@ impl Apply for PutCredential {
             owed: old.and_then(|old| old.owed),
             access_for: self.access_for.clone(),
             controls: self.controls.clone(),
+            address: self.address.clone(),
         };
         let has_other_controls = old.and_then(|old| old.controls.as_ref()) != self.controls.as_ref();
         if let Some(adopt) = &self.adopt {
@@ -325,6 +336,9 @@ impl State {
         if let Some(controls) = &command.controls {
             controls.check(command.unrotated.as_ref(), self.now())?;
         }
+        if let Some(address) = &command.address {
+            address.check()?;
+        }
         self.check_unshared(command)?;
         self.check_own_login(command)?;
 
@@ -399,19 +413,35 @@ impl State {
         }
     }
 
-    /// Ownership and strategy are immutable. The target may change only to another name for the same server.
+    /// The identity is immutable, and the strategy can only gain a second user. The target may change only to another name
+    /// for the same server.
     fn unchanged_binding(&self, old: &Credential, command: &PutCredential) -> Result<(), Refusal> {
         let server = |name| self.targets.get(name).map(Target::server);
         let renamed = self.level() >= Level::SECOND && server(&old.target) == server(&command.target);
+        let gains_user = self.level() >= Level::FOURTH && old.strategy.gains_second_user(&command.strategy);
         let changed = [
             ("identity", old.identity != command.identity),
             ("target", old.target != command.target && !renamed),
-            ("strategy", old.strategy != command.strategy),
+            ("strategy", old.strategy != command.strategy && !gains_user),
         ];
-        match changed.into_iter().find(|(_, differs)| *differs) {
-            Some((field, _)) => {
-                refuse(Code::Immutable, format!("`{field}` of credential `{}` cannot be changed", old.name))
+        let name = &old.name;
+        if let Some((field, _)) = changed.into_iter().find(|(_, differs)| *differs) {
+            let mut message = format!("`{field}` of credential `{name}` cannot be changed");
+            if self.level() >= Level::FOURTH {
+                message.push_str(&format!(
+                    ": save its value with `revolve secret get {name}`, run `revolve credential release {name} --reason \
+                     REASON`, and declare it again with `adoptPassword`"
+                ));
             }
+            return refuse(Code::Immutable, message);
+        }
+        match old.rotation.filter(|_| gains_user) {
+            Some(id) => refuse(
+                Code::InUse,
+                format!(
+                    "credential `{name}` is being rotated by {id}: add the second user after its end, or abort it"
+                ),
+            ),
             None => Ok(()),
         }
     }
@@ -429,6 +459,9 @@ impl State {
                 Code::Conflict,
                 format!("the value was sealed for version {}, which is taken", adopt.version),
             );
+        }
+        if self.level() >= Level::FOURTH {
+            return check::text("username", &adopt.username, Code::TextRequired);
         }
         if !command.strategy.usernames().contains(&adopt.username.as_str()) {
             return refuse(

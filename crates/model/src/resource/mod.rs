@@ -4,6 +4,7 @@ pub mod activity;
 pub mod consumer;
 pub mod credential;
 mod exception;
+pub mod former_server;
 pub mod freeze;
 pub mod identity;
 pub mod labels;

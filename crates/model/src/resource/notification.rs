@@ -205,8 +205,11 @@ impl Apply for PutNotification {
     const SINCE: Level = Level::SECOND;
 
     fn level(&self) -> Level {
-        let is_new = self.events.iter().any(|kind| *kind >= finding::Kind::EndOutstanding);
-        if is_new { Level::THIRD } else { Self::SINCE }
+        match self.events.last() {
+            Some(newest) if *newest >= finding::Kind::RolloutHalted => Level::FOURTH,
+            Some(newest) if *newest >= finding::Kind::EndOutstanding => Level::THIRD,
+            Some(_) | None => Self::SINCE,
+        }
     }
 
     fn object(&self) -> String {

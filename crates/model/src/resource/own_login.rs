@@ -9,7 +9,10 @@ use crate::{
     apply::{check, refuse},
     name::{CredentialName, StoreName, TargetName},
     refusal::{Code, Refusal},
-    resource::credential::{Credential, PutCredential, Strategy},
+    resource::{
+        credential::{Credential, PutCredential, Strategy},
+        target::Target,
+    },
 };
 
 const PASSWORD: &str = "password";
@@ -74,6 +77,14 @@ impl State {
     #[must_use]
     pub fn own_login(&self, system: &System) -> Option<&Credential> {
         self.credentials.get(self.index.own_login(system)?)
+    }
+
+    /// The other targets that name the same server and the same administrative user.
+    pub fn targets_with_same_admin<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = &'a Target> {
+        let admin = |it: &'a Target| it.params.get("admin_user").map(|user| user.trim());
+        let others = self.index.beside(target).filter(move |name| **name != target.name);
+        let others = others.filter_map(move |name| self.targets.get(name));
+        others.filter(move |other| admin(target).is_some() && admin(other) == admin(target))
     }
 
     pub(super) fn check_own_login(&self, put: &PutCredential) -> Result<(), Refusal> {

@@ -54,6 +54,8 @@ pub struct Schedule {
     pub deferral: Option<Deferral>,
     /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
     pub job_wait: Span,
+    /// How long an old version that was seen in use must be idle; zero for [`caps::OVERLAP_QUIET`].
+    pub overlap_quiet: Span,
 }
 
 /// A due instant whose rotation may not start yet.
@@ -79,6 +81,7 @@ impl Row for Schedule {
             .with(3, &self.paused_until)
             .with(3, &self.deferral)
             .with(3, &self.job_wait)
+            .with(4, &self.overlap_quiet)
     }
 }
 
@@ -191,6 +194,8 @@ pub struct PutSchedule {
     pub max_delay: Span,
     /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
     pub job_wait: Span,
+    /// How long an old version that was seen in use must be idle; zero for [`caps::OVERLAP_QUIET`].
+    pub overlap_quiet: Span,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -224,6 +229,7 @@ impl Apply for PutSchedule {
             .with(3, &self.stagger)
             .with(3, &self.max_delay)
             .with(3, &self.job_wait)
+            .with(4, &self.overlap_quiet)
     }
 
     fn object(&self) -> String {
@@ -243,6 +249,7 @@ impl Apply for PutSchedule {
         policy(&self.policy)?;
         check::span("overlapMin", self.overlap_min, Span(0), self.policy.overlap_max)?;
         check::span("jobWait", self.job_wait, Span(0), caps::JOB_MAX)?;
+        check::span("overlapQuiet", self.overlap_quiet, Span(0), caps::OVERLAP_MAX)?;
         check::span("jitter", self.jitter, Span(0), Span::days(1))?;
         self.check_deferring(state)?;
         let holder = state.index.schedule_of(&self.credential);
@@ -280,6 +287,7 @@ impl Apply for PutSchedule {
             stagger: self.stagger,
             max_delay: self.max_delay,
             job_wait: self.job_wait,
+            overlap_quiet: self.overlap_quiet,
             paused_until: old.and_then(|old| old.paused_until),
             deferral: same_timing.and_then(|old| old.deferral.clone()),
         };
@@ -330,6 +338,7 @@ impl Apply for RemoveSchedule {
             state.timed(Timer::Schedule(self.name.clone()), |state| state.schedules.remove(&self.name));
         if let Some(row) = removed {
             state.index.remove_schedule(&row);
+            state.review_deferral(&row.credential);
         }
         Ok(CommandEffect::Changed)
     }

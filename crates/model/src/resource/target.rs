@@ -151,7 +151,8 @@ impl Apply for PutTarget {
                 format!("a secret length of {length} is outside {min} to {max}"),
             );
         }
-        let old = state.targets.get(&self.name);
+        let old = state.targets.get(&self.name).cloned();
+        let old = old.as_ref();
         if let Some(old) = old.filter(|old| old.provider != self.provider) {
             return refuse(
                 Code::Immutable,
@@ -170,6 +171,7 @@ impl Apply for PutTarget {
         let is_more = |role: &&String| old.is_some_and(|old| !old.break_glass_roles.contains(role));
         let more: Vec<_> = self.break_glass_roles.iter().filter(is_more).cloned().collect();
         if let Some(old) = old {
+            state.record_target_move(old, &target)?;
             state.index.remove_target(old);
         }
         state.index.add_target(&target);
@@ -214,6 +216,7 @@ impl Apply for RemoveTarget {
             state.index.remove_target(&row);
         }
         state.forget_accounts(&self.name);
+        state.former_servers.remove(&self.name);
         state.note_network(None);
         Ok(CommandEffect::Changed)
     }

@@ -356,7 +356,7 @@ impl State {
             self.note(&mut rotation, "ended by a restore: the ledger tells what has become of it".to_owned());
             (rotation.stage, rotation.ended) = (Stage::Aborted, Some(self.now()));
             rotation.progress = Progress::default();
-            rotation.job_wait_until = None;
+            (rotation.job_wait_until, rotation.deferred_until) = (None, None);
             self.rotations.put(rotation.id, rotation);
         }
         self.credentials.update(credential, |row| (row.rotation, row.owed) = (None, None));

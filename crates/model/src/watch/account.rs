@@ -173,7 +173,7 @@ impl State {
         let LoginOwner::Credential(row) = holder else { return 1 };
         let readers =
             self.consumers.values().filter(|it| it.subscription.covers_credential(&row.name, &row.target));
-        let declared = readers.map(|it| it.instances).fold(0, u32::saturating_add);
+        let declared = readers.map(|it| self.instance_count(it)).fold(0, u32::saturating_add);
         let accounts = row
             .strategy
             .usernames()

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use model::{
     State,
     process::{
-        attempt::{FailureClass, Liveness, StepOutcome},
+        attempt::{Failure, FailureClass, Liveness, Step, StepOutcome},
         rotation::Stage,
     },
     resource::{
@@ -20,6 +20,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use workers::{
     Login, Material, Task, Tools,
     secret::PASSWORD,
+    target::{Obstacle, Weight, pass},
     task::{Subject, Trial},
 };
 
@@ -34,10 +35,72 @@ pub(crate) fn of_target(
     target: &Target,
 ) -> Result<Option<Material>, TaskError> {
     let declared = declared(state, secrets, target)?;
-    match state.own_login(&System::Target(target.name.clone())) {
+    match admin_credential(state, secrets, target)? {
         Some(own) => with_version(state, secrets, declared, own, versions(state, own).first().copied()),
         None => Ok(declared),
     }
+}
+
+/// The credential that rotates a target's administrative login. It may be declared for another target at the same server.
+/// Such a target must have been declared with the same user and secret, which shows that it is entitled to the login.
+fn admin_credential<'a>(
+    state: &'a State,
+    secrets: &dyn Secrets,
+    target: &'a Target,
+) -> Result<Option<&'a Credential>, TaskError> {
+    let own_login = |it: &Target| state.own_login(&System::Target(it.name.clone()));
+    if let Some(own) = own_login(target) {
+        return Ok(Some(own));
+    }
+    for other in state.targets_with_same_admin(target) {
+        if let Some(own) = own_login(other)
+            && has_same_declared_secret(state, secrets, target, other)?
+        {
+            return Ok(Some(own));
+        }
+    }
+    Ok(None)
+}
+
+fn has_same_declared_secret(
+    state: &State,
+    secrets: &dyn Secrets,
+    one: &Target,
+    other: &Target,
+) -> Result<bool, TaskError> {
+    let (Some(one), Some(other)) = (declared(state, secrets, one)?, declared(state, secrets, other)?) else {
+        return Ok(false);
+    };
+    let (one, other) = (one.get(PASSWORD).as_bytes(), other.get(PASSWORD).as_bytes());
+    Ok(!one.is_empty() && aws_lc_rs::constant_time::verify_slices_are_equal(one, other).is_ok())
+}
+
+/// Says for each other target with the same administrative user whether it follows the rotation of `credential`.
+pub(crate) fn shared_admin_obstacles(
+    state: &State,
+    secrets: &dyn Secrets,
+    credential: &Credential,
+) -> Vec<Obstacle> {
+    let Some(System::Target(name)) = credential.access_for.as_ref().map(|it| &it.system) else {
+        return Vec::new();
+    };
+    let Some(target) = state.targets().get(name) else { return Vec::new() };
+    let describe = |other: &Target| {
+        let shares = format!("target `{}` has the same administrative user", other.name);
+        match has_same_declared_secret(state, secrets, target, other) {
+            Ok(true) => Obstacle::notice(format!("{shares}, and follows this credential")),
+            Ok(false) => Obstacle {
+                weight: Weight::Missing,
+                what: format!(
+                    "{shares}, but was declared with another password, so a rotation would lock Revolve out there: declare \
+                     it with the `adminPassword` of `{name}`"
+                ),
+                mend: None,
+            },
+            Err(error) => Obstacle::notice(format!("{shares}, and was not checked: {error}")),
+        }
+    };
+    state.targets_with_same_admin(target).map(describe).collect()
 }
 
 fn declared(state: &State, secrets: &dyn Secrets, target: &Target) -> Result<Option<Material>, TaskError> {
@@ -74,9 +137,17 @@ pub(super) async fn perform(
     tools: &Arc<dyn Tools>,
     within: Duration,
 ) -> Result<StepOutcome, TaskError> {
-    let Some(own) = state.own_login(&System::Target(task.target.name.clone())) else {
+    let declared_target = task.target.clone();
+    let Some(own) = admin_credential(state, secrets, &declared_target)? else {
         return Ok(workers::perform(task, Arc::clone(tools), within).await);
     };
+    if task.step == Step::Install
+        && matches!(&task.subject, Subject::Rotation(it) if it.credential == own.name)
+        && let Err(fault) = pass(&shared_admin_obstacles(state, secrets, own))
+    {
+        let failure = Failure { class: fault.class, message: fault.message };
+        return Ok(StepOutcome::Failed { failure, retry_after: Span::minutes(1) });
+    }
     let begun = tokio::time::Instant::now();
     let mut numbers = versions(state, own);
     let is_own_step =

@@ -25,7 +25,11 @@ use workers::{
     steps::{RepairMode, StoreLook},
 };
 
-use super::{StepExecutor, access, notifications::delivery, task};
+use super::{
+    StepExecutor, access, former_servers,
+    notifications::delivery,
+    task::{self, TaskError},
+};
 use crate::{auth::bootstrap_token::BootstrapToken, keys::Keyring, time_zones::NewestTimeZones};
 
 /// The reason in the audit log.
@@ -141,13 +145,29 @@ impl StepExecutor for NodeExecutor {
     ) -> BoxFuture<'a, StepOutcome> {
         Box::pin(async move {
             tracing::debug!(job = %work.job, step = work.step.as_str(), fence, "performing");
-            match task::build(state, &*self.keys, work) {
-                Ok(task) => access::perform(state, &*self.keys, task, &self.tools, within)
-                    .await
-                    .unwrap_or_else(|error| error.outcome()),
-                Err(error) => error.outcome(),
-            }
+            self.perform_step(state, work, within).await.unwrap_or_else(|error| error.outcome())
         })
+    }
+}
+
+impl NodeExecutor {
+    async fn perform_step(
+        &self,
+        state: &State,
+        work: &Work,
+        within: Duration,
+    ) -> Result<StepOutcome, TaskError> {
+        if former_servers::is_needless(state, work) {
+            return Ok(StepOutcome::Done {
+                note: "nothing is left to end at the current address".to_owned(),
+            });
+        }
+        let started = tokio::time::Instant::now();
+        let task = task::build(state, &*self.keys, work)?;
+        let endings = former_servers::endings(state, &*self.keys, work, &task)?;
+        let outcome = access::perform(state, &*self.keys, task, &self.tools, within).await?;
+        let left = within.saturating_sub(started.elapsed());
+        Ok(former_servers::end(endings, outcome, work.job, &self.tools, left).await)
     }
 }
 

@@ -1,8 +1,10 @@
 //! Reconcilers: loops that compare the state with the desired state and act. Each rereads the state on a change and on a timer.
 
 pub(crate) mod access;
+pub(crate) mod consumer_address;
 pub mod data_keys;
 mod executor;
+mod former_servers;
 pub mod leader;
 pub mod login_checks;
 pub(crate) mod networks;

@@ -7,11 +7,11 @@ use model::{
     name::{CredentialName, GrantId, RotationId, TargetName},
     process::{
         attempt::{Failure, FailureClass, Job, StepOutcome},
-        rotation::{self, Stage},
+        rotation::{self, Order, Stage, TargetChange},
     },
     resource::{
         credential::{Credential, Version, VersionState},
-        target::Target,
+        target::{BY_HAND, Target},
         template::LeaseTemplate,
     },
     sealed::{Ciphertext, associated},
@@ -22,11 +22,12 @@ use workers::{
     Login, Material, Seal, Task,
     store::{self, Claims},
     task::{
-        Check, Grant, OpenedVersion, Publication, Rotation, StorePlacement, Subject, TemplateAccess, Trial,
+        Check, Grant, InstallProgress, OpenedVersion, Publication, Rotation, StorePlacement, Subject,
+        TemplateAccess, Trial,
     },
 };
 
-use super::access;
+use super::{access, consumer_address};
 use crate::keys::{KeyError, Keyring};
 
 /// How much longer than the next overlap a new password is to work.
@@ -99,7 +100,6 @@ pub fn build(state: &State, secrets: &dyn Secrets, work: &Work) -> Result<Task, 
         Job::Rotation(id) => rotation(state, secrets, id)?,
         Job::Grant(id) => grant(state, secrets, id)?,
     };
-    let target = find_target(state, &target)?;
     let access = access::of_target(state, secrets, &target)?;
     Ok(Task { step: work.step, subject, target, access, key, failures: work.failures })
 }
@@ -112,18 +112,14 @@ pub(crate) fn login_probe(
 ) -> Result<Trial, TaskError> {
     let gone = |what: String| TaskError::Gone(what);
     let credential = state.credentials().get(name).ok_or_else(|| gone(format!("credential `{name}`")))?;
-    let target = find_target(state, &credential.target)?;
+    let target = target_of(state, credential)?;
     let access = access::of_target(state, secrets, &target)?;
     let opened = opened(state, secrets, name, number)?.filter(|opened| !opened.login.material.is_empty());
     let opened = opened.ok_or_else(|| gone(format!("the secret of `{name}@{number}`")))?;
     Ok(Trial { target, access, login: opened.login })
 }
 
-fn rotation(
-    state: &State,
-    secrets: &dyn Secrets,
-    id: RotationId,
-) -> Result<(Subject, TargetName), TaskError> {
+fn rotation(state: &State, secrets: &dyn Secrets, id: RotationId) -> Result<(Subject, Target), TaskError> {
     let rotation = state.rotations().get(&id).ok_or_else(|| TaskError::Gone(id.to_string()))?;
     let name = &rotation.credential;
     let credential =
@@ -143,7 +139,8 @@ fn rotation(
         former_user: before.map(|version| version.principal.clone()),
         next_version: state.next_version(name),
         candidate,
-        is_installed: rotation.passed.contains(Stage::Install),
+        install: install_progress(rotation),
+        is_reverting: rotation.reverting.is_some() && rotation.order == Order::OverlapFirst,
         current: state.version_in_use(rotation).map(opened).transpose()?.flatten(),
         retiring: rotation
             .retiring
@@ -158,16 +155,35 @@ fn rotation(
         recorded: recorded(state, name),
         needed_until: needed_until(state, name),
         published: published(state, rotation),
+        last_used: rotation.last_used,
         lifetime: lifetime(state, name),
         places: state.versions_of(name).map(|version| (version.number, version.places.clone())).collect(),
     };
-    Ok((Subject::Rotation(subject), credential.target.clone()))
+    Ok((Subject::Rotation(subject), target_of(state, credential)?))
+}
+
+fn install_progress(rotation: &rotation::Rotation) -> InstallProgress {
+    if rotation.passed.contains(Stage::Install) {
+        InstallProgress::Installed
+    } else if rotation.target_change == TargetChange::NotYet {
+        InstallProgress::NotInstalled
+    } else {
+        InstallProgress::Uncertain
+    }
 }
 
 /// The principals of the versions whose secrets are kept.
 fn recorded(state: &State, credential: &CredentialName) -> Vec<String> {
     let kept = state.versions_of(credential).filter(|version| version.sealed.is_some());
     kept.map(|version| version.principal.clone()).collect()
+}
+
+/// `None` where the target's values cannot be compared with them: a person issues them, or a rotation is issuing one now.
+pub(crate) fn recorded_for_check(state: &State, credential: &Credential) -> Option<Vec<String>> {
+    let is_manual = state.targets().get(&credential.target).is_some_and(|it| it.provider == BY_HAND);
+    let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
+    let is_issuing = rotation.is_some_and(|it| matches!(it.stage, Stage::Install | Stage::Uncertain));
+    (!is_manual && !is_issuing).then(|| recorded(state, &credential.name))
 }
 
 /// A password with an expiry must outlive the next rotation.
@@ -199,7 +215,7 @@ pub(crate) fn check(
     target: &TargetName,
     credential: Option<&Credential>,
 ) -> Result<Check, TaskError> {
-    let mut target = find_target(state, target)?;
+    let mut target = credential.map_or_else(|| find_target(state, target), |row| target_of(state, row))?;
     let access = access::of_target(state, secrets, &target)?;
     let Some(credential) = credential else {
         return Ok(Check {
@@ -209,6 +225,7 @@ pub(crate) fn check(
             login: None,
             lifetime: None,
             is_own_login: false,
+            recorded: None,
             template: None,
         });
     };
@@ -224,6 +241,7 @@ pub(crate) fn check(
         login,
         lifetime,
         is_own_login: credential.rotates_itself(),
+        recorded: recorded_for_check(state, credential),
         template: None,
     })
 }
@@ -233,7 +251,7 @@ pub(crate) fn template_access(state: &State, template: &LeaseTemplate) -> Templa
     TemplateAccess { role: template.role.clone(), may: template.may.clone(), is_confined }
 }
 
-fn grant(state: &State, secrets: &dyn Secrets, id: GrantId) -> Result<(Subject, TargetName), TaskError> {
+fn grant(state: &State, secrets: &dyn Secrets, id: GrantId) -> Result<(Subject, Target), TaskError> {
     let grant = state.grants().get(&id).ok_or_else(|| TaskError::Gone(id.to_string()))?;
     let sealed = grant.sealed.as_ref();
     // The secret is erased once the end is proven; the name is still needed to remove the user.
@@ -250,7 +268,7 @@ fn grant(state: &State, secrets: &dyn Secrets, id: GrantId) -> Result<(Subject, 
         login,
         valid_until: grant.expires.unwrap_or(Time(0)),
     };
-    Ok((Subject::Grant(subject), grant.target.clone()))
+    Ok((Subject::Grant(subject), find_target(state, &grant.target)?))
 }
 
 /// The secret is empty while the target has yet to issue it. None once the version is destroyed.
@@ -320,7 +338,7 @@ pub(crate) fn publication(
         OpenedVersion { number: state.next_version(name), login: Login::new(user, Material::default()) }
     });
     let row = state.versions().get(&(name.clone(), version.number));
-    let target = find_target(state, &credential.target)?;
+    let target = target_of(state, credential)?;
     let is_former = |row: &&Version| row.number < version.number && row.sealed.is_some();
     let former = state.versions_of(name).filter(is_former);
     let former: Vec<_> =
@@ -335,6 +353,13 @@ pub(crate) fn publication(
         former: former.into_iter().flatten().map(|held| held.login).collect(),
         stores: placements(state, secrets, credential)?,
     })
+}
+
+/// The target of a credential, with the credential's own address for consumers.
+pub(crate) fn target_of(state: &State, credential: &Credential) -> Result<Target, TaskError> {
+    let target = find_target(state, &credential.target)?;
+    // A declaration is refused if its kind lacks one of the parameters.
+    Ok(consumer_address::apply(&target, credential.address.as_deref()).unwrap_or(target))
 }
 
 fn find_target(state: &State, name: &TargetName) -> Result<Target, TaskError> {

@@ -411,6 +411,7 @@ mod tests {
                 unrotated: None,
                 access_for: None,
                 controls: None,
+                address: None,
             }
             .into(),
             PutSchedule {
@@ -425,6 +426,7 @@ mod tests {
                 stagger: None,
                 max_delay: Span(0),
                 job_wait: Span(0),
+                overlap_quiet: Span(0),
             }
             .into(),
             TriggerSchedule { name: "monthly".parse().unwrap() }.into(),

@@ -12,7 +12,7 @@ use super::Tools;
 use crate::{
     deadline::timeout,
     fault::Fault,
-    target::{Obstacle, Probe, Provider, Requirements, TEMPORARY_PREFIX},
+    target::{Obstacle, Origin, Probe, Provider, Requirements, TEMPORARY_PREFIX},
     task::{Check, TemplateAccess, Trial},
     thread_pool,
 };
@@ -38,6 +38,22 @@ pub async fn list_logins(
         let mut found = timeout(within, provider.list_logins()).await.map_err(silent)??;
         found.retain(|name| !name.starts_with(TEMPORARY_PREFIX));
         Ok(found)
+    };
+    thread_pool::run(secrets, list).await?
+}
+
+/// Lists the ids of the values that a target has issued for `account`.
+pub async fn list_issued(
+    trial: Trial,
+    account: String,
+    tools: Arc<dyn Tools>,
+    within: Duration,
+) -> Result<Vec<String>, Fault> {
+    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let secrets = trial.access.iter().cloned().collect();
+    let list = async move {
+        let provider = tools.provider(&trial.target, trial.access.as_ref())?;
+        timeout(within, provider.issued(&account)).await.map_err(silent)?
     };
     thread_pool::run(secrets, list).await?
 }
@@ -85,6 +101,13 @@ async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<Obstacle>, Fault> {
         lifetime: check.lifetime,
     };
     let mut found = provider.check(wanted).await?;
+    if let (Some(recorded), Some(strategy)) = (&check.recorded, &check.strategy)
+        && tools.capabilities(&check.target)?.origin == Origin::Issued
+    {
+        for account in strategy.usernames() {
+            found.extend(super::rotation::unrecorded_obstacle(recorded, account, &*provider).await?);
+        }
+    }
     if let Some(login) = check.login.as_ref().filter(|_| check.target.provider != BY_HAND) {
         match provider.probe(login).await {
             Probe::Live => {}

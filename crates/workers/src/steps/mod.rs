@@ -3,10 +3,12 @@
 
 mod check;
 mod ended_lease;
+mod former_server;
 mod grant;
 mod inherited;
 mod places;
 mod publish;
+mod rollback;
 mod rotation;
 mod stores;
 mod usage;
@@ -24,7 +26,8 @@ use rand::{
     distr::{Alphanumeric, SampleString},
 };
 
-pub use check::{check, list_logins, survey, try_login};
+pub use check::{check, list_issued, list_logins, survey, try_login};
+pub use former_server::{FormerLogin, end_at_former_server};
 pub use places::list_places;
 pub use stores::{RepairMode, StoreLook, look_at_stores};
 pub use usage::measure;

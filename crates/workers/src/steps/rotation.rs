@@ -1,31 +1,35 @@
 //! The steps of a rotation.
 
 use model::{
+    caps,
     process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome},
     resource::credential::Strategy,
     sealed::associated,
-    time::Span,
 };
 
-use super::{Tools, cut, done, inherited, joined, no_such_step, places, publish, wait};
+use super::{Tools, done, inherited, joined, no_such_step, places, publish, rollback, wait};
 use crate::{
     bundle::Bundle,
     crash::crash_point,
     fault::{Effect, Fault},
     secret::{Login, Material},
-    target::{ClosedSessions, InstallRequest, Origin, Probe, Provider, Requirements, RetireRequest, Use},
+    target::{
+        ClosedSessions, InstallRequest, Obstacle, Origin, Probe, Provider, Requirements, RetireRequest, Use,
+        Weight, pass,
+    },
     task::{OpenedVersion, Rotation, Task},
 };
-
-/// Interval between checks for users of an old version.
-const WATCHED_AGAIN_AFTER: Span = Span::seconds(5);
 
 pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) -> Result<StepOutcome, Fault> {
     let origin = tools.capabilities(&task.target)?.origin;
     if task.step == Step::Prepare && origin == Origin::Generated {
         return prepare(task, rotation, tools);
     }
-    let provider = tools.provider(&task.target, task.access.as_ref())?;
+    let provider = tools.provider(&task.target, task.access.as_ref());
+    if task.step == Step::Rollback {
+        return rollback::rollback(task, rotation, tools, provider).await;
+    }
+    let provider = provider?;
     let provider = provider.as_ref();
     match task.step {
         Step::Prepare => reserve(rotation, provider).await,
@@ -35,11 +39,11 @@ pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) ->
         Step::Verify => places::verify(rotation, provider).await,
         Step::Publish => publish::publish(task, rotation, tools, provider).await,
         Step::Retire => {
-            let known = done(retire(rotation, provider).await?);
+            let known = done(retire(task, rotation, provider).await?);
             inherited::end(task, rotation, tools, provider, known).await
         }
         Step::Sever => {
-            let known = sever(rotation, provider).await?;
+            let known = sever(task, rotation, tools, provider).await?;
             inherited::end(task, rotation, tools, provider, known).await
         }
         Step::ProveRefused => {
@@ -52,8 +56,7 @@ pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) ->
             proven
         }
         Step::Watch => watch(rotation, provider).await,
-        Step::Rollback => rollback(task, rotation, tools, provider).await,
-        Step::Remove => Err(no_such_step(task.step, "rotation")),
+        Step::Rollback | Step::Remove => Err(no_such_step(task.step, "rotation")),
     }
 }
 
@@ -72,25 +75,35 @@ fn prepare(task: &Task, rotation: &Rotation, tools: &dyn Tools) -> Result<StepOu
 /// response was lost.
 async fn reserve(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
     let account = successor(rotation);
-    let unknown = unrecorded(rotation, account, provider).await?;
-    if unknown.is_empty() {
-        return Ok(StepOutcome::Reserved { principal: account.to_owned() });
-    }
-    let named = unknown.join("`, `");
-    let fault = Fault::rejected(format!(
-        "`{account}` has values that no version records: `{named}`; remove them at the target"
-    ));
+    pass(unrecorded_obstacle(&rotation.recorded, account, provider).await?.as_slice())?;
+    Ok(StepOutcome::Reserved { principal: account.to_owned() })
+}
+
+/// Reports the values of `account` that Revolve has not issued. They block a rotation, and the replacement of a revoked value.
+pub(super) async fn unrecorded_obstacle(
+    recorded: &[String],
+    account: &str,
+    provider: &dyn Provider,
+) -> Result<Option<Obstacle>, Fault> {
+    let unknown = unrecorded(recorded, account, provider).await?;
     let removals: Vec<_> = unknown.iter().filter_map(|one| provider.removal(account, one)).collect();
-    Err(if removals.is_empty() { fault } else { fault.advised(&format!("run: {}", removals.join("; "))) })
+    Ok((!unknown.is_empty()).then(|| Obstacle {
+        weight: Weight::Missing,
+        what: format!(
+            "`{account}` has values that no version records: `{}`; remove them at the target",
+            unknown.join("`, `")
+        ),
+        mend: (!removals.is_empty()).then(|| removals.join("; ")),
+    }))
 }
 
 async fn unrecorded(
-    rotation: &Rotation,
+    recorded: &[String],
     account: &str,
     provider: &dyn Provider,
 ) -> Result<Vec<String>, Fault> {
     let mut there = provider.issued(account).await?;
-    there.retain(|principal| !rotation.recorded.contains(principal));
+    there.retain(|principal| !recorded.contains(principal));
     Ok(there)
 }
 
@@ -99,7 +112,7 @@ pub(super) async fn take_back_unrecorded(
     account: &str,
     provider: &dyn Provider,
 ) -> Result<(), Fault> {
-    for principal in unrecorded(rotation, account, provider).await? {
+    for principal in unrecorded(&rotation.recorded, account, provider).await? {
         let login = Login::new(principal, Material::default());
         provider.retire(&RetireRequest { login: &login, survivor: None }).await?;
     }
@@ -169,18 +182,61 @@ async fn probe(task: &Task, rotation: &Rotation, tools: &dyn Tools, provider: &d
     StepOutcome::Probed(ProbeResult { candidate, current, retry_after })
 }
 
-async fn retire(rotation: &Rotation, provider: &dyn Provider) -> Result<String, Fault> {
+async fn retire(task: &Task, rotation: &Rotation, provider: &dyn Provider) -> Result<String, Fault> {
     let mut notes = Vec::new();
     for held in &rotation.retiring {
-        notes.push(provider.retire(&ending(rotation, held)).await?);
+        let ending = ending(rotation, held);
+        notes.push(match disables_admin(task, &ending) {
+            true => spare_admin(&held.login, provider).await?,
+            false => provider.retire(&ending).await?,
+        });
     }
     Ok(joined(notes))
 }
 
-async fn sever(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
+/// Whether ending a login would disable the user with which Revolve administers the target.
+pub(super) fn disables_admin(task: &Task, ending: &RetireRequest<'_>) -> bool {
+    let name = &ending.login.principal;
+    task.target.params.get("admin_user").is_some_and(|admin| admin.trim() == name)
+        && ending.survivor.is_none_or(|survivor| survivor.principal != *name)
+}
+
+/// Succeeds if the login does not work anyway, as with a candidate that was never installed.
+async fn spare_admin(login: &Login, provider: &dyn Provider) -> Result<String, Fault> {
+    let name = &login.principal;
+    match provider.probe(login).await {
+        Probe::Refused(_) => {
+            Ok(format!("`{name}` is the administrative user and does not have this value; it is unchanged"))
+        }
+        Probe::Unknown(fault) => Err(fault),
+        Probe::Live | Probe::Admitted(_) | Probe::Unasked(_) => Err(admin_not_disabled(name)),
+    }
+}
+
+pub(super) fn admin_not_disabled(name: &str) -> Fault {
+    Fault::permanent(format!(
+        "`{name}` is the administrative user and is never disabled: change its password at the target, and declare the \
+         target with the new `adminPassword`"
+    ))
+}
+
+async fn sever(
+    task: &Task,
+    rotation: &Rotation,
+    tools: &dyn Tools,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
     let mut all = ClosedSessions::default();
     for held in &rotation.retiring {
+        if rotation.is_reverting
+            && !rollback::tells_sessions_apart(task, tools, held, rotation.survivor.as_ref())?
+        {
+            continue;
+        }
         let ending = ending(rotation, held);
+        if disables_admin(task, &ending) {
+            continue;
+        }
         let cut = match rotation.owed_at(held.number) {
             Some(places) => provider.sever_at(&ending, &places).await?,
             None => provider.sever(&ending).await?,
@@ -191,130 +247,31 @@ async fn sever(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutco
     Ok(places::severed(&rotation.retiring, &all, provider.unseen().await?))
 }
 
-/// Finds clients that have used old versions since the new one was published. Versions of the same user are
-/// indistinguishable.
+/// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
+/// Versions of the same user are indistinguishable.
 async fn watch(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
     let newest = rotation.survivor.as_ref().map(|held| &held.login.principal);
+    let since = rotation.last_used.unwrap_or(rotation.published);
     let mut users = Vec::new();
-    let mut is_told = false;
+    let mut is_reported = false;
     for held in rotation.retiring.iter().filter(|held| Some(&held.login.principal) != newest) {
-        match provider.usage(&held.login, rotation.published).await? {
+        let name = &held.login.principal;
+        match provider.usage(&held.login, since).await? {
+            // Some targets report use hours late. After a sighting, only a definite answer counts as quiet.
+            Use::Untold if rotation.last_used.is_some() => {
+                users.push(format!("`{name}`: the target cannot confirm yet that its use has stopped"));
+            }
             Use::Untold => {}
-            Use::Unseen => is_told = true,
-            Use::Seen(by) => users.push(format!("`{}`: {by}", held.login.principal)),
+            Use::Unseen => is_reported = true,
+            Use::Seen(by) => users.push(format!("`{name}`: {by}")),
         }
     }
-    Ok(match (users.is_empty(), is_told) {
-        (false, _) => StepOutcome::InUse { by: users.join("; "), retry_after: WATCHED_AGAIN_AFTER },
-        (true, true) => done("nobody was seen to use the old version since the new one was published"),
-        (true, false) => done("the target does not tell who uses the old version"),
+    Ok(match (users.is_empty(), is_reported, rotation.last_used) {
+        (false, _, _) => StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL },
+        (true, _, Some(used)) => done(format!("the old version has been idle since {used}")),
+        (true, true, None) => done("nobody was seen to use the old version since the new one was published"),
+        (true, false, None) => done("the target does not tell who uses the old version"),
     })
-}
-
-/// The target first, then the stores, then the candidate's end: what consumers are sent back to must work.
-async fn rollback(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
-    provider: &dyn Provider,
-) -> Result<StepOutcome, Fault> {
-    let current = rotation.current.as_ref();
-    let Some(candidate) = &rotation.candidate else { return Ok(done("nothing had been prepared")) };
-    let has_value = !candidate.login.material.is_empty();
-    // Retiring a candidate may disable its whole user, whose present password an application or Revolve may be using.
-    if has_value && !rotation.is_installed && !is_accepted(task, tools, provider, &candidate.login).await? {
-        restore(task, rotation, tools, candidate).await?;
-        return Ok(done(format!(
-            "the new value was not found at the target; `{}` is unchanged",
-            candidate.login.principal
-        )));
-    }
-    if rotation.is_own_login && current.is_none() {
-        return Err(Fault::permanent("there is no older value of Revolve's own login to return to"));
-    }
-    if let Some(current) = current {
-        if matches!(provider.probe(&current.login).await, Probe::Refused(_)) {
-            provider.install(&installing(rotation, &current.login)).await?;
-        }
-        provider.verify(&current.login).await?;
-    }
-    crash_point!("rollback.target");
-    if !has_value {
-        take_back_unrecorded(rotation, &candidate.login.principal, provider).await?;
-        return Ok(done("the target had not issued a value"));
-    }
-    restore(task, rotation, tools, candidate).await?;
-    let ending = RetireRequest { login: &candidate.login, survivor: current.map(|held| &held.login) };
-    let mut notes = vec![provider.retire(&ending).await?];
-    if tells_sessions_apart(task, tools, candidate, current)? {
-        notes.push(cut(&provider.sever(&ending).await?));
-    }
-    match provider.probe(&candidate.login).await {
-        Probe::Refused(_) => {}
-        Probe::Live | Probe::Admitted(_) => {
-            return Err(Fault::retryable(format!("`{}` still logs in", candidate.login.principal)));
-        }
-        Probe::Unknown(fault) => return Err(fault),
-        Probe::Unasked(why) => return Err(Fault::permanent(why)),
-    }
-    notes.push(match current {
-        Some(held) => format!("version {} logs in", held.number),
-        None => "there was no version before".to_owned(),
-    });
-    Ok(done(joined(notes)))
-}
-
-/// Whether some place of the target is seen to have this very value: it accepts the login, and not any password.
-async fn is_accepted(
-    task: &Task,
-    tools: &dyn Tools,
-    provider: &dyn Provider,
-    login: &Login,
-) -> Result<bool, Fault> {
-    let (mut is_live, mut unanswered) = (false, None);
-    for (_, probe) in provider.probe_everywhere(login).await {
-        match probe {
-            Probe::Live | Probe::Admitted(_) => is_live = true,
-            Probe::Unknown(fault) => unanswered = Some(fault),
-            Probe::Refused(_) | Probe::Unasked(_) => {}
-        }
-    }
-    if !is_live {
-        return unanswered.map_or(Ok(false), Err);
-    }
-    let wrong = Login::new(&login.principal, login.material.altered(&tools.password(&task.target.secrets)));
-    match provider.probe(&wrong).await {
-        Probe::Live | Probe::Admitted(_) => Ok(false),
-        Probe::Refused(_) | Probe::Unasked(_) => Ok(true),
-        Probe::Unknown(fault) => Err(fault),
-    }
-}
-
-async fn restore(
-    task: &Task,
-    rotation: &Rotation,
-    tools: &dyn Tools,
-    candidate: &OpenedVersion,
-) -> Result<(), Fault> {
-    let back = rotation.current.as_ref().map(|held| bundle(task, rotation, held)).transpose()?;
-    let bundle = bundle(task, rotation, candidate)?;
-    for placed in &rotation.placements {
-        let within = |fault| at_store(fault, placed.store.name.as_str(), &placed.path);
-        let store = tools.store(placed).await.map_err(within)?;
-        store.restore(&placed.path, &bundle, back.as_ref()).await.map_err(within)?;
-    }
-    Ok(())
-}
-
-/// Whether cutting the candidate's sessions spares those of the version that is wanted back.
-fn tells_sessions_apart(
-    task: &Task,
-    tools: &dyn Tools,
-    candidate: &OpenedVersion,
-    current: Option<&OpenedVersion>,
-) -> Result<bool, Fault> {
-    let same_user = current.is_some_and(|current| current.login.principal == candidate.login.principal);
-    Ok(!same_user || tools.capabilities(&task.target)?.tells_sessions_apart)
 }
 
 /// What a rotation asks of the target before it changes anything.
@@ -328,7 +285,7 @@ fn wanted(rotation: &Rotation) -> Requirements<'_> {
     }
 }
 
-fn installing<'a>(rotation: &'a Rotation, login: &'a Login) -> InstallRequest<'a> {
+pub(super) fn installing<'a>(rotation: &'a Rotation, login: &'a Login) -> InstallRequest<'a> {
     let current = rotation.current.as_ref().map(|held| &held.login);
     let needed_until = rotation.needed_until;
     InstallRequest { login, current, needed_until, is_urgent: current.is_none(), overlaps: false }

@@ -206,3 +206,23 @@ fn many_credentials_are_declared_without_looking_at_all_others() {
     }
     assert_eq!(state.credentials().len(), 10_000);
 }
+
+#[test]
+fn a_single_user_gains_a_second_one_in_place_between_rotations() {
+    let mut machine = Machine::with_credential(single());
+    let two = |first: &str| {
+        let usernames = [first.to_owned(), "orders_b".to_owned()];
+        credential("orders-db", crate::resource::credential::Strategy::AlternatingUsers { usernames })
+    };
+    machine.refused(Code::Immutable, two("orders"));
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.refused(Code::Immutable, two("somebody"));
+    let id = machine.trigger();
+    machine.refused(Code::InUse, two("orders"));
+    machine.run(id);
+    machine.ok(two("orders"));
+    let id = machine.trigger();
+    machine.run(id);
+    assert_eq!([2, 3].map(|number| machine.version(number).principal), ["orders", "orders_b"]);
+    assert!(machine.standing(2).is_live());
+}

@@ -111,7 +111,14 @@ fn a_sealed_envelope_is_quiet_until_a_drill_or_its_end_is_due() {
 #[test]
 fn an_opened_envelope_is_told_until_its_review_and_replaced_once() {
     let (mut machine, next) = (printed(), GrantId(2));
-    machine.ok(opening(&machine, ID));
+    let approved_until = machine.state.grants().get(&ID).unwrap().expires;
+    let seen = opening(&machine, ID);
+    machine.ok(seen.clone());
+    machine.refused(Code::WrongStage, seen);
+    machine.wait(Span(caps::ENVELOPE_GRACE.0 - 1));
+    assert!(machine.state.grants().get(&ID).unwrap().is_live(machine.now), "the repair goes on");
+    assert!(found(&machine, Kind::EnvelopeOpened)[0].text.contains("its login works until"));
+    machine.wait(Span(1));
     perform(&mut machine, ID, &[Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove]);
     let told = found(&machine, Kind::EnvelopeOpened).remove(0);
     assert!(
@@ -126,8 +133,11 @@ fn an_opened_envelope_is_told_until_its_review_and_replaced_once() {
 
     perform(&mut machine, next, &[Step::Prepare, Step::Install]);
     assert_eq!(objects(&machine, Kind::EnvelopeDue), ["grant/bg-2/print"]);
-    let ends = [ID, next].map(|id| machine.state.grants().get(&id).unwrap().expires);
-    assert_eq!(ends[0], ends[1], "the approval is not prolonged");
+    assert_eq!(
+        machine.state.grants().get(&next).unwrap().expires,
+        approved_until,
+        "the approval is not prolonged"
+    );
     machine.ok(opening(&machine, next));
     assert_eq!(machine.state.grants().len(), 2, "what was never printed is not replaced");
 }

@@ -145,6 +145,28 @@ fn controls_of_legacy_keys_keep_their_fields() {
     assert_eq!(watch::ControlWatch::TAG, 120);
 }
 
+#[test]
+fn rows_of_level_4_keep_their_numbers_and_fields() {
+    use crate::{
+        feed::{instance::RunningInstance, turn::InstanceFailure},
+        process::rotation::TargetChange,
+        resource::{credential::ConsumerAddress, former_server},
+    };
+    assert_eq!([RunningInstance::TAG, former_server::FormerServers::TAG], [180, 181]);
+    assert_numbered(&[TargetChange::Possible, TargetChange::NotYet, TargetChange::Attempting(1)]);
+    let server = former_server::FormerServer {
+        address: "a".into(),
+        params: [("k".into(), "v".into())].into(),
+        network: Some(name("n")),
+        until: Time(2),
+        has_same_access: true,
+    };
+    let failure = InstanceFailure { revision: 3, at: Time(4), detail: "d".into() };
+    let address = ConsumerAddress { database: "b".into(), host: "h".into(), port: 5 };
+    let all = (server, failure, address, RunningInstance { expires: Time(6) });
+    assert_eq!(hex(&postcard::to_stdvec(&all).unwrap()), "016101016b017601016e020103040164016201680506");
+}
+
 /// Asserts that postcard writes the values as 0, 1, 2 … in this order.
 fn assert_numbered<T: Serialize>(values: &[T]) {
     for (number, value) in values.iter().enumerate() {

@@ -5,15 +5,11 @@ use super::machine::{
     still_live, target,
 };
 use crate::{
-    caps,
     command::{
         Acknowledge, Answer, CheckedLogin, CheckedStores, PutConsumer, PutCredential, PutSchedule, PutTarget,
-        RaiseLevel, Receipt, RecordLoginChecks, ReleaseCredential, TakeTurn, TriggerSchedule,
+        RaiseLevel, Receipt, RecordLoginChecks, ReleaseCredential, TriggerSchedule,
     },
-    feed::{
-        event::{ReasonCode, Subject},
-        turn::MayMove,
-    },
+    feed::event::{ReasonCode, Subject},
     level::Level,
     name::{CredentialName, RotationId},
     outcome::CommandEffect,
@@ -259,30 +255,6 @@ fn a_consumer_has_moved_when_all_its_instances_have() {
     machine.perform(id, &[Step::Watch]);
     assert_eq!(machine.stage(id), Stage::Retire);
     assert!(machine.consumer("edge").instance_enforced.is_empty(), "nothing is kept of what all have");
-}
-
-#[test]
-fn instances_move_one_after_the_other_while_the_old_version_works() {
-    let mut machine = machine(overlapping());
-    machine.ok(PutConsumer { instances: 3, ..consumer("edge", true) });
-    let id = machine.trigger();
-    machine.perform(id, &TO_PUBLISH);
-    machine.deliver("edge");
-    let news = machine.rotation(id).published_revision.unwrap();
-    let ask = |machine: &mut Machine, pod: &str| {
-        machine.ok(TakeTurn { consumer: name("edge"), instance: pod.into(), revision: news });
-        machine.state.may_move(&machine.consumer("edge"), pod, news) == MayMove::Now
-    };
-    assert!(ask(&mut machine, "pod-a") && ask(&mut machine, "pod-a") && !ask(&mut machine, "pod-b"));
-    let answer = Answer { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(news, news)] };
-    machine.ok_by("edge", Acknowledge { answers: vec![answer], instances: vec!["pod-a".into()] });
-    assert!(ask(&mut machine, "pod-b") && !ask(&mut machine, "pod-c"));
-
-    // One that ended on the way holds nobody up for long, and nobody waits when the old version is to end.
-    machine.wait(Span(caps::TURN.0 + 1));
-    assert!(ask(&mut machine, "pod-c") && !ask(&mut machine, "pod-d"));
-    machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
-    assert!(ask(&mut machine, "pod-d"));
 }
 
 #[test]

@@ -336,6 +336,7 @@ pub(super) fn credential(text: &str, strategy: Strategy) -> PutCredential {
         unrotated: None,
         access_for: None,
         controls: None,
+        address: None,
     }
 }
 
@@ -353,6 +354,7 @@ pub(super) fn schedule(text: &str, credential: &str) -> PutSchedule {
         stagger: None,
         max_delay: Span(0),
         job_wait: Span(0),
+        overlap_quiet: Span(0),
     }
 }
 

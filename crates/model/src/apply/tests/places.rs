@@ -140,8 +140,12 @@ fn who_still_uses_the_old_login_speaks_against_an_acknowledgement() {
     assert_eq!((rotation.stage, rotation.drain_until), (Stage::Drain, end));
     assert_eq!(rotation.history.iter().filter(|passage| passage.note.contains("10.0.0.7")).count(), 1);
     assert!(found(&machine, Kind::OldLoginUsed)[0].contains("5 from 10.0.0.7"));
+    let idle = || StepOutcome::Done { note: "idle".into() };
+    machine.wait(Span(crate::caps::OVERLAP_QUIET.0 - 1));
+    machine.attempt(Job::Rotation(id), Step::Watch, idle());
+    assert_eq!((machine.stage(id), machine.rotation(id).history), (Stage::Drain, rotation.history));
     machine.wait_out(id);
-    machine.attempt(Job::Rotation(id), Step::Watch, StepOutcome::Done { note: String::new() });
+    machine.attempt(Job::Rotation(id), Step::Watch, idle());
     assert_eq!((machine.stage(id), found(&machine, Kind::OldLoginUsed)), (Stage::Retire, vec![]));
 }
 
@@ -159,4 +163,28 @@ fn an_overlap_ends_by_its_policy_though_the_old_login_is_used() {
     let rotation = machine.rotation(id);
     assert!(rotation.history.iter().any(|it| it.note.contains("in use (5 from 10.0.0.7)")), "{rotation:#?}");
     assert_ne!(rotation.stage, Stage::Drain);
+}
+
+#[test]
+fn a_revoked_login_that_still_works_is_a_finding_at_once_and_so_is_a_replacement_that_fails() {
+    let mut machine = machine(overlapping());
+    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    let id = machine.credential().rotation.unwrap();
+    machine.perform(id, &[Step::Retire, Step::Sever]);
+    assert_eq!(found(&machine, Kind::EndOutstanding).len(), 0);
+    machine.attempt(Job::Rotation(id), Step::ProveRefused, super::machine::still_live());
+    machine.wait_out(id);
+    for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
+        assert!(found(&machine, Kind::EndOutstanding)[0].contains("it still logs in"));
+        machine.perform(id, &[step]);
+    }
+    assert_eq!(
+        found(&machine, Kind::EndOutstanding).len() + found(&machine, Kind::ReplacementMissing).len(),
+        0
+    );
+    let rejected = super::machine::failed(crate::process::attempt::FailureClass::RejectedByTarget, Span(0));
+    machine.attempt(Job::Rotation(id), Step::Prepare, rejected);
+    assert!(found(&machine, Kind::ReplacementMissing)[0].contains("it failed"));
+    machine.run(id);
+    assert_eq!(found(&machine, Kind::ReplacementMissing).len(), 0);
 }

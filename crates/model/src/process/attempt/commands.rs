@@ -76,6 +76,9 @@ impl Apply for Begin {
             return refuse(Code::AttemptInFlight, message);
         }
         let deadline = state.now().plus(process.step_timeout()).plus(caps::ATTEMPT_GRACE);
+        if state.defer_untouched(job) {
+            return Ok(CommandEffect::Changed);
+        }
         if let (Some(measured), Some(id)) = (&self.measured, state.lease_to_measure(job).map(|it| it.id)) {
             state.record_lease_usage(id, measured);
         }
@@ -83,6 +86,7 @@ impl Apply for Begin {
         let fence = state.counters.fence;
         let attempt = Attempt { fence, step, node: self.node, begun: state.now(), deadline };
         state.change_progress(job, |progress| progress.attempt = Some(attempt));
+        state.record_attempt_begun(job, step, fence);
         Ok(CommandEffect::Begun { fence })
     }
 }
@@ -113,11 +117,12 @@ impl Apply for Finish {
         let process = state.process(self.job).filter(|process| process.step().is_some());
         let progress = process.map(Process::progress).cloned().unwrap_or_default();
         if progress.attempt.is_none() && progress.retry.called_off == Some(self.fence) {
+            let is_recorded = state.record_attempt_ended(self.job, self.fence, &self.outcome);
             // A failed request may still reach the target or store, so wait for the deadline.
-            return Ok(if self.outcome.is_in_doubt() {
-                CommandEffect::Unchanged
-            } else {
-                state.release(self.job)
+            return Ok(match (self.outcome.is_in_doubt(), is_recorded) {
+                (true, false) => CommandEffect::Unchanged,
+                (true, true) => CommandEffect::Changed,
+                (false, _) => state.release(self.job),
             });
         }
         let fits_fence = |attempt: &Attempt| attempt.fence == self.fence || is_mutated(Mutation::StaleFence);
@@ -130,7 +135,9 @@ impl Apply for Finish {
             return refuse(Code::OutcomeMismatch, message);
         }
         state.check_key(self.outcome.sealed())?;
-        state.finish_step(self.job, &self.outcome)
+        let effect = state.finish_step(self.job, &self.outcome)?;
+        state.record_attempt_ended(self.job, self.fence, &self.outcome);
+        Ok(effect)
     }
 }
 

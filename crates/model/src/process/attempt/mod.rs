@@ -15,6 +15,9 @@ use crate::{
 
 pub use super::{Begin, Finish, Job, Progress};
 
+/// How the note of [`StepOutcome::StillLive`] begins.
+pub(crate) const STILL_LIVE: &str = "still live: ";
+
 /// One thing a worker does at a target or store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Step {
@@ -408,7 +411,7 @@ impl std::fmt::Display for StepOutcome {
             Self::Probed(probed) => {
                 write!(f, "candidate {}, current {}", probed.candidate.as_str(), probed.current.as_str())
             }
-            Self::StillLive { message, .. } => write!(f, "still live: {message}"),
+            Self::StillLive { message, .. } => write!(f, "{STILL_LIVE}{message}"),
             Self::Seen { note, .. } => write!(f, "done: {note}"),
             Self::InUse { by, .. } => write!(f, "still in use: {by}"),
         }

@@ -15,7 +15,7 @@ use crate::{
     name::{GrantId, TargetName},
     outcome::{CommandEffect, Outcome},
     process::{
-        attempt::{Job, Liveness, ProbeResult, Retry, StepOutcome, commands::bearable},
+        attempt::{Job, Liveness, ProbeResult, Retry, STILL_LIVE, StepOutcome, commands::bearable},
         grant::{Grant, GrantEnd, GrantEvent, GrantStage, Review, transition},
     },
     refusal::{Code, Refusal},
@@ -225,9 +225,7 @@ impl Apply for ReviewGrant {
         check::text("note", &self.note, Code::TextRequired)?;
         let mut grant = state.others_grant(actor, self.id, "reviews")?;
         let mut holders = grant.envelope.iter().flat_map(|it| &it.holders);
-        if matches!(grant.ended, Some((GrantEnd::Opened, _)))
-            && holders.any(|it| state.may_be_same_person(&it.name, actor))
-        {
+        if grant.opened_at().is_some() && holders.any(|it| state.may_be_same_person(&it.name, actor)) {
             return refuse(
                 Code::OwnGrant,
                 format!("`{actor}` holds {}; no holder reviews its opening", self.id),
@@ -299,7 +297,8 @@ impl State {
         let mut grant = Grant { stage, ..grant };
         grant.progress.call_off();
         if event == GrantEvent::Over {
-            grant.ended = Some((GrantEnd::Expired, self.now()));
+            let end = if grant.opened.is_some() { GrantEnd::Opened } else { GrantEnd::Expired };
+            grant.ended = Some((end, self.now()));
         }
         self.write_grant(grant);
         let (action, kind) =
@@ -357,6 +356,9 @@ impl State {
                 self.note_grant(&mut grant, &failure.message);
             }
         }
+        if matches!(outcome, StepOutcome::StillLive { .. }) {
+            self.note_still_live(&mut grant, outcome);
+        }
         if let (GrantStage::Remove, StepOutcome::Done { note }) = (stage, outcome) {
             self.note_grant(&mut grant, note);
         }
@@ -371,6 +373,13 @@ impl State {
     pub(in crate::process) fn note_grant(&self, grant: &mut Grant, note: &str) {
         if self.level() >= Level::SECOND && grant.notes.len() < caps::GRANT_NOTES {
             grant.notes.push(clip(note, caps::TEXT_BYTES).to_owned());
+        }
+    }
+
+    /// Keeps the first report that an ended login still works. It raises a finding.
+    fn note_still_live(&self, grant: &mut Grant, outcome: &StepOutcome) {
+        if self.level() >= Level::FOURTH && !grant.notes.iter().any(|note| note.starts_with(STILL_LIVE)) {
+            self.note_grant(grant, &outcome.to_string());
         }
     }
 

@@ -67,6 +67,8 @@ pub struct Grant {
     pub envelope: Option<Box<Envelope>>,
     /// What its template allowed when it was issued, in place of a role.
     pub may: Option<Box<Permissions>>,
+    /// When the target showed that the envelope was opened. Its login works for [`caps::ENVELOPE_GRACE`] more.
+    pub opened: Option<Time>,
 }
 
 impl Row for Grant {
@@ -80,7 +82,7 @@ impl Row for Grant {
 
     fn added_fields(&self) -> AddedFields {
         let second = AddedFields::default().with(2, &self.notes).with(2, &self.lease);
-        second.with(3, &self.envelope).with(3, &self.may)
+        second.with(3, &self.envelope).with(3, &self.may).with(4, &self.opened)
     }
 }
 
@@ -148,6 +150,7 @@ impl Grant {
             lease: None,
             envelope: None,
             may: None,
+            opened: None,
         }
     }
 
@@ -160,7 +163,16 @@ impl Grant {
     /// Whether it is an envelope that lies ready. Nobody has access through it.
     #[must_use]
     pub const fn is_sealed(&self) -> bool {
-        self.envelope.is_some() && matches!(self.stage, GrantStage::Active)
+        self.envelope.is_some() && self.opened.is_none() && matches!(self.stage, GrantStage::Active)
+    }
+
+    /// When its opening was noticed, if it is an envelope that was opened.
+    #[must_use]
+    pub const fn opened_at(&self) -> Option<Time> {
+        match (self.opened, &self.ended) {
+            (Some(at), _) | (None, &Some((GrantEnd::Opened, at))) => Some(at),
+            (None, _) => None,
+        }
     }
 
     /// The instant at which the current stage ends automatically.

@@ -49,7 +49,7 @@ impl Apply for AbortRotation {
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         check::text("reason", &self.reason, Code::TextRequired)?;
         let mut rotation = state.open_rotation(self.id)?;
-        if rotation.stage == Stage::Rollback {
+        if rotation.stage == Stage::Rollback || rotation.is_reverted() {
             return Ok(CommandEffect::Unchanged);
         }
         let Ok((next, passed)) =
@@ -77,6 +77,10 @@ impl Apply for RetryRotation {
 
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         let mut rotation = state.open_rotation(self.id)?;
+        if rotation.deferred_until.is_some() {
+            state.override_deferral(rotation);
+            return Ok(CommandEffect::Changed);
+        }
         let Ok((next, passed)) =
             transition(rotation.stage, Event::RetryRequested, rotation.order, rotation.passed)
         else {
@@ -129,6 +133,10 @@ impl State {
             used_by: String::new(),
             inherited: Vec::new(),
             job_wait_until: None,
+            target_change: self.initial_target_change(credential),
+            deferred_until: None,
+            last_used: None,
+            reverting: None,
         };
         if rotation.retiring.is_empty() && order == Order::OverlapFirst {
             for stage in [Stage::Drain, Stage::Retire, Stage::Sever, Stage::ProveRefused] {
@@ -154,35 +162,20 @@ impl State {
         }
         let event = self.persisting(&rotation, self.event_of(&rotation, outcome));
         let stage = rotation.stage;
-        let Ok((next, passed)) = transition(stage, event, rotation.order, rotation.passed) else {
+        let Ok((mut next, mut passed)) = transition(stage, event, rotation.order, rotation.passed) else {
             return refuse(
                 Code::OutcomeMismatch,
                 format!("that cannot happen while {id} is in `{}`", stage.as_str()),
             );
         };
         let attempt = rotation.progress.attempt.take();
-        self.remember(&mut rotation, outcome);
-        match outcome {
-            StepOutcome::Prepared { principal, sealed } => {
-                self.add_candidate(&mut rotation, principal, Some(sealed.clone()))
-            }
-            StepOutcome::Reserved { principal } => self.add_candidate(&mut rotation, principal, None),
-            StepOutcome::Issued { principal, sealed } => {
-                self.change_versions(&rotation, rotation.to, |version| {
-                    version.principal.clone_from(principal);
-                    version.sealed = Some(sealed.clone());
-                })
-            }
-            StepOutcome::Done { .. } => self.take_effect(&mut rotation, stage),
-            StepOutcome::Seen { places, .. } => {
-                self.note_unclosed(&rotation, places);
-                self.take_effect(&mut rotation, stage);
-            }
-            StepOutcome::InUse { by, .. } => rotation.used_by = clip(by, caps::TEXT_BYTES).to_owned(),
-            StepOutcome::Failed { .. }
-            | StepOutcome::Unknown { .. }
-            | StepOutcome::Probed(_)
-            | StepOutcome::StillLive { .. } => {}
+        let awaits_quiet = event == Event::InUse && matches!(outcome, StepOutcome::Done { .. });
+        if !awaits_quiet {
+            self.remember(&mut rotation, outcome);
+        }
+        self.apply_outcome(&mut rotation, outcome);
+        if stage == Stage::Rollback && rotation.is_reverted() {
+            (next, passed) = (Stage::Drain, rotation.passed);
         }
         rotation.progress.retry = if event == Event::AbortRequested {
             self.note(
@@ -190,6 +183,11 @@ impl State {
                 "it does not get better by itself: the version before is put back".to_owned(),
             );
             rotation.progress.retry.after_calling_off(None)
+        } else if awaits_quiet {
+            rotation
+                .progress
+                .retry
+                .waiting(self.now(), self.quiet_remaining(&rotation).min(caps::WATCH_INTERVAL))
         } else {
             self.retry_after(&rotation, outcome, next)
         }
@@ -207,6 +205,35 @@ impl State {
         rotation.passed = passed;
         self.enter(rotation, next);
         Ok(CommandEffect::Changed)
+    }
+
+    fn apply_outcome(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
+        let stage = rotation.stage;
+        match outcome {
+            StepOutcome::Prepared { principal, sealed } => {
+                self.add_candidate(rotation, principal, Some(sealed.clone()))
+            }
+            StepOutcome::Reserved { principal } => self.add_candidate(rotation, principal, None),
+            StepOutcome::Issued { principal, sealed } => {
+                self.change_versions(rotation, rotation.to, |version| {
+                    version.principal.clone_from(principal);
+                    version.sealed = Some(sealed.clone());
+                })
+            }
+            StepOutcome::Done { .. } => self.take_effect(rotation, stage),
+            StepOutcome::Seen { places, .. } => {
+                self.note_unclosed(rotation, places);
+                self.take_effect(rotation, stage);
+            }
+            StepOutcome::InUse { by, .. } => {
+                rotation.used_by = clip(by, caps::TEXT_BYTES).to_owned();
+                rotation.last_used = (self.level() >= Level::FOURTH).then_some(self.now());
+            }
+            StepOutcome::Failed { .. }
+            | StepOutcome::Unknown { .. }
+            | StepOutcome::Probed(_)
+            | StepOutcome::StillLive { .. } => {}
+        }
     }
 
     /// Adjusts `event` where giving up would lock users out or leave a revoked login working. The step then repeats
@@ -256,7 +283,13 @@ impl State {
     pub(crate) fn enter(&mut self, mut rotation: Rotation, stage: Stage) {
         let goes_on = stage == Stage::Settled && self.take_up_survivors(&mut rotation);
         rotation.stage = if goes_on { Stage::Drain } else { stage };
-        rotation.job_wait_until = None;
+        (rotation.job_wait_until, rotation.deferred_until) = (None, None);
+        if rotation.stage == Stage::Rollback && self.needs_reverse_overlap(&rotation) {
+            rotation.reverting.get_or_insert_default();
+        }
+        if rotation.stage == Stage::Settled && rotation.is_reverted() {
+            rotation.finish_reverse_overlap();
+        }
         let (id, stage, credential) = (rotation.id, rotation.stage, rotation.credential.clone());
         if stage == Stage::Drain && !rotation.is_acknowledged {
             rotation.drain_until = Some(self.now().plus(rotation.policy.overlap_max));
@@ -328,7 +361,9 @@ impl State {
     fn event_of(&self, rotation: &Rotation, outcome: &StepOutcome) -> Event {
         let last = |count: u32| count.saturating_add(1) >= rotation.policy.max_attempts;
         match outcome {
-            StepOutcome::Done { .. } if rotation.stage == Stage::Drain => Event::Drained,
+            StepOutcome::Done { .. } if rotation.stage == Stage::Drain => {
+                if self.quiet_remaining(rotation) > Span(0) { Event::InUse } else { Event::Drained }
+            }
             StepOutcome::Seen { .. }
                 if rotation.stage == Stage::ProveRefused && self.goes_on_trying(rotation) =>
             {

@@ -30,6 +30,7 @@ impl State {
                 self.destroy_retired(rotation);
                 self.owe_ends(rotation);
             }
+            Stage::Rollback if rotation.reverting.is_some() => self.start_reverse_overlap(rotation),
             Stage::Rollback => self.roll_back(rotation),
             Stage::Prepare
             | Stage::Install

@@ -13,10 +13,7 @@ use crate::{
         rotation::{Cause, Rotation, Stage},
     },
     refusal::{Code, Refusal},
-    resource::{
-        credential::{Credential, Strategy},
-        schedule::OverlapEnd,
-    },
+    resource::{credential::Credential, schedule::OverlapEnd},
     time::{Span, Time},
 };
 
@@ -51,7 +48,7 @@ impl State {
         }
         let Some(end) = rotation.drain_until.filter(|end| job.started < *end) else { return false };
         let is_unfinished = || self.awaited_by(rotation).next().is_some() || !rotation.used_by.is_empty();
-        let goes_back = rotation.policy.on_overlap_end == OverlapEnd::Abort && end <= self.now();
+        let goes_back = self.overlap_end_of(rotation) == OverlapEnd::Abort && end <= self.now();
         goes_back && is_unfinished() || self.retires_user_of(rotation, job.version)
     }
 
@@ -170,11 +167,14 @@ impl State {
                 false
             }
         };
-        let is_stuck = rotation.progress.retry.count > 0 || rotation.refuted > 0 || self.is_observing();
+        let is_stuck = rotation.progress.retry.count > 0
+            || rotation.refuted > 0
+            || rotation.deferred_until.is_some()
+            || self.is_observing();
         hits && !is_stuck && self.waits_for_person(Job::Rotation(rotation.id)).is_none()
     }
 }
 
 const fn has_one_value(credential: &Credential) -> bool {
-    matches!(credential.strategy, Strategy::SingleUser { .. })
+    !credential.strategy.has_overlap()
 }

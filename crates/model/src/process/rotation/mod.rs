@@ -15,13 +15,17 @@ pub(super) mod inherited;
 mod jobs;
 pub(super) mod overlap;
 pub(super) mod owed;
+mod revert;
+mod untouched;
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     growth::AddedFields,
     mutations::{Mutation, is_mutated},
-    name::{CredentialName, RotationId, ScheduleName},
+    name::{ConsumerName, CredentialName, RotationId, ScheduleName},
     process::{
         Process,
         attempt::{FailureClass, Liveness, Progress, Step},
@@ -33,6 +37,7 @@ use crate::{
 
 pub use by_hand::ConfirmStep;
 pub use commands::{AbortRotation, RetryRotation};
+pub use untouched::TargetChange;
 
 /// One run of a schedule, or one repair after a revocation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +78,15 @@ pub struct Rotation {
     pub inherited: Vec<String>,
     /// While it waits for consumer jobs, in `prepare` or `drain`: when that ends at the latest.
     pub job_wait_until: Option<Time>,
+    /// Whether it may have changed anything at the target yet.
+    pub target_change: TargetChange,
+    /// Set while it has changed nothing, and waits for its window or for the end of a freeze.
+    pub deferred_until: Option<Time>,
+    /// When the old version was last seen in use during the overlap.
+    pub last_used: Option<Time>,
+    /// Set while an abort moves consumers back to the previous version: those that it waits for. After the rollback step,
+    /// `from` and `to` are swapped until the rotation ends.
+    pub reverting: Option<BTreeSet<ConsumerName>>,
 }
 
 impl Row for Rotation {
@@ -87,6 +101,10 @@ impl Row for Rotation {
             .with(3, &self.used_by)
             .with(3, &self.inherited)
             .with(3, &self.job_wait_until)
+            .with(4, &self.target_change)
+            .with(4, &self.deferred_until)
+            .with(4, &self.last_used)
+            .with(4, &self.reverting)
     }
 }
 
@@ -110,7 +128,7 @@ impl Process for Rotation {
     fn step(&self) -> Option<Step> {
         let is_watched = self.stage == Stage::Drain && self.is_acknowledged;
         let step = if is_watched { Some(Step::Watch) } else { self.stage.step() };
-        step.filter(|_| self.job_wait_until.is_none())
+        step.filter(|_| self.job_wait_until.is_none() && self.deferred_until.is_none())
     }
 
     fn step_timeout(&self) -> Span {
@@ -127,7 +145,8 @@ impl Process for Rotation {
 
     fn changes_at(&self, is_observing: bool) -> Option<Time> {
         let overlap = self.held_until.into_iter().chain(self.drain_until).min();
-        let next = self.job_wait_until.or(overlap.filter(|_| self.stage == Stage::Drain));
+        let waits_until = self.job_wait_until.into_iter().chain(self.deferred_until).min();
+        let next = waits_until.or(overlap.filter(|_| self.stage == Stage::Drain));
         next.filter(|_| !is_observing && !self.is_over())
     }
 }

@@ -1,17 +1,14 @@
 //! The overlap: how long the old version lives beside the new one, and what ends it.
 
 use crate::{
-    State,
+    State, caps,
     level::Level,
     name::{CredentialName, RotationId},
     process::{
         attempt::Job,
         rotation::{Cause, Event, Order, Rotation, Stage, transition},
     },
-    resource::{
-        credential::{Credential, Strategy},
-        schedule::{OverlapEnd, RotationPolicy},
-    },
+    resource::schedule::{OverlapEnd, RotationPolicy},
     state::Timer,
     time::Span,
 };
@@ -22,6 +19,30 @@ impl State {
     pub(crate) fn overlap_min_of(&self, credential: &CredentialName) -> Span {
         let schedule = self.index.schedule_of(credential).and_then(|name| self.schedules.get(name));
         schedule.map_or(Span(0), |schedule| schedule.overlap_min)
+    }
+
+    /// How long an old version that was seen in use must be idle before it is ended.
+    #[must_use]
+    pub fn overlap_quiet_of(&self, credential: &CredentialName) -> Span {
+        let declared = self.schedule_of(credential).map(|schedule| schedule.overlap_quiet);
+        declared.filter(|quiet| *quiet > Span(0)).unwrap_or(caps::OVERLAP_QUIET)
+    }
+
+    /// How much longer the old version must stay idle; zero if it was never seen in use.
+    pub(super) fn quiet_remaining(&self, rotation: &Rotation) -> Span {
+        let quiet = self.overlap_quiet_of(&rotation.credential);
+        rotation.last_used.map_or(Span(0), |used| used.plus(quiet).since(self.now()))
+    }
+
+    /// What happens at `overlapMax`. A halted rollout never loses its old login, and an abort is not aborted again.
+    pub(crate) fn overlap_end_of(&self, rotation: &Rotation) -> OverlapEnd {
+        match rotation.policy.on_overlap_end {
+            OverlapEnd::Retire if self.halting_instances(rotation, self.now()).next().is_some() => {
+                OverlapEnd::Hold
+            }
+            OverlapEnd::Abort if rotation.is_reverted() => OverlapEnd::Hold,
+            declared @ (OverlapEnd::Retire | OverlapEnd::Hold | OverlapEnd::Abort) => declared,
+        }
     }
 
     /// Ends the wait for consumers when all required ones have answered, or when its time is up; never while a job needs it.
@@ -44,14 +65,17 @@ impl State {
         if missing.is_empty() && !alone && !over && self.tells_use(rotation) {
             return self.ask_for_use(id);
         }
-        let (event, note) = match (missing.is_empty(), over, rotation.policy.on_overlap_end) {
+        let (event, note) = match (missing.is_empty(), over, self.overlap_end_of(rotation)) {
             (true, _, _) if alone => (Event::Drained, "the overlap is over".to_owned()),
             (true, _, _) if !is_used => (Event::Drained, MOVED.to_owned()),
             (false, false, _) => return self.end_least_overlap(id),
             (_, _, policy) => {
                 let (event, verdict) = match policy {
                     OverlapEnd::Retire => (Event::Drained, "retired all the same, as its policy says"),
-                    OverlapEnd::Hold => (Event::Held, "held for a decision, as its policy says"),
+                    OverlapEnd::Hold if policy == rotation.policy.on_overlap_end => {
+                        (Event::Held, "held for a decision, as its policy says")
+                    }
+                    OverlapEnd::Hold => (Event::Held, "held for a decision, to keep applications running"),
                     OverlapEnd::Abort => (Event::AbortRequested, "rolled back, as its policy says"),
                 };
                 let why = match missing.is_empty() {
@@ -82,8 +106,8 @@ impl State {
 
     /// Whether the old version can still be in use, and a target may know by whom.
     fn tells_use(&self, rotation: &Rotation) -> bool {
-        let overlaps = |row: &Credential| !matches!(row.strategy, Strategy::SingleUser { .. });
-        self.level() >= Level::THIRD && self.credentials.get(&rotation.credential).is_some_and(overlaps)
+        self.level() >= Level::THIRD
+            && self.credentials.get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
     }
 
     /// Every required consumer says that it has moved: the target is asked who still uses the old version.
@@ -111,8 +135,9 @@ impl State {
     /// Whether the overlap runs its full length because no consumer is registered to acknowledge.
     fn is_waited_out(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
-        let overlaps = !matches!(credential.strategy, Strategy::SingleUser { .. });
-        overlaps && self.asked_of(rotation).next().is_none()
+        credential.strategy.has_overlap()
+            && !rotation.is_reverted()
+            && self.asked_of(rotation).next().is_none()
     }
 
     /// The next rotation of a credential may begin while the old version of the last one only lives out its overlap. It ends that

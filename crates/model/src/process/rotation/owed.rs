@@ -60,6 +60,8 @@ impl State {
             held_until: None,
             used_by: String::new(),
             inherited: Vec::new(),
+            last_used: None,
+            reverting: None,
             ..rotation.clone()
         };
         beside.progress.retry = beside.progress.retry.waiting(self.now(), super::commands::next_round(1));

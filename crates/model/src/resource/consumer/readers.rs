@@ -131,7 +131,7 @@ impl State {
         let Some(consumer) = self.consumers.get(reader).filter(|_| self.level() >= Level::THIRD) else {
             return;
         };
-        let (owner, declared) = (consumer.owner.clone(), consumer.instances.max(1));
+        let (owner, declared) = (consumer.owner.clone(), self.instance_count(consumer).max(1));
         let mut row = self.readers.get(name).cloned().unwrap_or_default();
         row.consumers.retain(|known, _| self.consumers.contains(known));
         if row.consumers.len() >= caps::LIST && !row.consumers.contains_key(reader) {

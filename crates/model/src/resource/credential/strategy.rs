@@ -43,6 +43,17 @@ impl Strategy {
         }
     }
 
+    /// Whether the old version keeps working after the new one is installed.
+    #[must_use]
+    pub const fn has_overlap(&self) -> bool {
+        !matches!(self, Self::SingleUser { .. })
+    }
+
+    /// Whether `next` keeps this strategy's only user and adds a second one.
+    pub(super) fn gains_second_user(&self, next: &Self) -> bool {
+        matches!((&self.usernames()[..], &next.usernames()[..]), ([only], both @ [_, _]) if both.contains(only))
+    }
+
     #[must_use]
     pub const fn as_str(&self) -> &'static str {
         match self {

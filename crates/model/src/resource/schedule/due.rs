@@ -8,7 +8,7 @@ use crate::{
     State, caps,
     level::Level,
     name::{CredentialName, ScheduleName},
-    process::rotation::Cause,
+    process::{Job, rotation::Cause},
     time::{Span, Time},
     timing::TimingCache,
 };
@@ -142,10 +142,18 @@ impl State {
         for credential in deferred.map(|row| row.credential.clone()).collect::<Vec<_>>() {
             self.review_deferral(&credential);
         }
+        for job in self.open_jobs().collect::<Vec<_>>() {
+            if let Job::Rotation(id) = job {
+                self.resume_deferred(id);
+            }
+        }
     }
 
     /// The same for the schedule of one credential.
     pub(crate) fn review_deferral(&mut self, credential: &CredentialName) {
+        if let Some(id) = self.credentials.get(credential).and_then(|row| row.rotation) {
+            self.resume_deferred(id);
+        }
         let now = self.now();
         let sleeps = |row: &&Schedule| row.deferred().is_some_and(|it| it.until > now);
         let Some(mut schedule) = self.schedule_of(credential).filter(sleeps).cloned() else { return };

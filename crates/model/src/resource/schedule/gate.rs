@@ -83,7 +83,8 @@ impl Starts {
         for name in state.credentials_at(target) {
             let open = state.credentials.get(name).and_then(|row| state.rotations.get(&row.rotation?));
             starts.extend(open.map(|row| {
-                let is_slow = row.stage.step().is_some() && row.started.plus(shortest) <= now;
+                let is_at_work = row.stage.step().is_some() && row.deferred_until.is_none();
+                let is_slow = is_at_work && row.started.plus(shortest) <= now;
                 if is_slow { now } else { row.started }
             }));
             let ended = state.index.ended_of(name).filter_map(|id| Some(state.rotations.get(&id)?.started));
@@ -121,6 +122,14 @@ impl State {
             (Time::MAX, _) => None,
             later => Some(later),
         }
+    }
+
+    /// Until when, and why, the window or a freeze keeps a credential from being rotated now.
+    pub(crate) fn closed_until(&self, credential: &CredentialName) -> Option<(Time, DeferredBy)> {
+        let (schedule, now) = (self.schedule_of(credential)?, self.now());
+        let (opens, reason) =
+            Gate::new(self, &mut TimingCache::new(self.clock()), schedule, now).opening(now);
+        Some((opens, reason?))
     }
 
     pub(super) fn schedules_at(&self, target: &TargetName) -> Vec<&Schedule> {

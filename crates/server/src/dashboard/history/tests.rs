@@ -152,6 +152,7 @@ impl Site {
             stagger: None,
             max_delay: Span(0),
             job_wait: Span(0),
+            overlap_quiet: Span(0),
         };
         site.act("admin", schedule);
         site

@@ -315,6 +315,7 @@ impl Fleet {
             unrotated: None,
             access_for: None,
             controls: None,
+            address: None,
         });
     }
 
@@ -331,6 +332,7 @@ impl Fleet {
             stagger: None,
             max_delay: Span(0),
             job_wait: Span(0),
+            overlap_quiet: Span(0),
         });
     }
 

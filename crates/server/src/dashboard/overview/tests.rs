@@ -298,6 +298,7 @@ impl Fleet {
             unrotated: None,
             access_for: None,
             controls: None,
+            address: None,
         });
     }
 
@@ -330,6 +331,7 @@ impl Fleet {
             stagger: None,
             max_delay: Span(0),
             job_wait: Span(0),
+            overlap_quiet: Span(0),
         });
     }
 

@@ -108,6 +108,10 @@ pub(in crate::dashboard) fn waits(visit: &PageRequest, state: &State, row: &Rota
         @if state.waits_for_person(Job::Rotation(row.id)).is_some() {
             p { "Waits for a person: " (prose(&api::document::rotation::to_wire(state, row).by_hand)) "." }
         }
+        @if let Some(until) = row.deferred_until {
+            p { "Nothing was changed yet, so it waits for its window or for the end of a freeze, until " (when(until.0, visit.now)) "." }
+        }
+        @if row.is_reverted() { p { "It was aborted. The aborted version ends when its users have switched back." } }
         @if let Some(latest) = latest { p { "The wait ends by " (when(latest.0, visit.now)) "." } }
     }
 }

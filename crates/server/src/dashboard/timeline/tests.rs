@@ -145,6 +145,7 @@ fn schedule(number: usize, timing: Timing) -> PutSchedule {
         stagger: None,
         max_delay: Span(0),
         job_wait: Span(0),
+        overlap_quiet: Span(0),
     }
 }
 

@@ -192,6 +192,7 @@ async fn the_stores_of_versions_in_use_are_looked_at_too_but_not_while_a_restore
             unrotated: None,
             access_for: None,
             controls: None,
+            address: None,
         };
         cluster.apply("test", put.into()).unwrap();
     };

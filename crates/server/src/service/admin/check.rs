@@ -23,7 +23,7 @@ use workers::{
 use super::resource;
 use crate::{
     error::CallError,
-    reconcile::task,
+    reconcile::{access, task},
     service::{
         call::Call,
         watch::{self, Depth},
@@ -96,6 +96,10 @@ pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
         }
         Err(fault) => vec![unreachable(&fault)],
     };
+    let credential = name.parse().ok().filter(|_| kind == Kind::Credential);
+    if let Some(row) = credential.and_then(|name| state.credentials().get(&name)) {
+        obstacles.extend(access::shared_admin_obstacles(&state, keys, row).iter().map(to_wire));
+    }
     obstacles.extend(in_stores.wrong.iter().map(to_wire));
     Ok(v1::CheckResponse { obstacles, places: places.iter().map(place).collect() })
 }

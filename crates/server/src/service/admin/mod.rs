@@ -90,6 +90,7 @@ service! {
         list_resources(ListResourcesRequest) -> ListResourcesResponse = Read resource::list;
         remove_resource(RemoveResourceRequest) -> RemoveResourceResponse = Remove resource::remove;
         release_credential(ReleaseCredentialRequest) -> ReleaseCredentialResponse = Remove resource::release;
+        forget_old_servers(ForgetOldServersRequest) -> ForgetOldServersResponse = Remove resource::forget_old_servers;
         check(CheckRequest) -> CheckResponse = Check check::check;
         list_logins(ListLoginsRequest) -> ListLoginsResponse = Check check::list_logins;
         test_notification(TestNotificationRequest) -> TestNotificationResponse = TestNotification notification::test;

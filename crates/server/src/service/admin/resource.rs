@@ -1,7 +1,11 @@
 //! Reads and removes resources.
 
 use api::{resource::Kind, v1};
-use model::{access::token::Role, command::ReleaseCredential, refusal::Code};
+use model::{
+    access::token::Role,
+    command::{ForgetOldServers, ReleaseCredential},
+    refusal::Code,
+};
 
 use super::page;
 use crate::{error::CallError, service::call::Call};
@@ -51,6 +55,16 @@ pub(super) async fn release(
     let name = api::parse("name", &request.name)?;
     call.propose(ReleaseCredential { name, reason: request.reason }).await?;
     Ok(v1::ReleaseCredentialResponse {})
+}
+
+pub(super) async fn forget_old_servers(
+    call: &Call,
+    request: v1::ForgetOldServersRequest,
+) -> Result<v1::ForgetOldServersResponse, CallError> {
+    call.note_object(Kind::Target.as_str(), &request.name);
+    let name = api::parse("name", &request.name)?;
+    call.propose(ForgetOldServers { name, reason: request.reason }).await?;
+    Ok(v1::ForgetOldServersResponse {})
 }
 
 pub(super) fn unknown(kind: Kind, name: &str) -> CallError {

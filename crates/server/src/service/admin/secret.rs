@@ -11,13 +11,16 @@ use model::{
     level::Level,
     name::{CredentialName, TargetName},
     refusal::Code,
-    resource::credential::{Credential, Version, VersionState},
+    resource::{
+        credential::{Credential, Version, VersionState},
+        target::Target,
+    },
     sealed::associated,
 };
 use secrecy::ExposeSecret as _;
 use workers::{Material, secret::PASSWORD, target::kind};
 
-use crate::{auth::authenticator::Caller, error::CallError, service::call::Call};
+use crate::{auth::authenticator::Caller, error::CallError, reconcile::task, service::call::Call};
 
 /// Answers once the access is in the audit log.
 pub(super) async fn get(
@@ -42,7 +45,7 @@ pub(super) async fn get(
         version: version.number,
         username: version.principal.clone(),
         password: material.get(PASSWORD).to_owned(),
-        connection: connection(&state, &credential.target),
+        connection: task::target_of(&state, credential).map(|target| address_of(&target)).unwrap_or_default(),
         secrets: beside_password(&material),
     })
 }
@@ -53,9 +56,13 @@ fn beside_password(material: &Material) -> BTreeMap<String, String> {
 }
 
 pub(super) fn connection(state: &State, target: &TargetName) -> BTreeMap<String, String> {
-    let address =
-        state.targets().get(target).and_then(|target| kind(&target.provider).ok()?.address(target).ok());
-    let Some(address) = address else { return BTreeMap::new() };
+    state.targets().get(target).map(address_of).unwrap_or_default()
+}
+
+fn address_of(target: &Target) -> BTreeMap<String, String> {
+    let Ok(address) = kind(&target.provider).and_then(|kind| kind.address(target)) else {
+        return BTreeMap::new();
+    };
     let parts = [
         ("engine", Some(address.engine)),
         ("host", address.host),

@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod cursor;
+mod instance;
 mod poll;
 pub(crate) mod signals;
 mod signing_key;
@@ -22,6 +23,7 @@ use tonic::{Request, Response, Status};
 use v1::{
     checkpoint_service_server::{CheckpointService, CheckpointServiceServer},
     feed_service_server::{FeedService, FeedServiceServer},
+    instance_service_server::{InstanceService, InstanceServiceServer},
     turn_service_server::{TurnService, TurnServiceServer},
 };
 
@@ -71,6 +73,11 @@ impl Service {
     pub fn mount_turns(context: Arc<ServiceContext>) -> TurnServiceServer<Self> {
         TurnServiceServer::new(Self::new(context)).max_decoding_message_size(REQUEST_BYTES)
     }
+
+    #[must_use]
+    pub fn mount_instances(context: Arc<ServiceContext>) -> InstanceServiceServer<Self> {
+        InstanceServiceServer::new(Self::new(context)).max_decoding_message_size(REQUEST_BYTES)
+    }
 }
 
 impl Service {
@@ -79,6 +86,9 @@ impl Service {
         let (call, view) = self.open(&request, |wanted| &wanted.watch).await?;
         // A long poll counts against the stream limit, not the call limit.
         let call = call.without_slot();
+        if let Err(error) = instance::report(&call, &view, &instance::named_in(&request)).await {
+            tracing::warn!(%error, "an instance is not counted as running");
+        }
         poll::poll(&call, &view, request.into_inner()).await.map_err(|error| call.refuse(&error))
     }
 
@@ -111,13 +121,20 @@ impl FeedService for Service {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (call, view) = self.open(&request, |watch| watch).await?;
+        let instance = instance::named_in(&request);
         let request = request.into_inner();
         let heartbeat = match request.heartbeat_ms {
             0 => HEARTBEAT,
             ms => Duration::from_millis(ms).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX),
         };
-        stream::open(call, |call, sender| {
-            watch::follow(call, view, request.after_revision, heartbeat, sender)
+        stream::open(call, |call, sender| async move {
+            let events =
+                watch::follow(Arc::clone(&call), view.clone(), request.after_revision, heartbeat, sender);
+            tokio::select! {
+                biased;
+                never = instance::keep_reporting(&call, &view, &instance) => match never {},
+                end = events => end,
+            }
         })
     }
 
@@ -126,8 +143,7 @@ impl FeedService for Service {
         request: Request<v1::AcknowledgeRequest>,
     ) -> Result<Response<v1::AcknowledgeResponse>, Status> {
         let call = self.context.authorize(&request, Action::Acknowledge).await?;
-        let instance = request.metadata().get(api::INSTANCE).and_then(|name| name.to_str().ok());
-        let instance = instance.unwrap_or_default().to_owned();
+        let instance = instance::named_in(&request);
         call.respond(acknowledge(&call, request.into_inner(), instance).await)
     }
 }
@@ -156,6 +172,17 @@ impl TurnService for Service {
     ) -> Result<Response<v1::TakeTurnResponse>, Status> {
         let call = self.context.authorize(&request, Action::Acknowledge).await?;
         call.respond(turn::take(&call, request.into_inner()).await)
+    }
+}
+
+#[tonic::async_trait]
+impl InstanceService for Service {
+    async fn leave(
+        &self,
+        request: Request<v1::LeaveInstanceRequest>,
+    ) -> Result<Response<v1::LeaveInstanceResponse>, Status> {
+        let call = self.context.authorize(&request, Action::Acknowledge).await?;
+        call.respond(instance::leave(&call, request.into_inner()).await)
     }
 }
 

@@ -16,6 +16,8 @@ pub(crate) struct PollOptions {
     /// How long the answer may take while there is nothing.
     pub(crate) wait: Duration,
     pub(crate) limit: usize,
+    /// The instance that reads, as the query names it.
+    pub(crate) instance: Option<String>,
 }
 
 pub(crate) struct PollResult {

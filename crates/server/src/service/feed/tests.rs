@@ -75,6 +75,7 @@ fn node_with(limits: Limits) -> Node {
             unrotated: None,
             access_for: None,
             controls: None,
+            address: None,
         }
         .into());
     }

@@ -40,7 +40,7 @@ fn allowed_method(path: &str) -> Option<&'static str> {
     let is_below = |folder| path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'));
     match path {
         KEYS | LISTS | feed::FEED | feed::SNAPSHOT => Some("GET"),
-        feed::ACKNOWLEDGEMENTS => Some("POST"),
+        feed::ACKNOWLEDGEMENTS | feed::LEAVE => Some("POST"),
         _ => (is_below(LISTS) || is_below(WEBHOOK_KEYS)).then_some("GET"),
     }
 }

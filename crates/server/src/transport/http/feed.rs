@@ -4,7 +4,7 @@ use std::{convert::Infallible, future::ready, sync::Arc, time::Duration};
 
 use api::{
     FieldError,
-    ask::{Acknowledgement, Ask, FeedPlace},
+    ask::{Acknowledgement, Ask, FeedPlace, InstanceDeparture},
     document::{AcknowledgeResult, Event, FeedMessage, FeedPage, Heartbeat, Snapshot, Start, Timestamp},
     v1,
 };
@@ -17,8 +17,11 @@ use futures::{StreamExt as _, future::BoxFuture};
 use model::time::Time;
 use schemars::{JsonSchema as _, SchemaGenerator};
 use serde::Serialize;
-use tonic::{Status, metadata::MetadataValue};
-use v1::{feed_service_server::FeedService as _, watch_response::Message};
+use tonic::{Request, Status, metadata::MetadataValue};
+use v1::{
+    feed_service_server::FeedService as _, instance_service_server::InstanceService as _,
+    watch_response::Message,
+};
 
 use super::{
     operation::{Answers, Operation, RawRequest, respond},
@@ -33,6 +36,7 @@ use crate::service::{
 pub(super) const FEED: &str = "/v1/feed";
 pub(super) const SNAPSHOT: &str = "/v1/feed/snapshot";
 pub(super) const ACKNOWLEDGEMENTS: &str = "/v1/feed/acknowledgements";
+pub(super) const LEAVE: &str = "/v1/feed/leave";
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 pub(super) const JWT: &str = "application/jwt";
 /// Default and most events of one answer.
@@ -42,7 +46,7 @@ const WAIT: Duration = Duration::from_secs(60);
 /// What a reader of the stream waits before it connects again, in milliseconds.
 const RECONNECT: &str = "retry: 1000\n\n";
 
-pub(super) fn operations() -> [Operation; 3] {
+pub(super) fn operations() -> [Operation; 4] {
     [
         Operation {
             name: "read_feed".to_owned(),
@@ -72,6 +76,16 @@ pub(super) fn operations() -> [Operation; 3] {
             answers: Answers::Document(SchemaGenerator::subschema_for::<AcknowledgeResult>),
             run: Arc::new(|context, asked| answering(acknowledge(context, asked))),
         },
+        Operation {
+            name: "leave_feed".to_owned(),
+            method: Method::POST,
+            path: LEAVE.to_owned(),
+            about: "Report that an instance has shut down cleanly, so that rotations stop waiting for it"
+                .to_owned(),
+            asks: InstanceDeparture::json_schema,
+            answers: Answers::Nothing,
+            run: Arc::new(|context, asked| answering(leave(context, asked))),
+        },
     ]
 }
 
@@ -86,6 +100,8 @@ async fn read(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Respons
     let streams = accepts(&asked.headers, EVENT_STREAM);
     let seen = last_event_id(&asked.headers)?;
     let mut request = asked.request::<FeedPlace, PollOptions>().await?;
+    let instance = request.get_mut().instance.take();
+    name_instance(&mut request, instance)?;
     if let Some(seen) = seen.filter(|_| streams) {
         request.get_mut().watch.after_revision = seen;
     }
@@ -126,13 +142,25 @@ async fn start(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Respon
 
 async fn acknowledge(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Response, Problem> {
     let mut request = asked.request::<Acknowledgement, Answer>().await?;
-    if let Some(instance) = request.get_mut().instance.take() {
-        let name = MetadataValue::try_from(instance)
-            .map_err(|_| Problem::malformed("`instance` contains characters that are invalid in a header"))?;
-        request.metadata_mut().insert(api::INSTANCE, name);
-    }
+    let instance = request.get_mut().instance.take();
+    name_instance(&mut request, instance)?;
     let answered = feed::Service::new(context).acknowledge(request.map(|answer| answer.message)).await?;
     Ok(respond(&AcknowledgeResult::from(&answered.into_inner())))
+}
+
+async fn leave(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Response, Problem> {
+    let request = asked.request::<InstanceDeparture, v1::LeaveInstanceRequest>().await?;
+    feed::Service::new(context).leave(request).await?;
+    Ok(respond(&()))
+}
+
+/// The services read the name of an instance from the metadata.
+fn name_instance<M>(request: &mut Request<M>, instance: Option<String>) -> Result<(), Problem> {
+    let Some(instance) = instance else { return Ok(()) };
+    let name = MetadataValue::try_from(instance)
+        .map_err(|_| Problem::malformed("`instance` contains characters that are invalid in a header"))?;
+    request.metadata_mut().insert(api::INSTANCE, name);
+    Ok(())
 }
 
 /// An acknowledgement, and which running copy of the consumer gives it.
@@ -157,7 +185,12 @@ impl Ask<PollOptions> for FeedPlace {
         }
         let consumer = self.consumer.unwrap_or_default();
         let watch = v1::WatchRequest { after_revision: self.after, heartbeat_ms: 0, consumer, all: self.all };
-        Ok(PollOptions { watch, wait, limit: self.limit.unwrap_or(EVENTS).clamp(1, EVENTS) })
+        Ok(PollOptions {
+            watch,
+            wait,
+            limit: self.limit.unwrap_or(EVENTS).clamp(1, EVENTS),
+            instance: self.instance,
+        })
     }
 }
 

@@ -49,6 +49,8 @@ pub(super) fn all() -> Vec<Operation> {
             ByNameWithReason, release_credential(ReleaseCredentialResponse) -> done;
         GET "/v1/credentials/{name}/secret" "Get a credential's current value":
             SecretOf, get_secret(GetSecretResponse) -> Login::from;
+        POST "/v1/targets/{name}/forget-old-servers" "Stop ending a target's logins on the servers that it named before":
+            ByNameWithReason, forget_old_servers(ForgetOldServersResponse) -> done;
         GET "/v1/targets/{name}/logins" "List the logins at a target":
             LoginsAt, list_logins(ListLoginsResponse) -> |found| whole::<ExistingLogin, _>(&found.logins);
 

@@ -195,6 +195,8 @@ fn check_rotations(before: &State, after: &State) {
         // One candidate for one run: another one only after the first was revoked.
         if let Some(was) = old.and_then(|row| row.to)
             && new.to != Some(was)
+            && !new.is_reverted()
+            && !old.is_some_and(Rotation::is_reverted)
         {
             let was = after.versions().get(&(new.credential.clone(), was)).unwrap();
             assert!(!was.state.is_live(), "a second candidate while {was:?}");

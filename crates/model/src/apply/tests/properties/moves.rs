@@ -57,6 +57,8 @@ fn any_byte() -> impl Strategy<Value = u8> {
     proptest::num::u8::ANY
 }
 
+const PODS: [&str; 2] = ["pod-a", "pod-b"];
+
 const CLASSES: [FailureClass; 5] = [
     FailureClass::Retryable,
     FailureClass::Unreachable,
@@ -377,13 +379,17 @@ impl Move {
                 let ranges = vec![(first, if self.a.is_multiple_of(2) { first } else { last })];
                 Acknowledge {
                     answers: vec![Answer { consumer: who(), receipt, ranges }],
-                    instances: Vec::new(),
+                    instances: if self.b < 128 { Vec::new() } else { vec![pick(&PODS, self.a).into()] },
                 }
                 .into()
             }
             10 => {
-                let instance = pick(&["pod-a", "pod-b"], self.c).into();
-                TakeTurn { consumer: who(), instance, revision: first }.into()
+                let (consumer, instance) = (who(), pick(&PODS, self.c).into());
+                match self.b % 4 {
+                    0 => TakeTurn { consumer, instance, revision: first }.into(),
+                    1 => crate::command::RemoveInstance { consumer, instance }.into(),
+                    _ => crate::command::ReportInstance { consumer, instance }.into(),
+                }
             }
             11 if self.c == 0 => AddSigningKey { sealed: sealed(7) }.into(),
             11 | 12 => ChangeStream { consumer: who(), stream: "s".into(), change: self.stream() }.into(),

@@ -27,6 +27,7 @@ use workers::{
 use crate::{
     auth::declaration,
     error::CallError,
+    reconcile::consumer_address,
     service::{call::Call, pace::Pace},
 };
 
@@ -268,6 +269,11 @@ impl Parser<'_> {
             && let Ok(kind) = target::kind(&target.provider)
         {
             kind.supports(target, &put.strategy).map_err(|error| FieldError::new("strategy", error))?;
+            if let Some(address) = &put.address {
+                let own = consumer_address::apply(target, Some(address))?;
+                let field = if address.host.is_empty() { "database" } else { "consumerHost" };
+                kind.check(&own).map_err(|error| FieldError::new(field, error))?;
+            }
             if put.controls.as_ref().is_some_and(|it| it.is_watched()) && !kind.shows_sessions() {
                 let problem = format!(
                     "a `{}` target shows no sessions or rights: describe the control in `unverified`",

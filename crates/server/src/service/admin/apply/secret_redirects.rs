@@ -5,7 +5,7 @@ use api::FieldError;
 use model::{
     State,
     command::{Command, PutNotification, PutStore, PutTarget},
-    resource::credential::System,
+    resource::credential::{ConsumerAddress, System},
 };
 use workers::{notify, store, target};
 
@@ -29,6 +29,10 @@ pub(super) fn check(
     }
     for (one, command) in planned {
         let knows_secret = one.secret == SuppliedSecret::Known;
+        if let Some(error) = needs_admin(before, command) {
+            call.note_object(one.kind.as_str(), &one.name);
+            return Err(error.within(&one.place).into());
+        }
         let detour = if let Command::PutTarget(put) = command {
             of_target(before, put, knows_secret)
         } else if let Command::PutStore(put) = command {
@@ -47,6 +51,29 @@ pub(super) fn check(
         }
     }
     Ok(())
+}
+
+/// Redirects secrets that Revolve has generated, so that no declared secret can show a right to them.
+fn needs_admin(before: &State, command: &Command) -> Option<FieldError> {
+    if let Command::PutCredential(put) = command {
+        let server = |address: Option<&ConsumerAddress>| {
+            address.map(|it| (it.host.clone(), it.port)).unwrap_or_default()
+        };
+        let old = before.credentials().get(&put.name).and_then(|row| row.address.as_deref());
+        let problem = "decides where the credential's secret is sent: let an admin declare it";
+        return (server(old) != server(put.address.as_deref()))
+            .then(|| FieldError::new("consumerHost", problem));
+    }
+    let Command::PutTarget(put) = command else { return None };
+    let has_own_login = |it: &&PutTarget| before.own_login(&System::Target(it.name.clone())).is_some();
+    let owner = before.targets_with_same_admin(put).find(has_own_login)?;
+    let kind = target::kind(&put.provider).ok()?.description();
+    let is_unchanged = before.targets().get(&put.name).is_some_and(|old| {
+        put.admin.is_none() && old.network == put.network && kind.steered(&old.params, &put.params).is_none()
+    });
+    let problem =
+        format!("is the login that Revolve rotates for target `{}`: let an admin declare it", owner.name);
+    (!is_unchanged).then(|| FieldError::new("params.admin_user", problem))
 }
 
 fn of_target(before: &State, put: &PutTarget, knows_secret: bool) -> Option<Redirect> {

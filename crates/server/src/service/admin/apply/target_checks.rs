@@ -12,12 +12,13 @@ use futures::{
 use model::{
     State,
     command::{Command, PutCredential, PutLeaseTemplate, PutSchedule, PutTarget},
+    level::Level,
     outcome::CommandEffect,
     process::{attempt::Liveness, grant::Grant},
     refusal::Code,
     resource::{
         credential::{Credential, Strategy, System, Version},
-        target::Target,
+        target::{BY_HAND, Target},
     },
     sealed::{Ciphertext, associated},
     timing::Timing,
@@ -25,7 +26,7 @@ use model::{
 use tokio::time::{Instant, timeout_at};
 use workers::{
     Login, Material, store,
-    target::{Obstacle, Weight, kind},
+    target::{Obstacle, Origin, Weight, kind},
     task::{Check, Trial},
 };
 
@@ -80,6 +81,15 @@ pub(super) async fn try_adopted_passwords(
                 );
                 return Err(CallError::refused(Code::InvalidRequest, problem));
             }
+            Some(LoginResult::Unmatched(why)) => {
+                call.note_object(one.kind.as_str(), &one.name);
+                let problem = format!(
+                    "credential `{}`: `adoptPassword` cannot be matched to its id at the target, so it could never be \
+                     revoked: {why}",
+                    one.name
+                );
+                return Err(CallError::refused(Code::InvalidRequest, problem));
+            }
             Some(LoginResult::Unknown(why)) => {
                 vec![format!("the password taken over was not tried: {why}")]
             }
@@ -92,6 +102,8 @@ enum LoginResult {
     LogsIn(String),
     /// Of none of the credential's users.
     Refused(String),
+    /// The target issues the values, and the id of this one was not found.
+    Unmatched(String),
     Unknown(String),
 }
 
@@ -111,19 +123,59 @@ async fn try_password(
         Err(error) => return LoginResult::Unknown(error.to_string()),
     };
     let access = access::of_target(state, &*call.context.keys, &target).ok().flatten();
+    let is_issued = target.provider != BY_HAND
+        && kind(&target.provider).is_ok_and(|kind| kind.capabilities(&target).origin == Origin::Issued);
+    let mut principals: Vec<String> = put.strategy.usernames().into_iter().map(str::to_owned).collect();
+    if is_issued {
+        let login = Login::new(&adopt.username, password.clone());
+        let trial = Trial { target: target.clone(), access: access.clone(), login };
+        match only_issued_id(call, state, &trial, &principals).await {
+            Ok(id) => principals = vec![id],
+            Err(why) => return LoginResult::Unmatched(why),
+        }
+    }
     let mut refusals = Vec::new();
-    for username in put.strategy.usernames() {
+    for username in &principals {
         let login = Login::new(username, password.clone());
         let trial = Trial { target: target.clone(), access: access.clone(), login };
         let tools = Arc::clone(&call.context.tools);
         let seen = timeout_at(until, workers::try_login(trial, tools, TIMEOUT)).await;
         match seen.unwrap_or_else(|_| (Liveness::Unknown, "there was no answer in time".to_owned())) {
-            (Liveness::Live, _) => return LoginResult::LogsIn(username.to_owned()),
+            (Liveness::Live, _) => return LoginResult::LogsIn(username.clone()),
             (Liveness::Refused | Liveness::Absent, why) => refusals.push(why),
+            (Liveness::Unknown, why) if is_issued => return LoginResult::Unmatched(why),
             (Liveness::Unknown, why) => return LoginResult::Unknown(why),
         }
     }
     LoginResult::Refused(refusals.join("; "))
+}
+
+/// The id of the one value that the accounts have at the target. With several, nothing tells which one is adopted.
+async fn only_issued_id(
+    call: &Call,
+    state: &State,
+    trial: &Trial,
+    accounts: &[String],
+) -> Result<String, String> {
+    let mut ids = Vec::new();
+    for account in accounts {
+        let tools = Arc::clone(&call.context.tools);
+        let listed = workers::steps::list_issued(trial.clone(), account.clone(), tools, TIMEOUT).await;
+        ids.extend(listed.map_err(|fault| fault.message)?);
+    }
+    let accounts = accounts.join("` or `");
+    match &ids[..] {
+        [id] if state.level() < Level::FOURTH && *id != trial.login.principal => {
+            Err("that is possible when all nodes run the new version".to_owned())
+        }
+        [id] => Ok(id.clone()),
+        [] => Err(format!(
+            "the target lists no value for `{accounts}`; put the value's account into `usernames`"
+        )),
+        several => {
+            Err(format!("`{accounts}` has the values `{}`; remove all but this one", several.join("`, `")))
+        }
+    }
 }
 
 /// The target as it will be after the request.
@@ -178,6 +230,11 @@ pub(super) async fn ask_targets(
         }
         if let Command::PutCredential(put) = command {
             notes.extend(after.legacy_warnings(&put.name));
+            let shared = after
+                .credentials()
+                .get(&put.name)
+                .map(|it| access::shared_admin_obstacles(after, &*call.context.keys, it));
+            notes.extend(shared.iter().flatten().map(describe));
         }
         if let Command::PutConsumer(put) = command {
             notes.extend(after.sharing_warning(put));
@@ -194,7 +251,7 @@ pub(super) async fn ask_targets(
                 )
             }));
             notes.extend(closed(after, put));
-            notes.extend(logins_at_old_address(before, put));
+            notes.extend(logins_at_old_address(before, after, put));
         }
     }
     Ok(notes)
@@ -229,20 +286,26 @@ fn check_for(call: &Call, before: &State, after: &State, command: &Command) -> O
         template = Some(task::template_access(after, put));
         (&put.target, None)
     } else if let Command::PutCredential(put) = command
-        && !before.credentials().contains(&put.name)
+        && before
+            .credentials()
+            .get(&put.name)
+            .is_none_or(|old| old.strategy != put.strategy || old.address != put.address)
     {
         rotated = Some(&put.name);
         (&put.target, Some(put.strategy.clone()))
     } else {
         return None;
     };
-    let mut target = after.targets().get(name)?.clone();
+    let credential = rotated.and_then(|name| after.credentials().get(name));
+    let mut target = match credential {
+        Some(credential) => task::target_of(after, credential).ok()?,
+        None => after.targets().get(name)?.clone(),
+    };
     let access = access::of_target(after, &*call.context.keys, &target).ok()?;
     if access.is_none() && is_closed(&target) {
         return None;
     }
-    let is_own_login =
-        rotated.and_then(|name| after.credentials().get(name)).is_some_and(Credential::rotates_itself);
+    let is_own_login = credential.is_some_and(Credential::rotates_itself);
     if strategy.is_some() {
         target.break_glass_roles.clear();
     }
@@ -251,7 +314,8 @@ fn check_for(call: &Call, before: &State, after: &State, command: &Command) -> O
         target.break_glass_roles = vec![template.role.clone()];
     }
     let lifetime = rotated.and_then(|credential| task::lifetime(after, credential));
-    Some(Check { target, access, strategy, login: None, lifetime, is_own_login, template })
+    let recorded = credential.and_then(|credential| task::recorded_for_check(after, credential));
+    Some(Check { target, access, strategy, login: None, lifetime, is_own_login, recorded, template })
 }
 
 fn is_closed(target: &Target) -> bool {
@@ -265,7 +329,7 @@ fn closed(after: &State, put: &PutTarget) -> Option<String> {
 }
 
 /// Logins that were made at an address that the target no longer has.
-fn logins_at_old_address(state: &State, put: &PutTarget) -> Option<String> {
+fn logins_at_old_address(state: &State, after: &State, put: &PutTarget) -> Option<String> {
     let old = state.targets().get(&put.name)?;
     let moved = Target { params: put.params.clone(), ..old.clone() };
     let kind = kind(&old.provider).ok()?;
@@ -279,10 +343,16 @@ fn logins_at_old_address(state: &State, put: &PutTarget) -> Option<String> {
     let versions = state.versions().values().filter(at_target).count();
     let is_out = |grant: &&Grant| grant.target == put.name && status::may_have_user(grant);
     let grants = state.grants().values().filter(is_out).count();
+    let consequence = match after.former_servers_of(&put.name, after.now()).next() {
+        Some(server) => format!(
+            "Revolve ends them at {} too. If that server is gone, run `revolve target forget-old-servers {}`",
+            server.address, put.name
+        ),
+        None => "what happens there from now on is neither changed nor proven by this cluster".to_owned(),
+    };
     (versions + grants > 0).then(|| {
         format!(
-            "{versions} logins and {grants} break-glass users were made at the old address: what happens there from now on is \
-             neither changed nor proven by this cluster"
+            "{versions} logins and {grants} break-glass users were made at the old address: {consequence}"
         )
     })
 }

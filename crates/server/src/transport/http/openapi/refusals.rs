@@ -63,6 +63,7 @@ pub(super) fn of_operation(name: &str) -> Option<Refusals> {
         "get_secret" => write(&[UnknownCredential, UnknownVersion, NoSecret, ConsumerSuspended, Observing])
             .with_policies().with_keys(),
         "list_logins" | "check_target" => read(&[UnknownTarget]).with_keys(),
+        "forget_old_servers" => reasoned(&[UnknownTarget]),
         "check_credential" => write(&[UnknownCredential]).with_keys(),
 
         "pause_schedule" => reasoned(&[UnknownSchedule, OutOfRange]),
@@ -90,6 +91,7 @@ pub(super) fn of_operation(name: &str) -> Option<Refusals> {
             .with_error(&CallError::HistoryGone { starts_after: 0 }).with_keys(),
         "get_feed_snapshot" => write(&[UnknownConsumer]).with_keys(),
         "acknowledge_events" => reasoned(&[UnknownConsumer, InvalidRange, UnknownRevision, NeverDelivered, NotSubscribed]),
+        "leave_feed" => reasoned(&[UnknownConsumer]),
 
         "request_grant" => reasoned(&[UnknownTarget, RoleNotAllowed, DurationOutOfBounds, ReviewMissing, Observing, Conflict]),
         "seal_envelope" => reasoned(&[UnknownTarget, RoleNotAllowed, OutOfRange, Observing, Conflict]),

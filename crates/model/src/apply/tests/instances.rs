@@ -1,0 +1,201 @@
+//! Instances of consumers: which of them a rotation waits for, their turns, and what halts a rollout.
+
+use super::{
+    Machine,
+    findings::found,
+    machine::{consumer, revoke, schedule},
+    name,
+};
+use crate::{
+    caps,
+    command::{
+        Acknowledge, Answer, PutConsumer, RaiseLevel, Receipt, RemoveInstance, ReportInstance, TakeTurn,
+        WaiveReceipt,
+    },
+    feed::{
+        event::{ReasonCode, Subject},
+        turn::MayMove,
+    },
+    finding::Kind,
+    level::Level,
+    name::RotationId,
+    process::{attempt::Step, rotation::Stage},
+    resource::schedule::OverlapEnd,
+    time::Span,
+};
+
+/// A rotation of two users whose new version was announced to the consumer `edge`.
+pub(super) struct Rollout {
+    pub(super) machine: Machine,
+    pub(super) id: RotationId,
+}
+
+impl Rollout {
+    pub(super) fn start(declared: u32, running: &[&str]) -> Self {
+        Self::start_with(Machine::alternating(), Level::NEWEST, declared, running)
+    }
+
+    pub(super) fn start_with(mut machine: Machine, level: Level, declared: u32, running: &[&str]) -> Self {
+        machine.ok(RaiseLevel { to: level });
+        machine.ok(PutConsumer { instances: declared, ..consumer("edge", true) });
+        let id = machine.trigger();
+        let mut rollout = Self { machine, id };
+        for instance in running {
+            rollout.connect(instance);
+        }
+        rollout.machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+        rollout.machine.deliver("edge");
+        rollout
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.machine.rotation(self.id).published_revision.unwrap()
+    }
+
+    pub(super) fn connect(&mut self, instance: &str) {
+        self.machine.ok(ReportInstance { consumer: name("edge"), instance: instance.into() });
+    }
+
+    fn leave(&mut self, instance: &str) {
+        self.machine.ok(RemoveInstance { consumer: name("edge"), instance: instance.into() });
+    }
+
+    fn answer(&mut self, instance: &str, receipt: Receipt) {
+        let answer = Answer { consumer: name("edge"), receipt, ranges: vec![(1, self.revision())] };
+        self.machine.ok_by("edge", Acknowledge { answers: vec![answer], instances: vec![instance.into()] });
+    }
+
+    pub(super) fn enforce(&mut self, instance: &str) {
+        self.answer(instance, Receipt::Enforced);
+    }
+
+    pub(super) fn fail(&mut self, instance: &str) {
+        self.answer(instance, Receipt::Failed { detail: "exited with 1".into() });
+    }
+
+    pub(super) fn gets_turn(&mut self, instance: &str, revision: u64) -> bool {
+        self.machine.ok(TakeTurn { consumer: name("edge"), instance: instance.into(), revision });
+        self.machine.state.may_move(&self.machine.consumer("edge"), instance, revision) == MayMove::Now
+    }
+
+    fn may_switch(&mut self, instance: &str) -> bool {
+        self.gets_turn(instance, self.revision())
+    }
+
+    pub(super) fn is_acknowledged(&self) -> bool {
+        self.machine.rotation(self.id).is_acknowledged
+    }
+
+    fn halted(&self) -> Vec<String> {
+        found(&self.machine, Kind::RolloutHalted).into_iter().map(|finding| finding.text).collect()
+    }
+}
+
+#[test]
+fn every_running_instance_is_awaited_and_named_however_few_are_declared() {
+    for declared in [0, 2] {
+        let mut rollout = Rollout::start(declared, &["a", "b", "c", "d"]);
+        rollout.enforce("a");
+        rollout.enforce("b");
+        assert!(!rollout.is_acknowledged());
+        let pending = found(&rollout.machine, Kind::ReceiptPending).remove(0).text;
+        assert!(pending.ends_with("awaited instances: c, d"), "{pending}");
+        rollout.enforce("c");
+        rollout.leave("d");
+        assert!(rollout.is_acknowledged());
+    }
+}
+
+#[test]
+fn a_declared_instance_is_expected_unless_it_has_left_cleanly() {
+    let mut rollout = Rollout::start(3, &["a", "b"]);
+    rollout.leave("b");
+    rollout.leave("b");
+    rollout.enforce("a");
+    assert!(!rollout.is_acknowledged(), "the third one was never seen, and leaving twice counts once");
+    rollout.enforce("c");
+    assert!(rollout.is_acknowledged());
+}
+
+#[test]
+fn a_replacement_is_expected_like_the_instance_that_it_replaces() {
+    let mut rollout = Rollout::start(2, &["a", "b"]);
+    rollout.leave("b");
+    rollout.connect("c");
+    rollout.enforce("a");
+    rollout.machine.wait(caps::INSTANCE_TTL);
+    assert_eq!(rollout.machine.state.running_instances(&name("edge")).count(), 0);
+    assert!(!rollout.is_acknowledged(), "`c` has lost its connection, and may still run");
+}
+
+#[test]
+fn an_undeclared_instance_that_vanishes_is_awaited_for_its_ttl_of_cluster_uptime() {
+    let mut rollout = Rollout::start(1, &["a", "b"]);
+    rollout.enforce("a");
+    rollout.machine.wait(Span(2 * caps::INSTANCE_TTL.0));
+    assert!(!rollout.is_acknowledged(), "the cluster was down, so `b` could not connect");
+    rollout.machine.wait(caps::INSTANCE_TTL);
+    assert!(rollout.is_acknowledged());
+}
+
+#[test]
+fn instances_switch_one_after_the_other_until_the_old_version_is_revoked() {
+    let mut rollout = Rollout::start(3, &[]);
+    let revision = rollout.revision();
+    assert!(rollout.may_switch("a") && rollout.may_switch("a") && !rollout.may_switch("b"));
+    rollout.enforce("a");
+    assert!(rollout.may_switch("b") && !rollout.may_switch("c"));
+    rollout.machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    assert!(rollout.gets_turn("c", revision));
+}
+
+#[test]
+fn a_turn_expires_only_below_level_4() {
+    for (level, expires) in [(Level::THIRD, true), (Level::FOURTH, false)] {
+        let mut rollout = Rollout::start_with(Machine::alternating(), level, 2, &[]);
+        assert!(rollout.may_switch("a"));
+        rollout.machine.wait(Span(caps::TURN.0 + 1));
+        assert_eq!((rollout.may_switch("b"), rollout.halted().is_empty()), (expires, expires));
+    }
+}
+
+#[test]
+fn a_failed_instance_halts_the_rollout_until_it_or_a_replacement_works() {
+    for recovered in ["a", "replacement"] {
+        let mut rollout = Rollout::start(8, &["a", "b"]);
+        assert!(rollout.may_switch("a"));
+        rollout.fail("a");
+        assert!(!rollout.may_switch("b"), "although two of eight may switch at once");
+        let halted = rollout.halted().remove(0);
+        assert!(
+            halted.contains("instance `a` of consumer `edge`") && halted.contains("exited with 1"),
+            "{halted}"
+        );
+        rollout.enforce(recovered);
+        assert!(rollout.may_switch("b") && rollout.halted().is_empty());
+    }
+}
+
+#[test]
+fn a_halted_rollout_keeps_the_old_login_even_if_the_policy_retires_it() {
+    let mut machine = Machine::alternating();
+    let mut retiring = schedule("nightly", "orders-db");
+    retiring.policy.on_overlap_end = OverlapEnd::Retire;
+    machine.ok(retiring);
+    let mut rollout = Rollout::start_with(machine, Level::NEWEST, 2, &["a", "b"]);
+    rollout.fail("a");
+    rollout.machine.wait(Span::hours(1));
+    assert_eq!(rollout.machine.stage(rollout.id), Stage::Quarantined);
+    assert!(!rollout.may_switch("b"));
+}
+
+#[test]
+fn a_crash_after_the_last_acknowledgement_holds_the_old_login_until_it_is_waived() {
+    let mut rollout = Rollout::start(1, &["a"]);
+    rollout.enforce("a");
+    rollout.fail("a");
+    assert!(!rollout.is_acknowledged() && rollout.halted().len() == 1);
+    let (revision, reason) = (rollout.revision(), "it crashed for another reason".to_owned());
+    rollout.machine.ok(WaiveReceipt { consumer: name("edge"), revision, reason, lasts: Span(0) });
+    assert!(rollout.is_acknowledged() && rollout.halted().is_empty());
+}

@@ -1,0 +1,108 @@
+//! An abort after consumers have switched: they move back before the aborted version ends.
+
+use super::{
+    Machine,
+    instances::Rollout,
+    machine::{revoke, schedule},
+    name,
+};
+use crate::{
+    command::{AbortRotation, RetryRotation},
+    feed::event::{
+        EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated},
+        ReasonCode, Subject,
+    },
+    level::Level,
+    outcome::CommandEffect,
+    process::{attempt::Step, rotation::Stage},
+    resource::{credential::VersionState, schedule::OverlapEnd},
+    time::Span,
+};
+
+fn abort(rollout: &mut Rollout) -> CommandEffect {
+    rollout.machine.ok(AbortRotation { id: rollout.id, reason: "errors".into() })
+}
+
+/// `a` has switched, `b` has not, and the rollback step is done.
+fn reverted() -> Rollout {
+    let mut rollout = Rollout::start(2, &["a", "b"]);
+    rollout.enforce("a");
+    abort(&mut rollout);
+    assert_eq!(rollout.machine.run(rollout.id), [Step::Rollback]);
+    rollout.machine.deliver("edge");
+    rollout
+}
+
+#[test]
+fn the_aborted_version_works_until_every_instance_has_switched_back() {
+    let mut rollout = reverted();
+    let machine = &rollout.machine;
+    assert_eq!((machine.standing(1), machine.standing(2)), (VersionState::Active, VersionState::Tainted));
+    assert_eq!(machine.feed(), [CredentialRotated, CredentialRestored]);
+    assert_eq!(abort(&mut rollout), CommandEffect::Unchanged);
+    rollout.enforce("b");
+    assert!(!rollout.is_acknowledged());
+    rollout.enforce("a");
+
+    let (machine, id) = (&mut rollout.machine, rollout.id);
+    assert_eq!(machine.run(id), [Step::Watch, Step::Retire, Step::Sever, Step::ProveRefused]);
+    let rotation = machine.rotation(id);
+    assert_eq!((rotation.stage, rotation.from, rotation.to), (Stage::Aborted, Some(1), Some(2)));
+    assert_eq!((machine.credential().current, machine.standing(2)), (Some(1), VersionState::Destroyed));
+    assert!(machine.version(2).refused.is_some());
+    assert_eq!(machine.feed(), [CredentialRotated, CredentialRestored, CredentialRevoked]);
+}
+
+#[test]
+fn no_instance_switches_to_a_version_that_is_being_aborted_and_they_switch_back_in_turn() {
+    let mut rollout = Rollout::start(3, &["a", "b", "c"]);
+    let announced = rollout.revision();
+    assert!(rollout.gets_turn("a", announced));
+    rollout.fail("a");
+    abort(&mut rollout);
+    assert!(!rollout.gets_turn("b", announced));
+    rollout.machine.run(rollout.id);
+    let restored = rollout.revision();
+    assert!(!rollout.gets_turn("b", announced));
+    assert!(rollout.gets_turn("b", restored) && !rollout.gets_turn("c", restored));
+}
+
+#[test]
+fn a_version_that_no_consumer_has_taken_ends_at_once() {
+    let mut rollout = Rollout::start(1, &[]);
+    abort(&mut rollout);
+    assert_eq!(rollout.machine.run(rollout.id), [Step::Rollback]);
+    assert_eq!(rollout.machine.stage(rollout.id), Stage::Aborted);
+}
+
+#[test]
+fn revoking_the_aborted_version_ends_it_without_waiting() {
+    let Rollout { machine, id } = &mut reverted();
+    machine.ok(revoke(Subject::Version(name("orders-db"), 2), ReasonCode::Superseded));
+    assert_eq!(machine.run(*id), [Step::Retire, Step::Sever, Step::ProveRefused]);
+    assert_eq!((machine.stage(*id), machine.credential().current), (Stage::Aborted, Some(1)));
+}
+
+#[test]
+fn revoking_the_restored_version_replaces_it() {
+    let Rollout { machine, id } = &mut reverted();
+    machine.ok(revoke(Subject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    machine.run(*id);
+    assert_eq!((machine.credential().current, machine.standing(1)), (Some(3), VersionState::Destroyed));
+    assert_eq!((machine.stage(*id), machine.standing(2)), (Stage::Drain, VersionState::Tainted));
+}
+
+#[test]
+fn an_abort_by_policy_is_not_aborted_again() {
+    let mut machine = Machine::alternating();
+    let mut aborting = schedule("nightly", "orders-db");
+    aborting.policy.on_overlap_end = OverlapEnd::Abort;
+    machine.ok(aborting);
+    let Rollout { machine, id } = &mut Rollout::start_with(machine, Level::NEWEST, 1, &["a"]);
+    machine.wait(Span::hours(1));
+    assert_eq!(machine.run(*id), [Step::Rollback]);
+    machine.wait(Span::hours(1));
+    assert_eq!((machine.stage(*id), machine.credential().current), (Stage::Quarantined, Some(1)));
+    machine.ok(RetryRotation { id: *id });
+    assert_eq!(machine.stage(*id), Stage::Drain);
+}

@@ -1,0 +1,233 @@
+//! The instances of a consumer. An event counts as enforced when every running instance has enforced it, and at least as many
+//! as the consumer declares. An instance that shuts down cleanly is no longer expected.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    apply::{Apply, check},
+    caps,
+    level::Level,
+    name::ConsumerName,
+    outcome::{CommandEffect, Outcome},
+    refusal::{Code, Refusal},
+    resource::consumer::Consumer,
+    state::Timer,
+    table::Row,
+    time::Time,
+};
+
+pub(crate) type InstanceKey = (ConsumerName, String);
+
+/// An instance that is connected to the feed, or was a short time ago.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningInstance {
+    /// When it counts as gone, unless it is reported again.
+    pub expires: Time,
+}
+
+impl Row for RunningInstance {
+    type Key = InstanceKey;
+    const TAG: u8 = 180;
+}
+
+/// A node reports that an instance is connected to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportInstance {
+    pub consumer: ConsumerName,
+    pub instance: String,
+}
+
+/// An instance has shut down cleanly.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveInstance {
+    pub consumer: ConsumerName,
+    pub instance: String,
+}
+
+/// The instances that keep a consumer from having enforced an event.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AwaitedInstances<'a> {
+    /// Running instances that have not enforced it.
+    pub running: Vec<&'a str>,
+    /// How many more are expected by the declared `instances`, and are not connected.
+    pub missing: usize,
+}
+
+impl Apply for ReportInstance {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        format!("consumer/{}", self.consumer)
+    }
+
+    /// It is repeated for as long as the instance is connected.
+    fn is_audited(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        check_instance_name(&self.instance)?;
+        let consumer = state.known_consumer(&self.consumer)?;
+        let key = (self.consumer.clone(), self.instance.clone());
+        if !state.instances.contains(&key) {
+            let running = state.running_instances(&self.consumer).count() + 1;
+            check::count("instances", running, caps::INSTANCES)?;
+            let departed = consumer.departed.min(consumer.vacancies(running));
+            state.consumers.update(&self.consumer, |row| row.departed = departed);
+        }
+        state.keep_instance(key);
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl Apply for RemoveInstance {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        format!("consumer/{}", self.consumer)
+    }
+
+    fn detail(&self) -> String {
+        format!("instance {}", self.instance)
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        check_instance_name(&self.instance)?;
+        let mut consumer = state.known_consumer(&self.consumer)?.clone();
+        if !state.drop_instance(&(self.consumer.clone(), self.instance.clone())) {
+            return Ok(CommandEffect::Unchanged);
+        }
+        let running = state.running_instances(&self.consumer).count();
+        consumer.departed = consumer.departed.saturating_add(1).min(consumer.vacancies(running));
+        consumer.instance_enforced.remove(&self.instance);
+        consumer.turns.remove(&self.instance);
+        state.recount_instances(consumer);
+        Ok(CommandEffect::Changed)
+    }
+}
+
+fn check_instance_name(instance: &str) -> Result<(), Refusal> {
+    check::text("instance", instance, Code::TextRequired)?;
+    check::at_most("instance", instance, caps::INSTANCE_BYTES)
+}
+
+impl Consumer {
+    /// How many instances must enforce an event, even if fewer are connected.
+    fn expected_instances(&self) -> usize {
+        usize::try_from(self.instances.saturating_sub(self.departed).max(1)).unwrap_or(usize::MAX)
+    }
+
+    /// How many of the declared instances are not running.
+    fn vacancies(&self, running: usize) -> u32 {
+        self.instances.saturating_sub(u32::try_from(running).unwrap_or(u32::MAX))
+    }
+}
+
+impl State {
+    /// The names of a consumer's running instances, in order.
+    pub fn running_instances<'a>(
+        &'a self,
+        consumer: &ConsumerName,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        let consumer = consumer.clone();
+        let rows = self.instances.range((consumer.clone(), String::new())..);
+        rows.take_while(move |((of, _), _)| *of == consumer).map(|((_, name), _)| name.as_str())
+    }
+
+    /// The number of instances that a consumer declares or runs, whichever is greater.
+    #[must_use]
+    pub fn instance_count(&self, consumer: &Consumer) -> u32 {
+        let running = self.running_instances(&consumer.name).count();
+        consumer.instances.max(u32::try_from(running).unwrap_or(u32::MAX))
+    }
+
+    /// Whether a connected instance is due to be reported with [`ReportInstance`].
+    #[must_use]
+    pub fn needs_instance_report(&self, consumer: &ConsumerName, instance: &str, now: Time) -> bool {
+        let row = self.instances.get(&(consumer.clone(), instance.to_owned()));
+        let is_due = |row: &RunningInstance| {
+            row.expires.plus(caps::INSTANCE_REPORT_INTERVAL) <= now.plus(caps::INSTANCE_TTL)
+        };
+        self.level() >= Level::FOURTH && row.is_none_or(is_due)
+    }
+
+    #[must_use]
+    pub fn awaited_instances<'a>(&'a self, consumer: &Consumer, revision: u64) -> AwaitedInstances<'a> {
+        if consumer.has_settled(revision) {
+            return AwaitedInstances::default();
+        }
+        let has_enforced =
+            |name: &str| consumer.instance_enforced.get(name).is_some_and(|it| it.contains(revision));
+        let running: Vec<&str> =
+            self.running_instances(&consumer.name).filter(|it| !has_enforced(it)).collect();
+        let enforced = consumer.instance_enforced.values().filter(|it| it.contains(revision)).count();
+        let missing = consumer.expected_instances().saturating_sub(enforced + running.len());
+        AwaitedInstances { running, missing }
+    }
+
+    /// Whether the receipt of `instance` alone settles an event for its consumer.
+    pub(super) fn is_only_instance(&self, consumer: &Consumer, instance: &str) -> bool {
+        consumer.expected_instances() == 1 && self.running_instances(&consumer.name).all(|it| it == instance)
+    }
+
+    /// Marks those of `revisions` as enforced by the consumer for which no instance is awaited.
+    pub(super) fn enforce_where_complete(
+        &self,
+        consumer: &mut Consumer,
+        revisions: impl Iterator<Item = u64>,
+    ) {
+        for revision in revisions {
+            let is_complete = if self.level() < Level::FOURTH || consumer.waived.contains(&revision) {
+                let enforced = consumer.instance_enforced.values().filter(|it| it.contains(revision));
+                enforced.count() >= consumer.expected_instances()
+            } else {
+                self.awaited_instances(consumer, revision) == AwaitedInstances::default()
+            };
+            if is_complete {
+                consumer.enforced.cover(revision, revision);
+            }
+        }
+    }
+
+    /// Stores a consumer of which fewer instances may be expected now, and lets the rotations go on that waited for them.
+    pub(crate) fn recount_instances(&mut self, mut consumer: Consumer) {
+        if self.level() >= Level::FOURTH && !consumer.instance_enforced.is_empty() {
+            let announced = self.awaited_news();
+            let outstanding: Vec<u64> = self.outstanding_of(&consumer).map(|event| event.revision).collect();
+            let revisions = announced.iter().map(|(revision, ..)| *revision).chain(outstanding);
+            self.enforce_where_complete(&mut consumer, revisions);
+            self.advance_cursors(&mut consumer, &announced);
+        }
+        self.consumers.put(consumer.name.clone(), consumer);
+        self.check_drains();
+    }
+
+    /// An instance was not reported in time. It may have crashed, so unlike one that has left it is still expected.
+    pub(crate) fn expire_instance(&mut self, key: &InstanceKey) {
+        let Some(expires) = self.instances.get(key).map(|row| row.expires) else { return };
+        // A late timer means that the cluster was unavailable, so the instance could not have connected.
+        if self.now().since(expires) > caps::JOB_TIMER_LATE {
+            return self.keep_instance(key.clone());
+        }
+        self.drop_instance(key);
+        if let Some(consumer) = self.consumers.get(&key.0).cloned() {
+            self.recount_instances(consumer);
+        }
+    }
+
+    pub(crate) fn drop_instances_of(&mut self, consumer: &ConsumerName) {
+        for name in self.running_instances(consumer).map(str::to_owned).collect::<Vec<_>>() {
+            self.drop_instance(&(consumer.clone(), name));
+        }
+    }
+
+    fn keep_instance(&mut self, key: InstanceKey) {
+        let row = RunningInstance { expires: self.now().plus(caps::INSTANCE_TTL) };
+        self.timed(Timer::Instance(key.clone()), |state| state.instances.put(key, row));
+    }
+
+    fn drop_instance(&mut self, key: &InstanceKey) -> bool {
+        self.timed(Timer::Instance(key.clone()), |state| state.instances.remove(key)).is_some()
+    }
+}

@@ -1,0 +1,70 @@
+//! Findings about applications that cannot switch to a new login, or have none.
+
+use super::{Finding, Kind, derive::Search, quoted};
+use crate::{
+    caps,
+    feed::instance::AwaitedInstances,
+    process::rotation::{Order, Rotation, Stage},
+    resource::consumer::Consumer,
+};
+
+/// Most instances that one finding names.
+const NAMED_INSTANCES: usize = 8;
+
+impl Search<'_> {
+    pub(super) fn rollout_halted(self, row: &Rotation) -> Option<Finding> {
+        let halting = self.state.halting_instances(row, self.now).min_by_key(|it| it.since)?;
+        let (id, credential, consumer) = (row.id, &row.credential, &halting.consumer.name);
+        let instance = match halting.name {
+            "" => format!("consumer `{consumer}`"),
+            name => format!("instance `{}` of consumer `{consumer}`", quoted(name)),
+        };
+        let cause = halting.failure.map_or_else(
+            || format!("has not come back within {} of its restart", caps::TURN),
+            |detail| format!("has failed on the new version: {}", quoted(detail)),
+        );
+        let text = format!(
+            "the rollout of `{credential}` has halted, and the old login keeps working: {instance} {cause}. It goes on when \
+             that instance or its replacement acknowledges the new version"
+        );
+        let next = match row.is_reverted() {
+            true => format!("revolve rotation get {id}"),
+            false => format!("revolve rotation abort {id} --reason REASON"),
+        };
+        let owners = [self.owner_of(credential)?, halting.consumer.owner.clone()];
+        Some(
+            Finding::new(Kind::RolloutHalted, format!("rotation/{id}/rollout"), halting.since, text, next)
+                .of(owners),
+        )
+    }
+
+    /// A revocation has ended the last login, and an attempt to make the next one has failed.
+    pub(super) fn replacement_missing(self, row: &Rotation) -> Option<Finding> {
+        let is_replacing = row.order == Order::RevokeFirst && row.passed.contains(Stage::ProveRefused);
+        let failure = row.progress.retry.last.as_ref().filter(|_| is_replacing)?;
+        let credential = self.state.credentials.get(&row.credential).filter(|it| it.current.is_none())?;
+        let text = format!(
+            "`{}` was revoked, and its replacement fails in `{}`: {}",
+            credential.name,
+            row.stage.as_str(),
+            quoted(&failure.message)
+        );
+        let (object, next) =
+            (format!("rotation/{}/replacement", row.id), format!("revolve rotation get {}", row.id));
+        let finding = Finding::new(Kind::ReplacementMissing, object, row.started, text, next);
+        Some(self.caused_by_failure(row, finding.of([self.owner_of(&row.credential)?])))
+    }
+
+    /// Names the instances that have yet to enforce an event, as the end of a sentence.
+    pub(super) fn instances_awaited(self, consumer: &Consumer, revision: u64) -> String {
+        let AwaitedInstances { running, missing } = self.state.awaited_instances(consumer, revision);
+        let mut names: Vec<String> = running.iter().take(NAMED_INSTANCES).map(|name| quoted(name)).collect();
+        if running.len() > NAMED_INSTANCES {
+            names.push(format!("{} more", running.len() - NAMED_INSTANCES));
+        }
+        if missing > 0 && consumer.instances > 1 {
+            names.push(format!("{missing} not connected"));
+        }
+        if names.is_empty() { String::new() } else { format!("; awaited instances: {}", names.join(", ")) }
+    }
+}

@@ -1,0 +1,76 @@
+//! Aborts a rotation whose new version is already in use. Ending that version at once would lock its users out, so the
+//! rotation runs its overlap in reverse: it publishes the previous version again, waits until consumers have switched back,
+//! and only then retires the aborted version.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    State,
+    feed::event::{EventKind, EventSubject, ReasonCode},
+    level::Level,
+    name::ConsumerName,
+    process::rotation::{Rotation, Stage},
+    resource::credential::VersionState,
+    time::Span,
+};
+
+impl State {
+    /// Whether both versions work, and an application may have switched to the new one.
+    pub(super) fn needs_reverse_overlap(&self, rotation: &Rotation) -> bool {
+        let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
+        self.level() >= Level::FOURTH
+            && credential.strategy.has_overlap()
+            && rotation.published_revision.is_some()
+            && self.version_in_use(rotation).is_some()
+            && (!credential.stores.is_empty() || !self.consumers_that_may_have_switched(rotation).is_empty())
+    }
+
+    fn consumers_that_may_have_switched(&self, rotation: &Rotation) -> BTreeSet<ConsumerName> {
+        let Some(revision) = rotation.published_revision else { return BTreeSet::new() };
+        let switched = self.asked_of(rotation).filter(|consumer| {
+            consumer.enforced.contains(revision)
+                || consumer.instance_enforced.values().any(|receipts| receipts.contains(revision))
+                || self.running_instances(&consumer.name).next().is_some()
+        });
+        switched.map(|consumer| consumer.name.clone()).collect()
+    }
+
+    /// The previous version works and is back in the stores: announces it, and starts to drain the aborted one.
+    pub(super) fn start_reverse_overlap(&mut self, rotation: &mut Rotation) {
+        let (Some(previous), Some(aborted)) = (rotation.from, rotation.to) else { return };
+        let now = self.now();
+        self.change_versions(rotation, Some(aborted), |version| version.state = VersionState::Tainted);
+        self.change_versions(rotation, Some(previous), |version| {
+            version.state = VersionState::Active;
+            version.verified = Some(now);
+        });
+        self.credentials.update(&rotation.credential, |row| row.current = Some(previous));
+        // While it is set, `asked_of` lists only the consumers in it.
+        rotation.reverting = None;
+        rotation.reverting = Some(self.consumers_that_may_have_switched(rotation));
+        let about = EventSubject::Version { credential: rotation.credential.clone(), version: previous };
+        let (kind, within) = (EventKind::CredentialRestored, rotation.policy.ack_within);
+        rotation.published_revision = self.append_event(kind, about, ReasonCode::Unspecified, None, within);
+        (rotation.from, rotation.to) = (Some(aborted), Some(previous));
+        rotation.retiring.retain(|number| *number != previous);
+        rotation.retiring.push(aborted);
+        rotation.passed = rotation.passed.without(Stage::Rollback);
+        rotation.overlap_min = Span(0);
+        (rotation.is_acknowledged, rotation.used_by, rotation.last_used) = (false, String::new(), None);
+    }
+}
+
+impl Rotation {
+    /// Whether an abort has restored the previous version, and the aborted one is still to be ended.
+    #[must_use]
+    pub const fn is_reverted(&self) -> bool {
+        self.reverting.is_some() && !self.passed.contains(Stage::Rollback)
+    }
+
+    /// The aborted version has ended. The record shows again which version the rotation was to introduce.
+    pub(super) fn finish_reverse_overlap(&mut self) {
+        self.reverting = None;
+        std::mem::swap(&mut self.from, &mut self.to);
+        self.stage = Stage::Aborted;
+    }
+}

@@ -1,0 +1,124 @@
+//! Rotations that have not changed their target yet. Such a rotation can be aborted without the target, and a scheduled one
+//! still waits for its window and for freezes.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    level::Level,
+    name::{CredentialName, RotationId},
+    process::{
+        attempt::{Job, Step, StepOutcome},
+        rotation::{Cause, Rotation, Stage},
+    },
+    resource::target::BY_HAND,
+    time::Span,
+};
+
+/// A deferred rotation is checked at least this often, even if its window never opens.
+const RECHECK_AFTER: Span = Span::days(30);
+
+/// Whether a rotation has changed its target.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TargetChange {
+    /// It has, or it may have. Rotations that began below feature level 4 are always in this state.
+    #[default]
+    Possible,
+    /// Every attempt so far is known to have failed.
+    NotYet,
+    /// The attempt with this fencing number is the first that may succeed.
+    Attempting(u64),
+}
+
+impl TargetChange {
+    fn after(self, fence: u64, outcome: &StepOutcome) -> Self {
+        match (self == Self::Attempting(fence), matches!(outcome, StepOutcome::Failed { .. })) {
+            (true, true) => Self::NotYet,
+            (true, false) => Self::Possible,
+            (false, _) => self,
+        }
+    }
+}
+
+impl State {
+    /// A person may change a manual target at any moment without telling Revolve.
+    pub(super) fn initial_target_change(&self, credential: &CredentialName) -> TargetChange {
+        let target = self.credentials.get(credential).and_then(|row| self.targets.get(&row.target));
+        let is_tracked = self.level() >= Level::FOURTH && target.is_some_and(|it| it.provider != BY_HAND);
+        if is_tracked { TargetChange::NotYet } else { TargetChange::Possible }
+    }
+
+    pub(in crate::process) fn record_attempt_begun(&mut self, job: Job, step: Step, fence: u64) {
+        if matches!(step, Step::Install | Step::Retire) {
+            self.update_target_change(job, |change| match change {
+                TargetChange::NotYet => TargetChange::Attempting(fence),
+                TargetChange::Possible | TargetChange::Attempting(_) => TargetChange::Possible,
+            });
+        }
+    }
+
+    /// Returns whether the state changed.
+    pub(in crate::process) fn record_attempt_ended(
+        &mut self,
+        job: Job,
+        fence: u64,
+        outcome: &StepOutcome,
+    ) -> bool {
+        self.update_target_change(job, |change| change.after(fence, outcome))
+    }
+
+    fn update_target_change(&mut self, job: Job, next: impl FnOnce(TargetChange) -> TargetChange) -> bool {
+        let Job::Rotation(id) = job else { return false };
+        let Some(before) = self.rotations.get(&id).map(|row| row.target_change) else { return false };
+        let after = next(before);
+        if after != before {
+            self.rotations.update(&id, |row| row.target_change = after);
+        }
+        after != before
+    }
+
+    /// Defers a scheduled rotation that has changed nothing while its window is closed or a freeze is active. Returns
+    /// whether it did.
+    pub(in crate::process) fn defer_untouched(&mut self, job: Job) -> bool {
+        let Job::Rotation(id) = job else { return false };
+        let Some(rotation) = self.rotations.get(&id).filter(|row| self.respects_window(row)) else {
+            return false;
+        };
+        let Some((opens, reason)) = self.closed_until(&rotation.credential) else { return false };
+        let (mut rotation, until) = (rotation.clone(), opens.min(self.now().plus(RECHECK_AFTER)));
+        let note = format!(
+            "deferred to {until} by {reason}, because nothing was changed yet; `revolve rotation retry {id}` runs it now"
+        );
+        self.note(&mut rotation, note);
+        rotation.deferred_until = Some(until);
+        rotation.progress.retry = rotation.progress.retry.reset();
+        self.write_rotation(rotation);
+        true
+    }
+
+    fn respects_window(&self, rotation: &Rotation) -> bool {
+        let is_exposed =
+            || self.credentials.get(&rotation.credential).is_some_and(|row| self.exposed_to(row).is_some());
+        rotation.target_change == TargetChange::NotYet
+            && matches!(rotation.cause, Cause::Due { .. })
+            && matches!(rotation.stage, Stage::Prepare | Stage::Install | Stage::Retire)
+            && !is_exposed()
+    }
+
+    /// An operator runs a deferred rotation now. Like a triggered one, it ignores windows and freezes from here on.
+    pub(super) fn override_deferral(&mut self, mut rotation: Rotation) {
+        if let Cause::Due { schedule, .. } = &rotation.cause {
+            rotation.cause = Cause::Triggered { schedule: schedule.clone() };
+        }
+        rotation.deferred_until = None;
+        self.note(&mut rotation, "asked to go on despite its window or a freeze".to_owned());
+        self.write_rotation(rotation);
+    }
+
+    /// Lets a deferred rotation try its next step, which is deferred again if the reason still applies.
+    pub(crate) fn resume_deferred(&mut self, id: RotationId) {
+        if let Some(row) = self.rotations.get(&id).filter(|row| row.deferred_until.is_some()) {
+            self.write_rotation(Rotation { deferred_until: None, ..row.clone() });
+        }
+    }
+}

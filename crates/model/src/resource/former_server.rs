@@ -1,0 +1,143 @@
+//! Servers that a target named before its address changed. They may still accept the logins of that time, so those logins
+//! are ended and proven refused there too.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    access::scope::Scope,
+    apply::{Apply, check, refuse},
+    caps,
+    level::Level,
+    name::{NetworkName, TargetName},
+    outcome::{CommandEffect, Outcome},
+    refusal::{Code, Refusal},
+    resource::{credential::VersionState, target::Target},
+    table::Row,
+    time::Time,
+};
+
+/// The former servers of one target, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerServers(Vec<FormerServer>);
+
+impl Row for FormerServers {
+    type Key = TargetName;
+    const TAG: u8 = 181;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerServer {
+    /// As `host:port`, or the host of a URL.
+    pub address: String,
+    /// The target's parameters at that time.
+    pub params: BTreeMap<String, String>,
+    pub network: Option<NetworkName>,
+    /// When the target was declared at another address. Later logins never existed on this server.
+    pub until: Time,
+    /// False once the target was given another administrative secret, which must not be sent to this server.
+    pub has_same_access: bool,
+}
+
+/// Declares that the former servers of a target no longer exist, or that their logins no longer matter.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForgetOldServers {
+    pub name: TargetName,
+    pub reason: String,
+}
+
+impl Apply for ForgetOldServers {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        format!("target/{}", self.name)
+    }
+
+    fn detail(&self) -> String {
+        self.reason.clone()
+    }
+
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
+        vec![Scope::Shared("a target")]
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        check::text("reason", &self.reason, Code::TextRequired)?;
+        state.known_target(&self.name)?;
+        let removed = state.former_servers.remove(&self.name);
+        Ok(if removed.is_some() { CommandEffect::Changed } else { CommandEffect::Unchanged })
+    }
+}
+
+impl Target {
+    /// The address of its server, regardless of the network through which it is reached.
+    fn address(&self) -> String {
+        if let Some(url) = self.params.get("url") {
+            return url.split('/').nth(2).unwrap_or(url).to_lowercase();
+        }
+        let (_, host, port) = Self { network: None, ..self.clone() }.server();
+        if port.is_empty() { host } else { format!("{host}:{port}") }
+    }
+}
+
+impl State {
+    /// The former servers of a target that may know a login which was made at `created`.
+    pub fn former_servers_of<'a>(
+        &'a self,
+        target: &TargetName,
+        created: Time,
+    ) -> impl Iterator<Item = &'a FormerServer> + use<'a> {
+        let servers = self.former_servers.get(target).into_iter().flat_map(|row| &row.0);
+        servers.filter(move |server| created <= server.until)
+    }
+
+    /// When the oldest login of a target was made that has not been ended.
+    #[must_use]
+    pub fn oldest_login_at(&self, target: &TargetName) -> Option<Time> {
+        let versions = self.index.credentials_at(target).flat_map(|name| self.versions_of(name));
+        let versions = versions.filter(|it| it.state != VersionState::Destroyed).map(|it| it.created);
+        let grants = self.grants.values().filter(|it| it.target == *target && it.sealed.is_some());
+        versions.chain(grants.map(|it| it.requested)).min()
+    }
+
+    /// Keeps the server of `old` when the target is declared as `new`.
+    pub(super) fn record_target_move(&mut self, old: &Target, new: &Target) -> Result<(), Refusal> {
+        let (from, to) = (old.address(), new.address());
+        let has_moved = from != to && old.provider != super::target::BY_HAND;
+        if self.level() < Level::FOURTH || !has_moved && !self.former_servers.contains(&old.name) {
+            return Ok(());
+        }
+        let oldest = self.oldest_login_at(&old.name).unwrap_or(Time::MAX);
+        let mut servers: Vec<FormerServer> =
+            self.former_servers_of(&old.name, oldest).filter(|it| it.address != to).cloned().collect();
+        if has_moved && oldest <= self.now() {
+            let (params, network) = (old.params.clone(), old.network.clone());
+            servers.push(FormerServer {
+                address: from,
+                params,
+                network,
+                until: self.now(),
+                has_same_access: true,
+            });
+        }
+        if servers.len() > caps::FORMER_SERVERS {
+            let message = format!(
+                "target `{0}` has logins on {1} former servers: rotate them, or run `revolve target forget-old-servers {0}`",
+                old.name,
+                caps::FORMER_SERVERS
+            );
+            return refuse(Code::InUse, message);
+        }
+        for server in &mut servers {
+            server.has_same_access &= old.admin == new.admin;
+        }
+        if servers.is_empty() {
+            self.former_servers.remove(&old.name);
+        } else {
+            self.former_servers.put(old.name.clone(), FormerServers(servers));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! Ends a login on a server that its target named before the address changed.
+//!
+//! The old address may lead to the very server that the target still uses, or to one of its replicas. Nothing is done there that
+//! would harm the login which stays in use.
+
+use std::{sync::Arc, time::Duration};
+
+use super::Tools;
+use crate::{
+    deadline::timeout,
+    fault::Fault,
+    secret::Login,
+    target::{Probe, Provider, RetireRequest},
+    task::Trial,
+    thread_pool,
+};
+
+/// A login that must no longer work on a former server.
+#[derive(Clone, Debug)]
+pub struct FormerLogin {
+    /// The login, and the target as it was declared for that server.
+    pub trial: Trial,
+    /// False if the access in `trial` is a placeholder: then the login is only tried, not ended.
+    pub can_administer: bool,
+    /// The logins of the same credential that stay in use.
+    pub survivors: Vec<Login>,
+    /// For a temporary user, which is also removed: the role that inherits what it owns.
+    pub temporary_role: Option<String>,
+}
+
+/// Ends the login and proves it refused. Returns the server's refusal.
+pub async fn end_at_former_server(
+    former: FormerLogin,
+    tools: Arc<dyn Tools>,
+    within: Duration,
+) -> Result<String, Fault> {
+    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let logins = former.survivors.iter().chain([&former.trial.login]).map(|login| &login.material);
+    let secrets = former.trial.access.iter().chain(logins).cloned().collect();
+    thread_pool::run(secrets, async move { timeout(within, end(&former, &*tools)).await.map_err(silent)? })
+        .await?
+}
+
+async fn end(former: &FormerLogin, tools: &dyn Tools) -> Result<String, Fault> {
+    let Trial { target, access, login } = &former.trial;
+    let provider = tools.provider(target, access.as_ref())?;
+    let provider = provider.as_ref();
+    let survivor = former.survivors.iter().find(|it| it.principal == login.principal);
+    let refused = refusal(provider, login).await?;
+    let was_live = refused.is_none();
+    // Where the user stays in use, a server that refuses the old password has the new one, and is not a former one at all.
+    if let Some(refusal) = refused.filter(|_| survivor.is_some() || !former.can_administer) {
+        return Ok(refusal);
+    }
+    if !former.can_administer {
+        return Err(Fault::rejected(format!(
+            "`{}` still logs in, and the target's new administrative secret is not sent there: end it by hand",
+            login.principal
+        )));
+    }
+    let kept = match survivor {
+        Some(survivor) if refusal(provider, survivor).await?.is_none() => Some(survivor),
+        Some(_) | None => None,
+    };
+    let ending = RetireRequest { login, survivor: kept };
+    // A replica refuses the change, and does not need it once it refuses the login.
+    if let (Err(fault), true) = (provider.retire(&ending).await, was_live) {
+        return Err(fault);
+    }
+    if let Some((place, reason)) = provider.sever(&ending).await?.missed.first() {
+        return Err(Fault::unreachable(format!("sessions may go on at {place}: {reason}")));
+    }
+    let still_live = || Fault::retryable(format!("`{}` still logs in", login.principal));
+    let refusal = refusal(provider, login).await?.ok_or_else(still_live)?;
+    if let Some(role) = &former.temporary_role {
+        return Ok(match provider.remove(&login.principal, role).await {
+            Ok(_) => refusal,
+            Err(fault) => format!("{refusal}; the disabled user remains: {fault}"),
+        });
+    }
+    Ok(refusal)
+}
+
+/// How the server refuses a login; `None` if it accepts the login anywhere.
+async fn refusal(provider: &dyn Provider, login: &Login) -> Result<Option<String>, Fault> {
+    let mut refusal = Err(Fault::permanent("the login cannot be tried from here"));
+    let mut unanswered = None;
+    for (_, probe) in provider.probe_everywhere(login).await {
+        match probe {
+            Probe::Live | Probe::Admitted(_) => return Ok(None),
+            Probe::Refused(why) => refusal = Ok(Some(why)),
+            Probe::Unknown(fault) => unanswered = Some(fault),
+            Probe::Unasked(_) => {}
+        }
+    }
+    unanswered.map_or(refusal, Err)
+}

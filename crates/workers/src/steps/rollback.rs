@@ -1,0 +1,184 @@
+//! Undoes what an aborted rotation has done, and nothing more.
+
+use model::process::attempt::StepOutcome;
+
+use super::{
+    Tools, cut, done, joined,
+    rotation::{admin_not_disabled, at_store, bundle, disables_admin, installing, take_back_unrecorded},
+};
+use crate::{
+    crash::crash_point,
+    fault::Fault,
+    secret::Login,
+    target::{Probe, Provider, RetireRequest},
+    task::{InstallProgress, OpenedVersion, Rotation, Task},
+};
+
+/// Failed attempts to remove an unused candidate from a store before the abort goes on without that.
+const UNSTAGE_RETRIES: u32 = 3;
+
+/// The target first, then the stores, then the candidate's end: what consumers are sent back to must work.
+pub(super) async fn rollback(
+    task: &Task,
+    rotation: &Rotation,
+    tools: &dyn Tools,
+    provider: Result<Box<dyn Provider>, Fault>,
+) -> Result<StepOutcome, Fault> {
+    let current = rotation.current.as_ref();
+    let Some(candidate) = &rotation.candidate else { return Ok(done("nothing had been prepared")) };
+    let has_value = !candidate.login.material.is_empty();
+    // Retiring a candidate may disable its whole user, whose present password an application or Revolve may be using.
+    if !has_reached_target(task, rotation, tools, provider.as_deref().map_err(Fault::clone), candidate)
+        .await?
+    {
+        return unstage(task, rotation, tools, candidate).await;
+    }
+    let provider = provider?;
+    let provider = provider.as_ref();
+    if rotation.is_own_login && current.is_none() {
+        return Err(Fault::permanent("there is no older value of Revolve's own login to return to"));
+    }
+    if let Some(current) = current {
+        if matches!(provider.probe(&current.login).await, Probe::Refused(_)) {
+            provider.install(&installing(rotation, &current.login)).await?;
+        }
+        provider.verify(&current.login).await?;
+    }
+    crash_point!("rollback.target");
+    if !has_value {
+        take_back_unrecorded(rotation, &candidate.login.principal, provider).await?;
+        return Ok(done("the target had not issued a value"));
+    }
+    restore(task, rotation, tools, candidate).await?;
+    if let Some(held) = current.filter(|_| rotation.is_reverting) {
+        let (previous, aborted) = (held.number, candidate.number);
+        return Ok(done(format!(
+            "version {previous} logs in; version {aborted} keeps working until its users have switched back"
+        )));
+    }
+    let ending = RetireRequest { login: &candidate.login, survivor: current.map(|held| &held.login) };
+    if disables_admin(task, &ending) {
+        return Err(admin_not_disabled(&candidate.login.principal));
+    }
+    let mut notes = vec![provider.retire(&ending).await?];
+    if tells_sessions_apart(task, tools, candidate, current)? {
+        notes.push(cut(&provider.sever(&ending).await?));
+    }
+    match provider.probe(&candidate.login).await {
+        Probe::Refused(_) => {}
+        Probe::Live | Probe::Admitted(_) => {
+            return Err(Fault::retryable(format!("`{}` still logs in", candidate.login.principal)));
+        }
+        Probe::Unknown(fault) => return Err(fault),
+        Probe::Unasked(why) => return Err(Fault::permanent(why)),
+    }
+    notes.push(match current {
+        Some(held) => format!("version {} logs in", held.number),
+        None => "there was no version before".to_owned(),
+    });
+    Ok(done(joined(notes)))
+}
+
+async fn has_reached_target(
+    task: &Task,
+    rotation: &Rotation,
+    tools: &dyn Tools,
+    provider: Result<&dyn Provider, Fault>,
+    candidate: &OpenedVersion,
+) -> Result<bool, Fault> {
+    let login = &candidate.login;
+    match rotation.install {
+        InstallProgress::Installed => Ok(true),
+        // The target may have issued a value whose response was lost.
+        InstallProgress::Uncertain if login.material.is_empty() => Ok(true),
+        InstallProgress::Uncertain => is_accepted(task, tools, provider?, login).await,
+        InstallProgress::NotInstalled if login.material.is_empty() => Ok(false),
+        // An install that failed at one server may have succeeded at another, so a target that answers is still checked.
+        // One that does not answer must not hold up the abort.
+        InstallProgress::NotInstalled => Ok(match provider {
+            Ok(provider) => is_accepted(task, tools, provider, login).await == Ok(true),
+            Err(_) => false,
+        }),
+    }
+}
+
+/// Removes a candidate that never reached the target from the stores.
+async fn unstage(
+    task: &Task,
+    rotation: &Rotation,
+    tools: &dyn Tools,
+    candidate: &OpenedVersion,
+) -> Result<StepOutcome, Fault> {
+    let name = &candidate.login.principal;
+    let restored = match candidate.login.material.is_empty() {
+        true => Ok(()),
+        false => restore(task, rotation, tools, candidate).await,
+    };
+    let unchanged = match rotation.install {
+        InstallProgress::NotInstalled => format!("the new value was never installed; `{name}` is unchanged"),
+        InstallProgress::Uncertain | InstallProgress::Installed => {
+            format!("the new value was not found at the target; `{name}` is unchanged")
+        }
+    };
+    match restored {
+        Ok(()) => Ok(done(unchanged)),
+        // The store may be the very reason why the install failed. A staged value is given to no consumer.
+        Err(fault) if !fault.class.may_pass() || task.failures >= UNSTAGE_RETRIES => {
+            Ok(done(format!("{unchanged}. An unused copy of it may remain staged in {fault}")))
+        }
+        Err(fault) => Err(fault),
+    }
+}
+
+/// Whether some place of the target is seen to have this very value: it accepts the login, and not any password.
+async fn is_accepted(
+    task: &Task,
+    tools: &dyn Tools,
+    provider: &dyn Provider,
+    login: &Login,
+) -> Result<bool, Fault> {
+    let (mut is_live, mut unanswered) = (false, None);
+    for (_, probe) in provider.probe_everywhere(login).await {
+        match probe {
+            Probe::Live | Probe::Admitted(_) => is_live = true,
+            Probe::Unknown(fault) => unanswered = Some(fault),
+            Probe::Refused(_) | Probe::Unasked(_) => {}
+        }
+    }
+    if !is_live {
+        return unanswered.map_or(Ok(false), Err);
+    }
+    let wrong = Login::new(&login.principal, login.material.altered(&tools.password(&task.target.secrets)));
+    match provider.probe(&wrong).await {
+        Probe::Live | Probe::Admitted(_) => Ok(false),
+        Probe::Refused(_) | Probe::Unasked(_) => Ok(true),
+        Probe::Unknown(fault) => Err(fault),
+    }
+}
+
+async fn restore(
+    task: &Task,
+    rotation: &Rotation,
+    tools: &dyn Tools,
+    candidate: &OpenedVersion,
+) -> Result<(), Fault> {
+    let back = rotation.current.as_ref().map(|held| bundle(task, rotation, held)).transpose()?;
+    let bundle = bundle(task, rotation, candidate)?;
+    for placed in &rotation.placements {
+        let within = |fault| at_store(fault, placed.store.name.as_str(), &placed.path);
+        let store = tools.store(placed).await.map_err(within)?;
+        store.restore(&placed.path, &bundle, back.as_ref()).await.map_err(within)?;
+    }
+    Ok(())
+}
+
+/// Whether cutting the candidate's sessions spares those of the version that is wanted back.
+pub(super) fn tells_sessions_apart(
+    task: &Task,
+    tools: &dyn Tools,
+    candidate: &OpenedVersion,
+    current: Option<&OpenedVersion>,
+) -> Result<bool, Fault> {
+    let same_user = current.is_some_and(|current| current.login.principal == candidate.login.principal);
+    Ok(!same_user || tools.capabilities(&task.target)?.tells_sessions_apart)
+}
