@@ -96,6 +96,52 @@ mod suite_topologies {
     }
 }
 
+mod suite_postgres {
+    use super::*;
+
+    #[tokio::test]
+    async fn targets_that_share_an_administrative_login_follow_its_rotation() {
+        let postgres = Postgres::start().await;
+        let admin = postgres.admin().await;
+        let roles = format!(
+            "CREATE ROLE revolve LOGIN CREATEROLE PASSWORD '{FIRST}'; CREATE ROLE app LOGIN; CREATE ROLE billing LOGIN"
+        );
+        admin
+            .batch_execute(&format!("{roles}; GRANT pg_signal_backend, pg_read_all_stats TO revolve"))
+            .await
+            .unwrap();
+        admin.batch_execute("CREATE DATABASE invoices").await.unwrap();
+        let node = SingleNode::init();
+        let _child = node.start("").await;
+        declare(&node, "postgres", postgres.port(), "single-user");
+        let second = |password_file: &str| {
+            let params = format!("host: 127.0.0.1, port: '{}', admin_user: revolve", postgres.port());
+            let spec =
+                format!("provider: postgres, params: {{{params}}}, adminPassword: {{file: {password_file}}}");
+            SingleNode::apply("Target", "second", &spec)
+        };
+
+        node.run("revolve token issue op --role operator --out op; echo guessed > other");
+        node.assert_refused(&format!("REVOLVE_TOKEN_FILE=op {}", second("first")), "let an admin");
+        node.run(&second("other"));
+        node.assert_refused(
+            "revolve credential check own >&2",
+            "target `second` has the same administrative user, but",
+        );
+
+        node.run(&second("first"));
+        credential(&node, "billing", "target: second, usernames: [billing], database: invoices");
+        rotate(&node, "own").await;
+        assert!(postgres.try_login("revolve", FIRST).await.is_err());
+        postgres.client("billing", &rotate(&node, "billing").await, "invoices").await.unwrap();
+        let secret = node.run("revolve secret get billing -o json 2>/dev/null");
+        assert!(secret.contains(r#""dbname": "invoices""#), "{secret}");
+        let redirected = "identity: billing, target: second, usernames: [billing], consumerHost: 127.0.0.2";
+        let redirected = SingleNode::apply("Credential", "billing", redirected);
+        node.assert_refused(&format!("REVOLVE_TOKEN_FILE=op {redirected}"), "let an admin");
+    }
+}
+
 mod suite_redis {
     use super::*;
 

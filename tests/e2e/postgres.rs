@@ -11,6 +11,7 @@ mod leases;
 mod least_privilege;
 mod legacy_keys;
 mod lost_reply;
+mod moved_target;
 mod provider;
 mod quickstart;
 mod reach;

@@ -57,6 +57,40 @@ async fn a_node_may_die_with_a_value_that_the_target_has_just_issued() {
     }
 }
 
+#[tokio::test]
+async fn an_adopted_value_is_matched_to_its_id_and_ends_with_its_revocation() {
+    let cluster = Cluster::start_with(harness::Setup { nodes: 1, ..Default::default() }).await;
+    let programs = cluster.folder().join("programs/keys-of-it");
+    install(&programs);
+    let probe = r#"#!/bin/sh
+if grep -q in-use && [ -e keys/by-hand ]; then echo '{"answer":"live"}'; else echo '{"answer":"refused","why":"no such key"}'; fi"#;
+    fs::write(programs.join("probe"), probe).unwrap();
+    let key = |id: &str| programs.join("keys").join(id);
+    let (client, mut resources) = (cluster.admin(), declared());
+    let Some(v1::resource::Kind::Credential(credential)) = &mut resources[2].kind else {
+        panic!("{resources:?}")
+    };
+    credential.adopt_password = "in-use".into();
+    let request = v1::ApplyRequest { resources, ..Default::default() };
+
+    for id in ["by-hand", "another"] {
+        fs::write(key(id), "").unwrap();
+    }
+    let refusal = client.apply(request.clone()).await.unwrap_err().to_string();
+    assert!(refusal.contains("cannot be matched to its id") && refusal.contains("another"), "{refusal}");
+    fs::remove_file(key("another")).unwrap();
+    client.apply(request).await.unwrap();
+
+    fs::write(key("later"), "").unwrap();
+    let check = cluster.cli(["credential", "check", "erp"]);
+    assert_eq!(check.status.code(), Some(2), "a value that would block the next rotation: {check:?}");
+    let revoke =
+        "revocation create credential erp --reason-code cessation-of-operation --reason leaked --yes";
+    assert!(cluster.cli(revoke.split(' ')).status.success());
+    eventually("the adopted value to be deleted", WITHIN, async || !key("by-hand").exists()).await;
+    assert!(key("later").exists());
+}
+
 fn install(programs: &Path) {
     fs::create_dir_all(programs.join("keys")).unwrap();
     for folder in [programs.parent().unwrap(), programs] {

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use harness::{
-    stage::break_glass::ended,
+    stage::break_glass::{ended, grant},
     stage::{GROUP, Login, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, alive},
 };
 
@@ -70,9 +70,10 @@ async fn two_of_three_open_an_envelope_without_any_node_and_the_cluster_tells_an
     for node in 1..=3 {
         stage.cluster.start_node(node);
     }
-    assert_eq!(ended(&stage, &approver, "bg-1").await.end_reason, "opened");
     let is_told = |posted: &Value| posted.to_string().contains("was opened");
     eventually("the chat to be told", WITHIN, async || slack.posted().iter().any(is_told)).await;
+    assert!(login.works(&stage.postgres).await, "the repair may go on");
+    end_opened(&stage, &approver).await;
     assert!(!login.works(&stage.postgres).await && !stage.postgres.roles().await.contains(&login.username));
     assert!(refused(&safe.offline(open)).contains("the target refuses the login of bg-1"));
     let review = client::v1::ReviewGrantRequest { id: "bg-1".into(), note: "as told".into() };
@@ -97,9 +98,17 @@ async fn an_envelope_opened_at_a_standby_leaves_no_mark_and_is_found_by_its_sess
     assert!(standby.logged("_envelope_opened") > 0);
     let login = login_of(&opened);
     let session = stage.postgres.client(&login.username, &login.password, "postgres").await.unwrap();
-    let over = ended(&stage, &approver, "bg-1").await;
-    assert!(over.end_reason == "opened" && over.notes[0].contains("was used"), "{over:?}");
+    let is_noticed = async || grant(&approver, "bg-1").await.is_ok_and(|it| it.stage == "active");
+    eventually("the opening to be noticed", WITHIN, is_noticed).await;
+    assert!(alive(&session).await, "the repair goes on");
+    let over = end_opened(&stage, &approver).await;
+    assert!(over.notes[0].contains("was used"), "{over:?}");
     assert!(!alive(&session).await);
+}
+
+async fn end_opened(stage: &Stage, approver: &Client) -> client::v1::Grant {
+    done(&stage.cluster.cli(["breakglass", "end", "bg-1", "--reason", "repaired"]));
+    ended(stage, approver, "bg-1").await
 }
 
 /// A folder with the keys of three holders. Ann and Carol use age, Bob uses GnuPG.

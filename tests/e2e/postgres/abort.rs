@@ -4,7 +4,7 @@ use client::v1;
 use harness::eventually;
 use harness::stage::revocation::revoke;
 use harness::stage::{
-    Login, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN, alive, alternating_users, no_overlap,
+    CREDENTIAL, Login, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN, alive, alternating_users, no_overlap,
 };
 use model::resource::credential::Strategy;
 
@@ -31,6 +31,26 @@ async fn an_abort_does_not_disable_the_administrative_user() {
     stage.declare(&Strategy::SingleUser { username: ROTATOR.into() }, no_overlap()).await;
     abort_when_quarantined(&stage).await;
     stage.postgres.try_login(ROTATOR, ROTATOR_PASSWORD).await.unwrap();
+
+    let id = stage.trigger().await;
+    stage.reached(&id, "quarantined").await;
+    revoke(&stage, "cessation-of-operation", 60_000).await;
+    stage.settled(&id).await;
+    stage.postgres.try_login(ROTATOR, ROTATOR_PASSWORD).await.expect("nor does a revocation");
+}
+
+#[tokio::test]
+async fn a_rotation_that_never_reached_its_server_is_aborted_and_released_without_it() {
+    let mut stage = Stage::bare(Setup::default()).await;
+    stage.declare(&alternating_users(), v1::RotationPolicy { step_timeout_ms: 2_000, ..no_overlap() }).await;
+    stage.postgres.stop().await;
+    let id = stage.trigger().await;
+    stage.seen(&id, "a failed install", |rotation| rotation.failed_attempts > 0).await;
+    let request = v1::AbortRotationRequest { id: id.clone(), reason: "the server is gone".into() };
+    stage.client.abort_rotation(request).await.unwrap();
+    stage.reached(&id, "aborted").await;
+    let released = stage.cluster.cli(["credential", "release", CREDENTIAL, "--reason", "gone", "--yes"]);
+    assert!(released.status.success(), "{released:?}");
 }
 
 #[tokio::test]

@@ -55,7 +55,7 @@ async fn a_silent_consumer_under_policy_abort_brings_the_old_version_back() {
     stage.assert_only_expected_roles_and_one_live_password().await;
     assert_eq!(stage.versions().await, [(1, "active".into()), (2, "destroyed".into())]);
     let expected =
-        [(CredentialRotated, 1), (CredentialRotated, 2), (CredentialRevoked, 2), (CredentialRestored, 1)];
+        [(CredentialRotated, 1), (CredentialRotated, 2), (CredentialRestored, 1), (CredentialRevoked, 2)];
     assert_eq!(stage.told_by_feed().await, expected);
 }
 
@@ -116,6 +116,34 @@ async fn a_consumer_that_only_received_or_failed_does_not_end_the_overlap() {
     billing.acknowledge(ReceiptStage::Enforced, [revision..=revision], "").await.unwrap();
     stage.settled(&id).await;
     assert!(!old.works(&stage.postgres).await);
+}
+
+#[tokio::test]
+async fn a_statement_and_later_activity_hold_the_old_login_until_it_has_been_idle() {
+    const QUIET_MS: u64 = 8_000;
+    let policy =
+        v1::RotationPolicy { overlap_max_ms: HOUR_MS, overlap_quiet_ms: QUIET_MS, ..Default::default() };
+    let stage = Stage::start(Setup::default(), &alternating_users(), policy).await;
+    let (old, admin) = (stage.secret().await, stage.postgres.admin().await);
+    admin.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
+    let session = old.session(&stage.postgres).await;
+    let statement =
+        tokio::spawn(
+            async move { session.batch_execute("SELECT pg_advisory_lock(1)").await.map(|()| session) },
+        );
+    let _billing = Consumer::follow(&stage.consumer("billing").await);
+    let id = stage.trigger().await;
+    stage.seen(&id, "the running statement", |rotation| !rotation.used_by.is_empty()).await;
+
+    admin.batch_execute("SELECT pg_advisory_unlock(1)").await.unwrap();
+    let session = statement.await.unwrap().expect("the statement was not cut");
+    let last_activity = std::time::Instant::now();
+    assert!(alive(&session).await);
+    let rotation = stage.settled(&id).await;
+    assert!(last_activity.elapsed().as_millis() >= QUIET_MS.into(), "{}", told(&rotation));
+    assert!(!alive(&session).await, "an idle session does not hold it");
+    let history = told(&rotation);
+    assert!(history.contains("has been idle since") && !history.contains("nobody was seen"), "{history}");
 }
 
 /// A rotation that waits for a consumer.
