@@ -38,6 +38,9 @@ const LONGEST_FOREIGN_ANSWER: usize = 64 << 10;
 const KEPT_FOR: Duration = Duration::from_secs(60);
 /// Longest part of an answer that is shown.
 const SHOWN: usize = 200;
+/// Follows the error about a certificate from an unknown CA.
+pub(crate) const PRIVATE_CA_ADVICE: &str =
+    "; trust its private CA with `ca_file` (or a target's `ca_cert`), on a node under `[outbound]`";
 const USER_AGENT: &str = concat!("revolve/", env!("CARGO_PKG_VERSION"));
 
 /// One client for one target or store, or a guarded one for many addresses.
@@ -273,7 +276,7 @@ fn with_causes(what: &str, error: &dyn std::error::Error) -> String {
     let text = texts.join(": ");
     // rustls' error is wrapped in an `io::Error`, which hides it from `source`.
     if text.ends_with("UnknownIssuer") {
-        return format!("{text}; trust its private CA with `ca_file`, on a node under `[outbound]`");
+        return text + PRIVATE_CA_ADVICE;
     }
     text
 }

@@ -26,7 +26,11 @@ use crate::{
 /// The kind of target at which opening changes the password.
 const MARKED: &str = "postgres";
 /// Its parameters that a login needs.
-const PARAMS: [&str; 6] = ["host", "port", "database", "tls", "ca_file", "password_form"];
+const PARAMS: [&str; 7] = ["host", "port", "database", "tls", CA_FILE, CA_CERT, "password_form"];
+const CA_FILE: &str = "ca_file";
+const CA_CERT: &str = "ca_cert";
+/// The longest `ca_cert` that is printed. It holds two certificates, and takes three pages.
+const PRINTED_CA_BYTES: usize = 4096;
 /// Appended to the password by an opening. The new one follows from the shares, so that opening can be repeated.
 const OPENED: &str = "_opened";
 /// How long after the cluster's own login a target may still show that one, clocks that differ included.
@@ -47,7 +51,27 @@ pub(super) fn address(target: &Target) -> Result<BTreeMap<String, String>, Envel
     }
     let mut params = target.params.clone();
     params.retain(|name, _| PARAMS.contains(&name.as_str()));
+    if omits_ca(target) {
+        params.remove(CA_CERT);
+    }
     Ok(params)
+}
+
+/// Whether opening needs a CA that is too long to print.
+pub(super) fn omits_ca(target: &Target) -> bool {
+    target.provider == MARKED && target.params.get(CA_CERT).is_some_and(|pem| pem.len() > PRINTED_CA_BYTES)
+}
+
+/// The printed parameters with `changes` applied. A CA in either form replaces the printed one.
+fn changed_address(printed: &BTreeMap<String, String>, changes: Vec<(String, String)>) -> BTreeMap<String, String> {
+    let is_ca = |name: &str| [CA_FILE, CA_CERT].contains(&name);
+    let mut params = printed.clone();
+    if changes.iter().any(|(name, value)| is_ca(name) && !value.is_empty()) {
+        params.retain(|name, _| !is_ca(name));
+    }
+    params.extend(changes);
+    params.retain(|_, value| !value.is_empty());
+    params
 }
 
 fn connection(target: &Target) -> Result<BTreeMap<String, String>, Fault> {
@@ -67,9 +91,7 @@ pub async fn open_at_target(
     changes: Vec<(String, String)>,
     access: &Material,
 ) -> Result<Opened, Fault> {
-    let mut params = header.address.clone();
-    params.extend(changes);
-    params.retain(|_, value| !value.is_empty());
+    let mut params = changed_address(&header.address, changes);
     if header.provider != MARKED {
         let unmarked = Some(format!("a user of `{}` cannot leave one", header.provider));
         return Ok(Opened { password, connection: params, unmarked });
@@ -173,7 +195,7 @@ mod tests {
     fn only_what_a_login_needs_is_printed() {
         let params =
             [("host", "db"), ("admin_user", "revolve"), ("consumer_host", "pool"), ("tls", "verify")];
-        let target = Target {
+        let mut target = Target {
             name: "db".parse().unwrap(),
             provider: MARKED.into(),
             params: params.map(|(name, value)| (name.into(), value.into())).into(),
@@ -184,5 +206,13 @@ mod tests {
         };
         assert_eq!(Vec::from_iter(address(&target).unwrap().into_keys()), ["host", "tls"]);
         assert_eq!(connection(&target).unwrap()["host"], "db");
+
+        target.params.insert(CA_CERT.into(), "x".repeat(PRINTED_CA_BYTES));
+        let printed = address(&target).unwrap();
+        assert_eq!(Vec::from_iter(printed.keys()), ["ca_cert", "host", "tls"]);
+        let replaced = changed_address(&printed, vec![(CA_FILE.into(), "ca.pem".into())]);
+        assert_eq!(Vec::from_iter(replaced.keys()), ["ca_file", "host", "tls"]);
+        target.params.insert(CA_CERT.into(), "x".repeat(PRINTED_CA_BYTES + 1));
+        assert!(omits_ca(&target) && !address(&target).unwrap().contains_key(CA_CERT));
     }
 }

@@ -17,6 +17,7 @@ mod provider;
 pub mod rabbitmq;
 pub mod redis;
 mod shell;
+mod tls;
 mod users;
 mod values;
 
@@ -27,12 +28,13 @@ use model::{
     resource::{credential::Strategy, target::Target},
 };
 
-pub(crate) use network::{CA_FILE, client_config, client_config_as, is_loopback, trusted};
+pub(crate) use network::is_loopback;
 pub use obstacle::{Obstacle, Requirements, Weight, pass};
 pub use provider::{
     ClosedSessions, InstallRequest, Place, PlaceKind, Probe, Provider, RetireRequest, Rights,
     TEMPORARY_PREFIX, Temporary, Use, Verification,
 };
+pub(crate) use tls::{CA_FILE, client_config, client_config_as, trusted};
 
 use crate::{
     fault::Fault,

@@ -2,35 +2,17 @@
 
 use std::{
     net::{IpAddr, Ipv6Addr},
-    path::{Path, PathBuf},
     time::Duration,
 };
 
-use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
-use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use tokio::{net::TcpStream, time::timeout};
 
-use super::Address;
-use crate::{
-    fault::Fault,
-    outbound::Outbound,
-    params::{Form, Param, ParamError, Params},
-};
+use super::{Address, tls::Tls};
+use crate::params::{Form, Param, ParamError, Params};
 
 pub(super) const HOST: Param = Param::required("host", Form::Text, "host name or address of the server");
 pub(super) const ADMIN_USER: Param =
     Param::required("admin_user", Form::Text, "the user that changes other users").harmless();
-pub(super) const TLS: Param = Param::optional(
-    "tls",
-    Form::OneOf(&["disable", "verify"]),
-    "TLS mode; defaults to `disable` for a loopback host, otherwise `verify`",
-);
-pub(crate) const CA_FILE: Param = Param::optional(
-    "ca_file",
-    Form::File,
-    "PEM file of trusted CA certificates, on every node; defaults to the system's",
-);
 pub(super) const CONNECT_TIMEOUT: Param =
     Param::default("connect_timeout", Form::Duration, "5s", "timeout for connecting and logging in");
 pub(super) const STATEMENT_TIMEOUT: Param =
@@ -69,9 +51,7 @@ impl std::fmt::Display for Endpoint {
 pub struct Network {
     /// `host` and `port`, then `endpoints`.
     pub servers: Vec<Endpoint>,
-    /// Whether the connection is encrypted, with a certificate of a trusted authority for this very host.
-    pub tls: bool,
-    pub ca_file: Option<PathBuf>,
+    pub tls: Tls,
     pub connect_timeout: Duration,
     pub statement_timeout: Duration,
     consumer: Endpoint,
@@ -83,14 +63,7 @@ impl Network {
         let host = params.required("host")?;
         check_host("host", host)?;
         let port = params.port("port")?.ok_or(ParamError::Missing("port"))?;
-        let ca_file = params.text("ca_file")?.map(PathBuf::from);
-        let tls = match params.word("tls")? {
-            Some(word) => word == "verify",
-            None => ca_file.is_some() || !is_loopback(host),
-        };
-        if ca_file.is_some() && !tls {
-            return Err(ParamError::invalid("ca_file", "it is read with `tls` = `verify` alone"));
-        }
+        let tls = Tls::read(params, host)?;
         let consumer_host = params.text("consumer_host")?.unwrap_or(host);
         check_host("consumer_host", consumer_host)?;
         let consumer =
@@ -100,7 +73,6 @@ impl Network {
         Ok(Self {
             servers,
             tls,
-            ca_file,
             connect_timeout: params.duration("connect_timeout")?,
             statement_timeout: params.duration("statement_timeout")?,
             consumer,
@@ -124,30 +96,10 @@ impl Network {
         address(engine, &self.servers[0], database)
     }
 
-    /// The authorities to trust as one PEM text, for clients that read it themselves; `None` if the connection is in the
-    /// clear.
-    pub fn authorities(&self) -> Result<Option<Vec<u8>>, Fault> {
-        if !self.tls {
-            return Ok(None);
-        }
-        // Such clients take the cryptography of the process, and refuse all certificates for one that they cannot read.
-        drop(aws_lc_rs::default_provider().install_default());
-        let mut found = trusted(self.ca_file.as_deref())?;
-        found.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
-        if found.is_empty() {
-            return Err(Fault::permanent("none of the certificates of authorities can be used"));
-        }
-        let pem = |certificate: &CertificateDer<'_>| {
-            let text = BASE64.encode(certificate);
-            format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
-        };
-        Ok(Some(found.iter().map(pem).collect::<String>().into_bytes()))
-    }
-
     /// Whether the connection is safe from eavesdropping.
     #[must_use]
     pub fn is_private(&self) -> bool {
-        self.tls || self.servers.iter().all(|server| is_loopback(&server.host))
+        self.tls.is_enabled() || self.servers.iter().all(|server| is_loopback(&server.host))
     }
 }
 
@@ -160,55 +112,11 @@ fn address(engine: &str, endpoint: &Endpoint, database: Option<&str>) -> Address
     }
 }
 
-/// The authorities to trust: those of a file, or else the system's and the node's.
-pub fn trusted(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Fault> {
-    let Some(file) = ca_file else {
-        let mut found = rustls_native_certs::load_native_certs().certs;
-        if let Some(file) = &Outbound::installed().ca_file {
-            found.extend(trusted(Some(file))?);
-        }
-        let none = "this system has no certificates of authorities: give `ca_file`";
-        return if found.is_empty() { Err(Fault::permanent(none)) } else { Ok(found) };
-    };
-    let unusable =
-        |why: String| Fault::permanent(format!("cannot use `ca_file` `{}`: {why}", file.display()));
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let found = read.map_err(|error| unusable(error.to_string()))?;
-    if found.is_empty() { Err(unusable("there is no certificate in it".into())) } else { Ok(found) }
-}
-
 /// Checks that the endpoint accepts connections.
 pub async fn reach(server: &Endpoint, within: Duration) -> Result<(), String> {
     match timeout(within, TcpStream::connect((server.host.as_str(), server.port))).await {
         Ok(reached) => reached.map(drop).map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer within {} ms", within.as_millis())),
-    }
-}
-
-/// TLS with certificates of trusted authorities alone.
-pub fn client_config(ca_file: Option<&Path>) -> Result<ClientConfig, Fault> {
-    client_config_as(trusted(ca_file)?, None)
-}
-
-/// TLS that trusts `authorities`, and shows a certificate of its own where there is one.
-pub fn client_config_as(
-    authorities: Vec<CertificateDer<'static>>,
-    own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
-) -> Result<ClientConfig, Fault> {
-    let mut roots = RootCertStore::empty();
-    let (added, refused) = roots.add_parsable_certificates(authorities);
-    if added == 0 {
-        return Err(Fault::permanent(format!("none of {refused} certificates of authorities can be used")));
-    }
-    let config = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
-        .with_safe_default_protocol_versions()
-        .expect("the provider serves TLS 1.2 and 1.3")
-        .with_root_certificates(roots);
-    match own {
-        Some((chain, key)) => config
-            .with_client_auth_cert(chain, key)
-            .map_err(|error| Fault::permanent(format!("the client certificate cannot be used: {error}"))),
-        None => Ok(config.with_no_client_auth()),
     }
 }
 
@@ -268,8 +176,6 @@ mod tests {
         params: &[
             HOST,
             Param::default("port", Form::Port, "3306", "TCP port"),
-            TLS,
-            CA_FILE,
             CONNECT_TIMEOUT,
             STATEMENT_TIMEOUT,
             ENDPOINTS,
@@ -283,18 +189,6 @@ mod tests {
     fn read(pairs: &[(&str, &str)]) -> Result<Network, ParamError> {
         let given = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         Network::read(Params::read(&given, &KIND)?)
-    }
-
-    #[test]
-    fn only_a_loopback_host_is_spoken_to_in_the_clear_unasked() {
-        for (host, tls) in
-            [("localhost", false), ("::1", false), ("10.0.0.5", true), ("db.example.com", true)]
-        {
-            assert_eq!(read(&[("host", host)]).unwrap().tls, tls, "{host}");
-        }
-        assert!(!read(&[("host", "db"), ("tls", "disable")]).unwrap().tls);
-        assert!(read(&[("host", "localhost"), ("ca_file", "/ca.pem")]).unwrap().tls);
-        assert!(read(&[("host", "db"), ("tls", "disable"), ("ca_file", "/ca.pem")]).is_err());
     }
 
     #[test]

@@ -7,7 +7,6 @@ mod template;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
     time::Duration,
 };
 
@@ -25,8 +24,8 @@ use serde_json::Value;
 use super::{
     Address, Capabilities, ClosedSessions, InstallRequest, Kind, NodeSettings, Obstacle, Origin, Probe,
     Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary,
-    network::CA_FILE,
-    obstacle, refused,
+    client_config_as, obstacle, refused,
+    tls::{CA_CERT, CA_FILE, TrustedCa},
     values::{DATABASE, OVERLAP, PORT, VALUE, Values},
 };
 use crate::{
@@ -47,6 +46,7 @@ static DESCRIPTION: Description = Description {
         VALUE,
         OVERLAP,
         CA_FILE,
+        CA_CERT,
         Param::default("request_timeout", Form::Duration, "15s", "timeout for one request"),
         Param::optional("host", Form::Text, "host for consumers; defaults to that of `url`"),
         PORT,
@@ -103,7 +103,7 @@ impl Kind for Http {
         if let Some(missing) = settings.requests.secrets.iter().find(|name| access.get(name).is_empty()) {
             return Err(Fault::wrong_credential(format!("the access lacks `{missing}`, which requests use")));
         }
-        let http = Client::new(settings.ca_file.as_deref(), settings.request_timeout)?;
+        let http = Client::over(client_config_as(settings.ca.certificates()?, None)?, settings.request_timeout)?;
         let url = settings.url.as_str().trim_end_matches('/').to_owned();
         Ok(Box::new(Service {
             caller: Caller { http, url, params: settings.others, access },
@@ -122,7 +122,7 @@ struct Settings {
     url: Url,
     requests: Requests,
     values: Values,
-    ca_file: Option<PathBuf>,
+    ca: TrustedCa,
     request_timeout: Duration,
     address: Address,
     /// The parameters that requests use.
@@ -150,7 +150,7 @@ impl Settings {
         Ok(Self {
             requests: requests.map_err(|reason| ParamError::invalid("requests", reason))?,
             values,
-            ca_file: text("ca_file")?.map(PathBuf::from),
+            ca: TrustedCa::read(params)?,
             request_timeout: params.duration("request_timeout")?,
             address: Address {
                 engine: text("engine")?.unwrap_or_else(|| DESCRIPTION.name.to_owned()),

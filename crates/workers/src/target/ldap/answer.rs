@@ -5,7 +5,7 @@ use ldap3::{
     asn1::{PL, parse_tag},
 };
 
-use crate::{fault::Fault, target::Probe};
+use crate::{fault::Fault, target::{Probe, tls::with_certificate_advice}};
 
 pub const SUCCESS: u32 = 0;
 const TIME_LIMIT: u32 = 3;
@@ -80,7 +80,7 @@ pub fn fault(result: &LdapResult) -> Fault {
     let why = words(result);
     match result.rc {
         INSUFFICIENT_ACCESS => Fault::rejected(format!("{why} (a right is missing)")),
-        STRONGER_AUTH | CONFIDENTIALITY => Fault::rejected(format!("{why} (declare `tls: verify`)")),
+        STRONGER_AUTH | CONFIDENTIALITY => Fault::rejected(format!("{why} (declare `tls: verify-full`)")),
         // A replica: after a failover the name may lead to the primary.
         REFERRAL => Fault::retryable(format!("the server takes no changes and names another: {why}")),
         TIME_LIMIT | ADMIN_LIMIT | BUSY | UNAVAILABLE | OTHER => Fault::retryable(why),
@@ -91,7 +91,7 @@ pub fn fault(result: &LdapResult) -> Fault {
 /// Why there is no connection. Nothing was asked yet.
 pub fn not_connected(error: &LdapError) -> Fault {
     if is_untrusted(error) {
-        return Fault::permanent(format!("TLS: {error}"));
+        return with_certificate_advice(Fault::permanent(format!("TLS: {error}")));
     }
     if let LdapError::LdapResult { result } = error {
         return fault(result);

@@ -51,7 +51,7 @@ pub async fn install(
         NO_SUCH_OBJECT => Err(Fault::rejected(format!("there is no entry `{dn}`: create it first"))),
         CONSTRAINT_VIOLATION if !session.is_private => Err(session
             .refused(&result)
-            .advised("where hashes are refused passwords are sent over TLS: declare `tls: verify`")),
+            .advised("where hashes are refused passwords are sent over TLS: declare `tls: verify-full`")),
         CONSTRAINT_VIOLATION if is_added => Err(session
             .refused(&result)
             .advised("where hashes are refused an entry has one password: use `alternating-users`")),

@@ -47,7 +47,7 @@ fn beside(settings: &Settings, named: Vec<ReplicaAddress>) -> Vec<Endpoint> {
         let one = Endpoint { host: host.to_lowercase(), port: port.unwrap_or(declared[0].port) };
         let is_known =
             |known: &Endpoint| known.port == one.port && known.host.eq_ignore_ascii_case(&one.host);
-        if (settings.network.tls || is_loopback(&one.host)) && !declared.iter().chain(&found).any(is_known) {
+        if (settings.network.tls.is_enabled() || is_loopback(&one.host)) && !declared.iter().chain(&found).any(is_known) {
             found.push(one);
         }
     }

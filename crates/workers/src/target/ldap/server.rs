@@ -254,6 +254,7 @@ impl Provider for Server {
             for role in wanted.break_glass_roles {
                 found.extend(preflight::of_lent(&mut session, self.settings(), role).await?.err());
             }
+            found.extend(self.settings().network.tls.unverified_notice());
             return Ok(found);
         }
     }

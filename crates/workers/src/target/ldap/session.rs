@@ -19,7 +19,7 @@ use crate::{
     target::{
         Probe,
         certificate::ClientCertificate,
-        network::{Endpoint, client_config_as, trusted},
+        network::Endpoint,
     },
 };
 
@@ -48,16 +48,8 @@ impl Connector {
     /// `access` may hold a certificate beside the password.
     pub fn new(settings: Settings, access: &Material) -> Result<Self, Fault> {
         let own = ClientCertificate::of(access)?;
-        if !settings.network.tls {
-            return match own {
-                None => Ok(Self { settings, tls: None, shows_certificate: false }),
-                Some(_) => Err(Fault::permanent("`client_certificate` takes `tls` = `verify`")),
-            };
-        }
-        let shows_certificate = own.is_some();
-        let own = own.map(|own| own.chain_and_key()).transpose()?;
-        let tls = client_config_as(trusted(settings.network.ca_file.as_deref())?, own)?;
-        Ok(Self { settings, tls: Some(Arc::new(tls)), shows_certificate })
+        let tls = settings.network.tls.client_config(own.as_ref())?.map(Arc::new);
+        Ok(Self { settings, tls, shows_certificate: own.is_some() })
     }
 
     pub const fn settings(&self) -> &Settings {

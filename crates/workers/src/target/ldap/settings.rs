@@ -10,10 +10,8 @@ use crate::{
     target::{
         TEMPORARY_PREFIX,
         certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-        network::{
-            CA_FILE, CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network, PASSWORD,
-            STATEMENT_TIMEOUT, TLS,
-        },
+        network::{CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network, PASSWORD, STATEMENT_TIMEOUT},
+        tls::{CA_CERT, CA_FILE, TLS},
     },
 };
 
@@ -46,6 +44,7 @@ pub(super) static DESCRIPTION: Description = Description {
             "whether to connect unencrypted and upgrade with StartTLS",
         ),
         CA_FILE,
+        CA_CERT,
         CONNECT_TIMEOUT,
         STATEMENT_TIMEOUT,
         ENDPOINTS,
@@ -82,17 +81,17 @@ impl Settings {
         let params = Params::read(&target.params, &DESCRIPTION)?;
         let start_tls = params.word("starttls")? == Some("yes");
         let network = network(&target.params, start_tls)?;
-        if start_tls && !network.tls {
-            return Err(ParamError::invalid("starttls", "it takes `tls` = `verify`"));
+        if start_tls && !network.tls.is_enabled() {
+            return Err(ParamError::invalid("starttls", "it needs TLS: set `tls: verify-full`"));
         }
-        if network.tls && network.servers.iter().any(|server| server.host.contains(':')) {
+        if network.tls.is_enabled() && network.servers.iter().any(|server| server.host.contains(':')) {
             return Err(ParamError::invalid("host", "with TLS it must be a name or an IPv4 address"));
         }
         let directory = match params.word("directory")? {
             Some("active-directory") => Directory::ActiveDirectory,
             Some(_) | None => Directory::OpenLdap,
         };
-        if directory == Directory::ActiveDirectory && !network.tls {
+        if directory == Directory::ActiveDirectory && !network.tls.is_enabled() {
             return Err(ParamError::invalid("tls", "Active Directory takes new passwords over TLS alone"));
         }
         let named = |name, dn: &str| {
@@ -112,7 +111,7 @@ impl Settings {
 
     /// Whether TLS begins with the connection, and not later in it.
     pub const fn begins_with_tls(&self) -> bool {
-        self.network.tls && !self.start_tls
+        self.network.tls.is_enabled() && !self.start_tls
     }
 
     /// The entry of an account: its DN, or its name below `people`.
@@ -142,7 +141,7 @@ impl Directory {
 /// The port follows from TLS, and whether there is TLS from the host.
 fn network(given: &BTreeMap<String, String>, start_tls: bool) -> Result<Network, ParamError> {
     let network = Network::read(Params::read(given, &DESCRIPTION)?)?;
-    if !network.tls || start_tls || given.contains_key("port") {
+    if !network.tls.is_enabled() || start_tls || given.contains_key("port") {
         return Ok(network);
     }
     let mut given = given.clone();

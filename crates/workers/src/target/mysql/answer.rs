@@ -5,7 +5,7 @@ use mysql_async::{DriverError, Error, IoError, ServerError};
 
 use crate::{
     fault::{Effect, Fault},
-    target::Probe,
+    target::{Probe, tls::with_certificate_advice},
 };
 
 /// The login was refused, or no account matches.
@@ -137,7 +137,7 @@ fn not_connected(error: &Error) -> Fault {
         Error::Driver(_) | Error::Other(_) | Error::Server(_) | Error::Url(_) => false,
     };
     let class = if is_lasting { FailureClass::Permanent } else { FailureClass::Unreachable };
-    Fault::new(class, describe(error))
+    with_certificate_advice(Fault::new(class, describe(error)))
 }
 
 /// The server's message, unless it quotes the statement.

@@ -205,7 +205,7 @@ async fn add_replicas(
 /// Whether to send the admin password to a replica. A replica reports its own address and needs fewer rights than an admin,
 /// so a private CA must vouch for it unless it is on this machine.
 fn may_be_asked(server: &Endpoint, settings: &Settings) -> bool {
-    is_loopback(&server.host) || settings.network.ca_file.is_some()
+    is_loopback(&server.host) || settings.network.tls.ca.is_declared()
 }
 
 fn without_port(client: &str) -> &str {

@@ -17,6 +17,7 @@ mod settings;
 mod sha_crypt;
 mod statistics;
 mod survey;
+mod tls;
 mod users;
 
 use std::collections::BTreeSet;
@@ -178,7 +179,7 @@ impl Server {
         wanted: Requirements<'_>,
     ) -> Result<(Vec<Obstacle>, Vec<String>), Fault> {
         let network = &self.connector.settings().network;
-        let own = Connection { has_tls: network.tls, has_certificate: self.connector.has_certificate() };
+        let own = Connection { has_tls: network.tls.is_enabled(), has_certificate: self.connector.has_certificate() };
         let (host, facts) = (self.user_host(), &admin.facts);
         let overlaps = matches!(strategy, Strategy::Overlapping { .. });
         let mut found: Vec<Obstacle> =
@@ -246,6 +247,7 @@ impl Provider for Server {
     async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
         let (mut found, live) = self.survey(wanted).await?;
         found.extend(self.unseen().await?.map(Obstacle::notice));
+        found.extend(self.connector.settings().network.tls.unverified_notice());
         for name in live {
             match self.refuses_any(&name, wanted).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {

@@ -181,7 +181,7 @@ pub fn of_account(name: &str, host: &str, account: Option<&Account>, own: Connec
     }
     if account.needs_tls && !own.has_tls {
         // Without TLS the server refuses the right password as it does a wrong one.
-        return vec![Obstacle::refused(format!("{quoted} requires TLS: declare `tls: verify`"))];
+        return vec![Obstacle::refused(format!("{quoted} requires TLS: declare `tls: verify-full` or `tls: verify-ca`"))];
     }
     Vec::new()
 }
@@ -252,7 +252,7 @@ pub fn of_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option
     const MEND: &str = "SET GLOBAL strict_password_validation = OFF";
     let plugins = facts.checkers.as_ref();
     if facts.dialect == Dialect::MySql {
-        let what = "MySQL takes new passwords as they are: declare `tls: verify`, or anyone on the way can read them";
+        let what = "MySQL takes new passwords unhashed, so they need TLS: declare `tls: verify-full` or `tls: verify-ca`";
         return (!is_private).then(|| Obstacle::refused(what));
     }
     let plugins = plugins?;
@@ -263,7 +263,7 @@ pub fn of_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option
         return Some(Obstacle::refused(what).mended_by(MEND));
     }
     if !is_private {
-        let what = format!("{takes}, and without `tls: verify` anyone on the way could read the password");
+        let what = format!("{takes}, and without TLS anyone on the way could read the password");
         return Some(Obstacle::refused(what).mended_by(MEND));
     }
     Some(Obstacle::notice(format!("{takes}: new passwords may show in its log of queries")))

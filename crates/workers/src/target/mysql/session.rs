@@ -3,13 +3,13 @@
 use std::{fmt, future::Future, io, time::Duration};
 
 use mysql_async::{
-    ClientIdentity, Conn, Error, IoError, Opts, OptsBuilder, Params, SslOpts,
+    Conn, Error, IoError, Opts, OptsBuilder, Params, SslOpts,
     prelude::{FromRow, Queryable as _},
 };
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-use super::{answer, settings::Settings};
+use super::{answer, settings::Settings, tls::ssl_options};
 use crate::{
     fault::Fault,
     secret::{Login, Material},
@@ -32,24 +32,7 @@ impl Connector {
     pub fn new(settings: Settings, access: &Material) -> Result<Self, Fault> {
         let own = ClientCertificate::of(access)?;
         let has_certificate = own.is_some();
-        let identity = own.map(|own| {
-            ClientIdentity::new(
-                own.certificate.as_bytes().to_vec().into(),
-                own.key.as_bytes().to_vec().into(),
-            )
-        });
-        let trusted = settings.network.authorities()?;
-        if has_certificate && trusted.is_none() {
-            return Err(Fault::permanent(
-                "a client certificate is shown over TLS alone: declare `tls: verify`",
-            ));
-        }
-        let tls = trusted.map(|pem| {
-            SslOpts::default()
-                .with_disable_built_in_roots(true)
-                .with_root_certs(vec![pem.into()])
-                .with_client_identity(identity)
-        });
+        let tls = ssl_options(&settings.network.tls, own.as_ref())?;
         Ok(Self { settings, tls, has_certificate })
     }
 

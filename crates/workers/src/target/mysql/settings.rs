@@ -7,10 +7,8 @@ use crate::{
     target::{
         Address,
         certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-        network::{
-            ADMIN_USER, CA_FILE, CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network,
-            PASSWORD, STATEMENT_TIMEOUT, TLS,
-        },
+        network::{ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network, PASSWORD, STATEMENT_TIMEOUT},
+        tls::{CA_CERT, CA_FILE, TLS},
     },
 };
 
@@ -35,6 +33,7 @@ pub(super) static DESCRIPTION: Description = Description {
         ),
         TLS,
         CA_FILE,
+        CA_CERT,
         CONNECT_TIMEOUT,
         STATEMENT_TIMEOUT,
         ENDPOINTS,

@@ -325,7 +325,7 @@ impl Users<'_> {
     fn plain(&self, login: &Login, account: Option<&Account>) -> Result<Zeroizing<String>, Fault> {
         if !self.is_private {
             return Err(Fault::permanent(
-                "the server takes no hashed password, and without `tls: verify` anyone on the way could read it",
+                "the server takes no hashed password, and without TLS anyone on the way could read it",
             ));
         }
         let text = Zeroizing::new(literal(login.password()));

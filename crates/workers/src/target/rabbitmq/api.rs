@@ -7,6 +7,7 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use reqwest::Method;
+use rustls::ClientConfig;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -18,7 +19,7 @@ use crate::{
     fault::Fault,
     http::{Http, Reply},
     secret::Login,
-    target::{certificate::ClientCertificate, shell::quoted},
+    target::{shell::quoted, tls::with_certificate_advice},
 };
 
 const SALT_BYTES: usize = 4;
@@ -130,16 +131,13 @@ impl Connection {
 }
 
 impl Api {
-    pub fn new(
-        settings: &Settings,
-        own: Option<&ClientCertificate<'_>>,
-        admin: Login,
-    ) -> Result<Self, Fault> {
+    pub fn new(settings: &Settings, tls: Option<ClientConfig>, admin: Login) -> Result<Self, Fault> {
         let network = &settings.network;
         let place = network.servers[0].to_string();
-        let scheme = if network.tls { "https" } else { "http" };
-        let own = own.map(|own| (own.certificate, own.key));
-        let http = Http::with_certificate(network.ca_file.as_deref(), own, network.statement_timeout)?;
+        let (scheme, http) = match tls {
+            Some(config) => ("https", Http::over(config, network.statement_timeout)?),
+            None => ("http", Http::new(None, network.statement_timeout)?),
+        };
         let root = format!("{scheme}://{place}{}/api", settings.path_prefix);
         Ok(Self { http, root, place, admin })
     }
@@ -284,7 +282,7 @@ impl Api {
         if let Some(body) = body {
             request = request.header("content-type", "application/json").body(body.to_string());
         }
-        self.http.send(request).await
+        self.http.send(request).await.map_err(with_certificate_advice)
     }
 
     /// Both a wrong password and a missing tag are answered with 401; the reason tells them apart ("Not administrator user").

@@ -30,11 +30,11 @@ use super::{
     Address, Capabilities, ClosedSessions, InstallRequest, Kind, NodeSettings, Obstacle, Origin, Place,
     PlaceKind, Probe, Provider, Requirements, RetireRequest, Rights, TEMPORARY_PREFIX, Temporary, Use,
     certificate::ClientCertificate,
-    client_config_as, is_loopback,
+    is_loopback,
     network::{Endpoint, reach},
     obstacle,
     provider::refuses_any_password,
-    refused, trusted,
+    refused,
 };
 use crate::{
     fault::Fault,
@@ -89,13 +89,9 @@ impl Kind for RabbitMq {
     ) -> Result<Box<dyn Provider>, Fault> {
         let settings = Settings::parse(&target.params).map_err(|error| refused(target, &error))?;
         let own = ClientCertificate::of(&access)?;
-        let tls = settings.network.tls.then(|| tls(&settings, own.as_ref())).transpose()?;
-        if own.is_some() && tls.is_none() {
-            let message = "a client certificate is shown under TLS alone: declare `tls`, or remove `client_certificate`";
-            return Err(Fault::permanent(message));
-        }
-        let api = Api::new(&settings, own.as_ref(), Login::new(settings.admin_user.clone(), access.clone()))?;
-        Ok(Box::new(Broker { settings, tls, api, access }))
+        let tls = settings.network.tls.client_config(own.as_ref())?;
+        let api = Api::new(&settings, tls.clone(), Login::new(settings.admin_user.clone(), access.clone()))?;
+        Ok(Box::new(Broker { settings, tls: tls.map(Arc::new), api, access }))
     }
 }
 
@@ -120,11 +116,6 @@ fn check_name(name: &str) -> Result<(), String> {
         return Err(format!("`{name}` is no name for RabbitMQ: use 1 to {NAME_BYTES} bytes"));
     }
     Ok(())
-}
-
-fn tls(settings: &Settings, own: Option<&ClientCertificate<'_>>) -> Result<Arc<ClientConfig>, Fault> {
-    let own = own.map(ClientCertificate::chain_and_key).transpose()?;
-    client_config_as(trusted(settings.network.ca_file.as_deref())?, own).map(Arc::new)
 }
 
 /// What is said of a node that the others do not see.
@@ -194,6 +185,7 @@ impl Provider for Broker {
         for role in wanted.break_glass_roles {
             found.extend(preflight::of_lent(role, preflight::account(&self.api, role).await?.as_ref()));
         }
+        found.extend(self.settings.network.tls.unverified_notice());
         Ok(found)
     }
 
@@ -262,17 +254,16 @@ impl Provider for Broker {
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        let (there, is_encrypted) = self.settings.for_consumers()?;
+        let (there, tls) = self.settings.for_consumers()?;
         let place = there.to_string();
         if is_loopback(&there.host) && !is_loopback(&self.settings.amqp.host) {
             return Some((place, Probe::Unasked("it is on the machine of each consumer".into())));
         }
-        let own = ClientCertificate::of(&self.access);
-        let tls = is_encrypted.then(|| own.and_then(|own| tls(&self.settings, own.as_ref()))).transpose();
+        let tls = ClientCertificate::of(&self.access).and_then(|own| tls.client_config(own.as_ref()));
         Some((
             place,
             match tls {
-                Ok(tls) => self.log_in(&there, tls, login).await,
+                Ok(tls) => self.log_in(&there, tls.map(Arc::new), login).await,
                 Err(fault) => Probe::Unknown(fault),
             },
         ))

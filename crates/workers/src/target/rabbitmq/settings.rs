@@ -8,10 +8,8 @@ use crate::{
     target::{
         Address,
         certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-        network::{
-            ADMIN_USER, CA_FILE, CONNECT_TIMEOUT, CONSUMER_HOST, Endpoint, HOST, Network, PASSWORD,
-            STATEMENT_TIMEOUT, TLS, is_loopback,
-        },
+        network::{ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, Endpoint, HOST, Network, PASSWORD, STATEMENT_TIMEOUT, is_loopback},
+        tls::{CA_CERT, CA_FILE, TLS, Tls, TlsMode},
     },
 };
 
@@ -38,6 +36,7 @@ pub(super) static DESCRIPTION: Description = Description {
         Param::default("vhost", Form::Text, "/", "the virtual host that consumers open"),
         TLS,
         CA_FILE,
+        CA_CERT,
         CONNECT_TIMEOUT,
         STATEMENT_TIMEOUT,
         CONSUMER_HOST,
@@ -79,7 +78,7 @@ impl Settings {
             let reason = "it is a path, such as `/rabbitmq`: letters, digits, and `-._~/`";
             return Err(ParamError::invalid("path_prefix", reason));
         }
-        let port = params.port("amqp_port")?.unwrap_or(AMQP_PORTS[usize::from(network.tls)]);
+        let port = params.port("amqp_port")?.unwrap_or(AMQP_PORTS[usize::from(network.tls.is_enabled())]);
         Ok(Self {
             admin_user: named("admin_user")?,
             vhost: named("vhost")?,
@@ -97,10 +96,13 @@ impl Settings {
         Address { port: Some(self.consumer_port), ..address }
     }
 
-    /// Where consumers connect, and whether TLS is spoken there; `None` if that is the server itself.
-    pub fn for_consumers(&self) -> Option<(Endpoint, bool)> {
+    /// Where consumers connect, and the TLS settings for that address; `None` if that is the server itself.
+    pub fn for_consumers(&self) -> Option<(Endpoint, Tls)> {
         let there = Endpoint { host: self.address().host.unwrap_or_default(), port: self.consumer_port };
-        let tls = self.network.tls || !(self.is_in_the_clear || is_loopback(&there.host));
+        let mut tls = self.network.tls.clone();
+        if !tls.is_enabled() && !self.is_in_the_clear && !is_loopback(&there.host) {
+            tls.mode = TlsMode::VerifyFull;
+        }
         (there != self.amqp).then_some((there, tls))
     }
 
@@ -132,7 +134,7 @@ mod tests {
     #[test]
     fn a_password_is_sent_to_consumers_address_as_safely_as_to_the_server() {
         let tried =
-            |pairs: &[_]| parse(pairs).unwrap().for_consumers().map(|(there, tls)| (there.to_string(), tls));
+            |pairs: &[_]| parse(pairs).unwrap().for_consumers().map(|(there, tls)| (there.to_string(), tls.is_enabled()));
         assert_eq!(tried(&[]), None);
         assert_eq!(tried(&[("consumer_port", "7000")]), Some(("localhost:7000".into(), false)));
         assert_eq!(tried(&[("consumer_host", "mq")]), Some(("mq:5672".into(), true)));

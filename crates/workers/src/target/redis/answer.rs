@@ -7,7 +7,7 @@ use ::redis::RedisError;
 use model::process::attempt::FailureClass;
 use rustls::AlertDescription;
 
-use crate::{fault::Fault, target::Probe};
+use crate::{fault::Fault, target::{Probe, tls::with_certificate_advice}};
 
 type Cause = Arc<dyn std::error::Error + Send + Sync>;
 
@@ -72,7 +72,7 @@ fn not_connected(error: &RedisError) -> Fault {
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
             fault.advised("it asks for a certificate: give the secrets `client_certificate` and `client_key`")
         }
-        _ => fault,
+        _ => with_certificate_advice(fault),
     }
 }
 

@@ -219,7 +219,9 @@ impl Redises {
 #[async_trait]
 impl Provider for Redises {
     async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
-        self.survey(&self.find().await, &wanted, false).await.map(|survey| survey.found)
+        let mut found = self.survey(&self.find().await, &wanted, false).await?.found;
+        found.extend(self.connector.settings().network.tls.unverified_notice());
+        Ok(found)
     }
 
     async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {

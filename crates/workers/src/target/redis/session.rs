@@ -1,12 +1,14 @@
 //! Connections, and the commands that go over them.
 
-use std::fmt;
+use std::{fmt, io, sync::Arc};
 
 use ::redis::{
-    AsyncConnectionConfig, Client, ClientTlsConfig, Cmd, ConnectionAddr, FromRedisValue,
-    IntoConnectionInfo as _, RedisConnectionInfo, RedisError, TlsCertificates, aio::MultiplexedConnection,
-    cmd,
+    AsyncConnectionConfig, Cmd, FromRedisValue, RedisConnectionInfo, RedisError, aio::MultiplexedConnection, cmd,
 };
+use rustls_pki_types::ServerName;
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::TlsConnector;
+use tokio_util::{either::Either, task::AbortOnDropHandle};
 
 use super::{
     answer,
@@ -23,27 +25,22 @@ use crate::{
 /// Opens connections to the servers of one target.
 pub struct Connector {
     settings: Settings,
-    /// Whom to trust, and what to show, where the connection is encrypted.
-    certificates: Option<TlsCertificates>,
+    tls: Option<TlsConnector>,
     /// The login at the Sentinels, where they ask for one.
     watcher: RedisConnectionInfo,
 }
 
 impl Connector {
     pub fn new(settings: Settings, access: &Material) -> Result<Self, Fault> {
-        let own = ClientCertificate::of(access)?;
-        let client_tls = own.map(|own| ClientTlsConfig {
-            client_cert: own.certificate.as_bytes().to_vec(),
-            client_key: own.key.as_bytes().to_vec(),
-        });
-        let trusted = settings.network.authorities()?;
-        let certificates = trusted.map(|trusted| TlsCertificates { client_tls, root_cert: Some(trusted) });
+        let tls = &settings.network.tls;
+        let own = ClientCertificate::of(access)?.filter(|_| tls.is_enabled());
+        let tls = tls.client_config(own.as_ref())?.map(|config| TlsConnector::from(Arc::new(config)));
         let watcher = RedisConnectionInfo::default().set_skip_set_lib_name();
         let watcher = match access.get(SENTINEL_PASSWORD) {
             "" => watcher,
             password => watcher.set_password(password),
         };
-        Ok(Self { settings, certificates, watcher })
+        Ok(Self { settings, tls, watcher })
     }
 
     /// Those that are declared.
@@ -60,7 +57,11 @@ impl Connector {
     }
 
     pub const fn is_encrypted(&self) -> bool {
-        self.certificates.is_some()
+        self.tls.is_some()
+    }
+
+    pub const fn settings(&self) -> &Settings {
+        &self.settings
     }
 
     /// Whether nobody on the way to the declared servers can read what is sent.
@@ -118,27 +119,31 @@ impl Connector {
         }
     }
 
-    async fn open(
-        &self,
-        server: &Endpoint,
-        user: RedisConnectionInfo,
-    ) -> Result<MultiplexedConnection, RedisError> {
-        let (host, port) = (server.host.clone(), server.port);
-        let address = match self.certificates {
-            None => ConnectionAddr::Tcp(host, port),
-            Some(_) => ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None },
-        };
-        let place = address.into_connection_info()?.set_redis_settings(user);
-        let client = match &self.certificates {
-            None => Client::open(place)?,
-            Some(certificates) => Client::build_with_tls(place, certificates.clone())?,
-        };
+    /// Opens the stream itself, because the client library cannot be given a TLS configuration.
+    async fn open(&self, server: &Endpoint, user: RedisConnectionInfo) -> Result<Connection, RedisError> {
         let network = &self.settings.network;
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(network.connect_timeout))
-            .set_response_timeout(Some(network.statement_timeout));
-        client.get_multiplexed_async_connection_with_config(&config).await
+        let connect = async {
+            let tcp = TcpStream::connect((server.host.as_str(), server.port)).await?;
+            tcp.set_nodelay(true)?;
+            let stream = match &self.tls {
+                None => Either::Left(tcp),
+                Some(tls) => {
+                    let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;
+                    Either::Right(Box::pin(tls.connect(name, tcp)).await?)
+                }
+            };
+            let config = AsyncConnectionConfig::new().set_response_timeout(Some(network.statement_timeout));
+            let (client, driver) = Box::pin(MultiplexedConnection::new_with_config(&user, stream, config)).await?;
+            Ok::<_, RedisError>(Connection { client, _driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
+        };
+        timeout(network.connect_timeout, connect).await.map_err(io::Error::from)?
     }
+}
+
+struct Connection {
+    client: MultiplexedConnection,
+    /// The task that reads and writes the stream. Dropping it closes the connection.
+    _driver: AbortOnDropHandle<()>,
 }
 
 fn as_user(login: &Login) -> RedisConnectionInfo {
@@ -156,7 +161,7 @@ impl fmt::Debug for Connector {
 
 /// A connection of the administrative user.
 pub struct Session {
-    connection: MultiplexedConnection,
+    connection: Connection,
     pub place: String,
     pub about: ServerInfo,
 }
@@ -179,7 +184,7 @@ impl Session {
 
     /// The same with the server's own answer where it refuses.
     pub async fn try_ask<T: FromRedisValue>(&self, words: &[&str]) -> Result<T, RedisError> {
-        command(words).query_async(&mut self.connection.clone()).await
+        command(words).query_async(&mut self.connection.client.clone()).await
     }
 
     pub async fn send<T: FromRedisValue>(&self, words: &[&str]) -> Result<T, Fault> {

@@ -6,10 +6,8 @@ use crate::{
     params::{Description, Form, Param, ParamError, Params},
     target::{
         certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-        network::{
-            CA_FILE, CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, Endpoint, HOST, Network,
-            PASSWORD, STATEMENT_TIMEOUT, TLS, endpoints,
-        },
+        network::{CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, Endpoint, HOST, Network, PASSWORD, STATEMENT_TIMEOUT, endpoints},
+        tls::{CA_CERT, CA_FILE, TLS},
     },
 };
 
@@ -26,6 +24,7 @@ pub(super) static DESCRIPTION: Description = Description {
         Param::default("admin_user", Form::Text, "default", "the user that changes other users").harmless(),
         TLS,
         CA_FILE,
+        CA_CERT,
         CONNECT_TIMEOUT,
         STATEMENT_TIMEOUT,
         ENDPOINTS,
