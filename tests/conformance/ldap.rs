@@ -11,10 +11,13 @@ use tokio::sync::Mutex;
 use workers::{
     Login, Material,
     exam::Outage,
-    target::{self, InstallRequest, NodeSettings, Probe, Provider, Requirements, RetireRequest, Use},
+    target::{self, InstallRequest, NodeSettings, Probe, Provider, Requirements, RetireRequest, Use, Weight},
 };
 
-use super::exam::{Examined, assert_covered};
+use super::{
+    checks,
+    exam::{Examined, assert_covered},
+};
 
 const ADMIN: &str = "cn=revolve,dc=example,dc=com";
 const OPERATORS: &str = "cn=operators,ou=groups,dc=example,dc=com";
@@ -135,6 +138,8 @@ async fn openldap_keeps_every_promise_of_a_target() {
     examined(&server, in_turn("shop_a", "shop_b")).pass().await;
     examined(&server, Strategy::SingleUser { username: "lonely".into() }).pass().await;
     let found = examined(&server, overlapping()).pass().await;
+    let admin = Login::new("CN=Revolve, dc=example,dc=com", SecretString::from("administrator"));
+    checks::admin_is_never_disabled(&*provider(&examined(&server, overlapping())), &admin).await;
     assert_covered("ldap", "OpenLDAP 2.5", &found);
 }
 
@@ -169,6 +174,7 @@ async fn a_password_is_removed_alone_and_only_where_it_was_looked_at_a_login_is_
     examined.params.insert("starttls", "no".into());
     examined.params.insert("port", server.tls_port().to_string());
     provider(&examined).verify(&new).await.unwrap();
+    checks::tls_modes(&examined, &SecretString::from("administrator").into(), &server.certificate()).await;
 }
 
 #[tokio::test]
@@ -192,11 +198,15 @@ async fn what_is_missing_in_a_directory_is_named() {
 
 /// A directory that demands a policy of all entries, as `limits` say.
 async fn under_policy(limits: &str) -> Slapd {
+    under_policy_with(limits, ACCESS).await
+}
+
+async fn under_policy_with(limits: &str, access: &str) -> Slapd {
     let policy = format!(
         "{ENTRIES}\ndn: cn=policy,dc=example,dc=com\nobjectClass: organizationalRole\nobjectClass: pwdPolicy\ncn: policy\n\
          pwdAttribute: userPassword\n{limits}\n"
     );
-    Slapd::with(&policy, ACCESS, "overlay ppolicy\nppolicy_default cn=policy,dc=example,dc=com\nlastbind on")
+    Slapd::with(&policy, access, "overlay ppolicy\nppolicy_default cn=policy,dc=example,dc=com\nlastbind on")
         .await
 }
 
@@ -249,9 +259,7 @@ pub async fn directory_server_389() {
         aci: (targetattr=\"*\")(version 3.0; acl \"read\"; allow (read, search, compare) userdn=\"ldap:///all\";)\n\
         aci: (targetattr=\"*\")(version 3.0; acl \"rotate\"; allow (all) userdn=\"ldap:///cn=revolve,dc=example,dc=com\";)";
     let server = DirectoryServer::start(&ENTRIES.replacen("objectClass: domain", RIGHTS, 1)).await;
-    for strategy in
-        [overlapping(), in_turn("shop_a", "shop_b"), Strategy::SingleUser { username: "lonely".into() }]
-    {
+    let examined = |strategy| {
         let params = [
             ("host", "127.0.0.1".to_owned()),
             ("port", server.tls_port().to_string()),
@@ -259,8 +267,20 @@ pub async fn directory_server_389() {
             ("admin_user", ADMIN.to_owned()),
             ("people", "ou=people,dc=example,dc=com".to_owned()),
         ];
-        directory(params.into(), "administrator", strategy, OPERATORS).pass().await;
+        directory(params.into(), "administrator", strategy, OPERATORS)
+    };
+    let single = || Strategy::SingleUser { username: "lonely".into() };
+    for strategy in [overlapping(), in_turn("shop_a", "shop_b"), single()] {
+        examined(strategy).pass().await;
     }
+    // Changes by a password administrator count as resets, and Revolve cannot read this policy.
+    let reset = format!(
+        "dn: cn=config\nchangetype: modify\nreplace: passwordMustChange\npasswordMustChange: on\n-\n\
+         replace: passwordAdminDN\npasswordAdminDN: {ADMIN}\n\n\
+         dn: uid=lonely,ou=people,dc=example,dc=com\nchangetype: modify\nreplace: userPassword\nuserPassword: was reset\n"
+    );
+    server.change("ldapmodify", &reset);
+    a_must_change_mark_is_cleared(&examined(single()), "was reset").await;
 }
 
 pub async fn active_directory() {
@@ -269,7 +289,7 @@ pub async fn active_directory() {
         server.add("user", name);
     }
     server.add("group", "operators");
-    for strategy in [in_turn("shop_a", "shop_b"), Strategy::SingleUser { username: "lonely".into() }] {
+    let examined = |strategy| {
         let params = [
             ("host", server.host()),
             ("port", "636".to_owned()),
@@ -278,12 +298,29 @@ pub async fn active_directory() {
             ("admin_user", "CN=Administrator,CN=Users,DC=example,DC=com".to_owned()),
             ("people", "CN=Users,DC=example,DC=com".to_owned()),
         ];
-        let role = "CN=operators,CN=Users,DC=example,DC=com";
-        let examined = directory(params.into(), server.password(), strategy, role);
+        directory(params.into(), server.password(), strategy, "CN=operators,CN=Users,DC=example,DC=com")
+    };
+    let single = || Strategy::SingleUser { username: "lonely".into() };
+    for strategy in [in_turn("shop_a", "shop_b"), single()] {
+        let examined = examined(strategy);
         let told = said_before(&examined, Span::days(90)).await;
         assert!(told.iter().any(|told| told.contains("expires after 42d (`maxPwdAge`")), "{told:?}");
         examined.pass().await;
     }
+    server.tool(&[
+        "user",
+        "setpassword",
+        "lonely",
+        "--newpassword=Was reset 0nce",
+        "--must-change-at-next-login",
+    ]);
+    a_must_change_mark_is_cleared(&examined(single()), "Was reset 0nce").await;
+
+    // Nothing listens at this loopback address.
+    let branch = server.host().replacen("127.9.", "127.10.", 1);
+    server.add_read_only_controller(&branch);
+    let places = provider(&examined(single())).places().await.unwrap();
+    assert!(places.iter().any(|place| place.name == format!("{branch}:636")), "{places:?}");
 }
 
 #[tokio::test]
@@ -326,6 +363,53 @@ async fn what_a_password_policy_means_for_a_rotation_is_told_before() {
     assert!(!said_before(&examined, Span::minutes(30)).await[0].contains("expires"), "it lasts long enough");
     let fault = provider(&examined).preflight(Requirements::rotation(&examined.strategy)).await.unwrap_err();
     assert!(fault.message.contains("one wrong password") && !fault.message.contains("expires"), "{fault}");
+}
+
+#[tokio::test]
+async fn a_rotated_entry_does_not_have_to_change_its_password() {
+    // OpenLDAP treats a change as a reset if the entry that makes it has `manage` access.
+    let manages = ACCESS.replacen(" write ", " manage ", 1);
+    let cannot_clear = format!("access to attrs=pwdReset by users read\n{manages}");
+    let (server, restricted) = tokio::join!(
+        under_policy_with("pwdMustChange: TRUE", &manages),
+        under_policy_with("pwdMustChange: TRUE", &cannot_clear)
+    );
+    let login = |password: &str| Login::new("orders", SecretString::from(password));
+    let [old, new] = ["known to somebody", "the newer password"].map(login);
+    let add = InstallRequest { overlaps: true, ..InstallRequest::first(&new) };
+
+    let directory = provider(&examined(&server, overlapping()));
+    assert_eq!(said_before(&examined(&server, overlapping()), Span::days(1)).await, [""; 0]);
+    directory.install(&add).await.unwrap();
+    assert_eq!((directory.probe(&old).await, directory.probe(&new).await), (Probe::Live, Probe::Live));
+    directory.retire(&RetireRequest { login: &old, survivor: Some(&new) }).await.unwrap();
+    assert_eq!(directory.probe(&new).await, Probe::Live);
+
+    let examined = examined(&restricted, overlapping());
+    assert!(said_before(&examined, Span::days(1)).await[0].contains("let it write `pwdReset`"));
+    let directory = provider(&examined);
+    directory.install(&add).await.unwrap();
+    let fault = directory.verify(&new).await.unwrap_err();
+    assert!(fault.message.contains("must change its password"), "{fault}");
+    let wanted = Requirements { current: Some(&old), ..Requirements::rotation(&examined.strategy) };
+    assert!(directory.check(wanted).await.unwrap().iter().any(|it| it.weight == Weight::LockedOut));
+}
+
+/// The entry `lonely` has been marked by an administrator. A check reports that, and a new password works.
+async fn a_must_change_mark_is_cleared(examined: &Examined<'_>, current: &str) {
+    let directory = provider(examined);
+    let [current, new] =
+        [current, "The newer passw0rd"].map(|it| Login::new("lonely", SecretString::from(it)));
+    let fault = directory.verify(&current).await.unwrap_err();
+    assert!(fault.message.contains("must change its password"), "{fault}");
+    let wanted = Requirements { current: Some(&current), ..Requirements::rotation(&examined.strategy) };
+    let found = directory.check(wanted).await.unwrap();
+    assert!(
+        found.iter().any(|it| it.weight == Weight::LockedOut && it.what.contains("must change")),
+        "{found:?}"
+    );
+    directory.install(&InstallRequest::first(&new)).await.unwrap();
+    assert_eq!(directory.probe(&new).await, Probe::Live);
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
 
 mod aws;
+mod checks;
 mod exam;
 mod generic_targets;
 mod ldap;

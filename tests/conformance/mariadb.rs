@@ -1,6 +1,7 @@
 //! MariaDB with two passwords for a user, with two users in turn, and with what may be in the way there.
 
 pub mod may;
+pub mod second_user;
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use workers::{
 };
 
 use super::{
+    checks,
     exam::{Examined, assert_covered},
     topologies::mysql::follow_mariadb,
 };
@@ -96,6 +98,11 @@ async fn mariadb_keeps_every_promise_of_a_target() {
         examined(&server, strategy, &application).pass().await;
     }
     assert_eq!(server.run("SELECT User FROM mysql.user WHERE User LIKE 'revolve\\_%'").await, "");
+    checks::admin_is_never_disabled(
+        &*connect(&examined(&server, in_turn(), &application)),
+        &login("revolve", "administrator"),
+    )
+    .await;
     assert_covered("mysql", "MariaDB 10.11, MySQL 9.6", &found);
 }
 
@@ -212,7 +219,12 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
         "{verified:?}"
     );
     let mut session = replica.open("app", old.password()).await.unwrap();
+    replica.run("STOP SLAVE SQL_THREAD").await;
     provider.install(&InstallRequest::first(&new)).await.unwrap();
+    let lagging = provider.verify(&new).await.unwrap_err();
+    assert!(lagging.class == FailureClass::Unreachable && lagging.message.contains(&there), "{lagging}");
+    replica.run("START SLAVE SQL_THREAD").await;
+    eventually("the new password at the replica", WITHIN, async || provider.verify(&new).await).await;
     let ending = RetireRequest { login: &old, survivor: Some(&new) };
     provider.retire(&ending).await.unwrap();
     assert_eq!(provider.sever(&ending).await.unwrap(), ClosedSessions { count: 1, missed: Vec::new() });
@@ -345,6 +357,7 @@ async fn a_user_that_needs_tls_is_rotated_over_tls_alone() {
     examined.params.insert("ca_file", other.certificate().display().to_string());
     let fault = connect(&examined).preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::Permanent, "{fault}");
+    checks::tls_modes(&examined, &SecretString::from("administrator").into(), &server.certificate()).await;
 }
 
 #[tokio::test]

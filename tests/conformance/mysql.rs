@@ -7,7 +7,7 @@ use workers::{
     target::{InstallRequest, Obstacle, Probe, Provider, Requirements, RetireRequest, Weight},
 };
 
-use crate::mariadb::{App, connect, examined, in_turn, login, may, overlapping};
+use crate::mariadb::{App, connect, examined, in_turn, login, may, overlapping, second_user};
 
 /// The accounts of the examination.
 pub const SETUP: &str = "CREATE USER revolve@'%' IDENTIFIED BY 'administrator'; \
@@ -38,6 +38,9 @@ async fn mysql_is_rotated_as_people_have_it() {
     accounts_for_other_hosts_are_ended_too(&server).await;
     every_right_there_is_will_do(&server).await;
     a_limit_of_refused_logins_is_told(&server).await;
+    second_user::is_as_good_as_the_first(&server, |role, user| format!("SET DEFAULT ROLE {role} TO {user}"))
+        .await;
+    only_roles_and_revokes_that_have_an_effect_are_compared(&server).await;
     server.run("CREATE ROLE everybody; SET GLOBAL mandatory_roles = 'everybody'").await;
     may::holds(&server, 1).await;
 }
@@ -115,6 +118,26 @@ async fn accounts_for_other_hosts_are_ended_too(server: &MySql) {
     assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "opened together: {seen:?}");
     let own = "SELECT account_locked FROM mysql.user WHERE Host = '10.1.%'";
     assert_eq!(server.run(own).await, "N", "it never had that password");
+}
+
+async fn only_roles_and_revokes_that_have_an_effect_are_compared(server: &MySql) {
+    let (application, strategy) = (App(server), in_turn());
+    let provider = connect(&examined(server, in_turn(), &application));
+    let fixes = async |change: &str| {
+        server.run(change).await;
+        let found = provider.check(Requirements::rotation(&strategy)).await.unwrap();
+        found.into_iter().filter_map(|obstacle| obstacle.mend).collect::<Vec<_>>().join("; ")
+    };
+    let default_role = "ALTER USER `app_b`@`%` DEFAULT ROLE `orders`@`%`";
+    assert_eq!(fixes("SET DEFAULT ROLE NONE TO app_b").await, default_role);
+    assert_eq!(fixes("SET GLOBAL activate_all_roles_on_login = ON").await, "");
+    assert_eq!(fixes("REVOKE orders FROM app_b").await, "GRANT `orders`@`%` TO `app_b`@`%`");
+    assert_eq!(fixes("SET GLOBAL mandatory_roles = 'orders'").await, "");
+    let partial = "SET GLOBAL partial_revokes = ON; GRANT DELETE ON *.* TO app_a, app_b; REVOKE DELETE ON mysql.* FROM app_a";
+    assert_eq!(fixes(partial).await, "REVOKE DELETE ON `mysql`.* FROM `app_b`@`%`");
+    let restore = "REVOKE DELETE ON *.* FROM app_a, app_b; GRANT orders TO app_b; \
+        SET GLOBAL partial_revokes = OFF, GLOBAL mandatory_roles = '', GLOBAL activate_all_roles_on_login = OFF";
+    assert_eq!(fixes(&format!("{restore}; {default_role}")).await, "");
 }
 
 async fn every_right_there_is_will_do(server: &MySql) {

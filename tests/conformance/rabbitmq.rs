@@ -26,7 +26,10 @@ use workers::{
     target::{self, InstallRequest, NodeSettings, Probe, Provider, Requirements, Use, Weight},
 };
 
-use super::exam::{Examined, assert_covered};
+use super::{
+    checks,
+    exam::{Examined, assert_covered},
+};
 
 fn definitions() -> Value {
     let user = |name: &str, tags: &str| json!({ "name": name, "password_hash": "", "tags": tags });
@@ -40,7 +43,7 @@ fn definitions() -> Value {
             { "name": "revolve", "password": "administrator", "tags": "administrator" },
             { "name": "watcher", "password": "administrator", "tags": "monitoring" },
             user("orders_a", "management"), user("orders_b", "management"),
-            user("shop_a", ""), user("shop_b", "monitoring"), user("operators", "monitoring"),
+            user("shop_a", ""), user("shop_b", "monitoring"), user("operators", "monitoring,protected"),
         ],
         "permissions": [
             all("orders_a"), all("orders_b"), all("operators"), all("shop_a"),
@@ -81,6 +84,14 @@ async fn rabbitmq_keeps_every_promise_of_a_target() {
     let found = examined(&broker, false, Some(&application)).pass().await;
     assert_covered("rabbitmq", "RabbitMQ 3.10", &found);
     messages_are_counted_while_their_channel_is_open(&broker).await;
+
+    let server = provider(&examined(&broker, false, None));
+    checks::admin_is_never_disabled(&*server, &Login::new("revolve", SecretString::from("administrator")))
+        .await;
+    let protected = Strategy::SingleUser { username: "operators".into() };
+    let found = server.check(Requirements::rotation(&protected)).await.unwrap();
+    assert!(found.len() == 1 && found[0].what.contains("`protected`"), "{found:?}");
+    assert_eq!(found[0].mend.as_deref(), Some("rabbitmqctl set_user_tags operators monitoring"));
 }
 
 async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
@@ -168,6 +179,7 @@ async fn users_that_differ_are_named_with_the_commands_that_mend_it_and_a_restar
     let encrypted = target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap();
     encrypted.verify(&login).await.unwrap();
     encrypted.preflight(Requirements::rotation(&examined.strategy)).await.unwrap();
+    checks::tls_modes(&examined, &access, &broker.certificate()).await;
 }
 
 /// What consumes messages, by a client that owes nothing to ours.

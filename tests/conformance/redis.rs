@@ -18,7 +18,10 @@ use workers::{
     },
 };
 
-use super::exam::{Examined, assert_covered};
+use super::{
+    checks,
+    exam::{Examined, assert_covered},
+};
 
 pub struct App<'a>(pub &'a Redis);
 struct Open(Connection);
@@ -98,6 +101,8 @@ async fn redis_keeps_every_promise_of_a_target() {
     for strategy in [in_turn, Strategy::SingleUser { username: "app".into() }] {
         examined(&server, strategy, &application).pass().await;
     }
+    let admin = Login::new("revolve", SecretString::from("administrator"));
+    checks::admin_is_never_disabled(&*connect(&examined(&server, overlapping(), &application)), &admin).await;
     assert_covered("redis", "Redis 7.0", &found);
 }
 
@@ -151,6 +156,36 @@ async fn redis_is_spoken_to_over_tls_when_its_certificate_is_trusted() {
     examined.params.insert("ca_file", other.certificate().display().to_string());
     let fault = connect(&examined).install(&InstallRequest::first(&new)).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::Permanent, "{fault}");
+    checks::tls_modes(&examined, &SecretString::from("administrator").into(), &server.certificate()).await;
+}
+
+#[tokio::test]
+async fn the_second_user_of_redis_is_created_and_repaired_unless_it_is_in_use() {
+    let server = start().await;
+    let (application, strategy) =
+        (App(&server), Strategy::AlternatingUsers { usernames: ["app".into(), "two".into()] });
+    let mut examined = examined(&server, strategy.clone(), &application);
+    let by_hand = connect(&examined);
+    examined.params.insert("manage_second_user", "true".into());
+    let managed = connect(&examined);
+    let (first, second) =
+        (login("the_old_password"), Login::new("two", SecretString::from("the_new_password")));
+    let in_use = |current| Requirements { current: Some(current), ..Requirements::rotation(&strategy) };
+
+    let fault = by_hand.preflight(in_use(&first)).await.unwrap_err();
+    assert!(
+        fault.message.contains("manage_second_user: true") && fault.message.contains("~app:*"),
+        "{fault}"
+    );
+    managed.preflight(in_use(&first)).await.unwrap();
+    managed.install(&InstallRequest::first(&second)).await.unwrap();
+    server.open("two", second.password()).await.unwrap().ask("SET app:key 1").await.unwrap();
+
+    server.run("ACL SETUSER two ~more:*").await;
+    let fault = managed.preflight(in_use(&second)).await.unwrap_err();
+    assert!(fault.message.contains("may be in use"), "{fault}");
+    managed.preflight(in_use(&first)).await.unwrap();
+    assert_eq!(by_hand.check(in_use(&first)).await.unwrap(), []);
 }
 
 #[tokio::test]

@@ -84,13 +84,40 @@ impl Samba {
     ///
     /// When it cannot be made.
     pub fn add(&self, kind: &str, name: &str) {
+        let options: &[&str] = if kind == "user" { &["--random-password"] } else { &[] };
+        self.tool(&[&[kind, "add", name], options].concat());
+    }
+
+    /// Runs `samba-tool` on the domain.
+    ///
+    /// # Panics
+    ///
+    /// When it fails.
+    pub fn tool(&self, arguments: &[&str]) {
         let domain = self.folder.path().join("domain");
         let mut command = Command::new(surroundings::server("samba-tool"));
-        command.args([kind, "add", name]).arg("-s").arg(domain.join("etc/smb.conf"));
+        command.args(arguments).arg("-s").arg(domain.join("etc/smb.conf"));
         command.arg("-H").arg(domain.join("private/sam.ldb"));
-        if kind == "user" {
-            command.arg("--random-password");
-        }
+        run(command);
+    }
+
+    /// Adds the computer account of a read-only domain controller at `host`, without starting one.
+    ///
+    /// # Panics
+    ///
+    /// When it cannot be added.
+    pub fn add_read_only_controller(&self, host: &str) {
+        // WORKSTATION_TRUST_ACCOUNT and PARTIAL_SECRETS_ACCOUNT
+        const FLAGS: u32 = 0x1000 | 0x400_0000;
+        let file = self.folder.path().join("controller.ldif");
+        let entry = format!(
+            "dn: CN=BRANCH,OU=Domain Controllers,DC=example,DC=com\nobjectClass: computer\nsAMAccountName: BRANCH$\n\
+             userAccountControl: {FLAGS}\ndNSHostName: {host}\n"
+        );
+        std::fs::write(&file, entry).expect("our folder");
+        let mut command = Command::new(surroundings::server("ldapmodify"));
+        command.env("LDAPTLS_CACERT", self.certificate()).arg("-H").arg(format!("ldaps://{}", self.host));
+        command.args(["-a", "-x", "-D", "Administrator@example.com", "-w", PASSWORD, "-f"]).arg(file);
         run(command);
     }
 }

@@ -257,6 +257,11 @@ impl<'a> Params<'a> {
         }
     }
 
+    /// Whether a parameter whose form lists `false` and `true` is `true`.
+    pub fn flag(self, name: &'static str) -> Result<bool, ParamError> {
+        Ok(self.word(name)? == Some("true"))
+    }
+
     /// One of the words that its form lists, if it is given.
     pub fn word(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
         let form = self.described.iter().find(|param| param.name == name).map(|param| param.form);

@@ -140,6 +140,16 @@ impl From<Password> for SecretString {
     }
 }
 
+/// Whether `password` contains a part of `name` of three or more characters, in any case. Active Directory rejects such
+/// passwords. It splits names at the same characters, except for `=`, which makes this work for distinguished names.
+#[must_use]
+pub fn contains_name_part(password: &str, name: &str) -> bool {
+    let mut parts = name.split([',', '.', '-', '_', ' ', '#', '\t', '=']).filter(|part| part.len() >= 3);
+    parts.any(|part| {
+        password.as_bytes().windows(part.len()).any(|it| it.eq_ignore_ascii_case(part.as_bytes()))
+    })
+}
+
 /// Redacts these secrets from `text`: a server's response may echo its input.
 pub fn hide<'a>(text: &str, materials: impl IntoIterator<Item = &'a Material>) -> String {
     let secrets = materials.into_iter().flat_map(Material::iter).map(|(_, secret)| secret.expose_secret());
@@ -216,6 +226,12 @@ mod tests {
         // Chi-squared with 61 degrees of freedom: 130 is passed by chance less than once in a million runs.
         let distance: f64 = seen.values().map(|n| (f64::from(*n) - expected).powi(2) / expected).sum();
         assert!(distance < 130.0, "{distance}");
+    }
+
+    #[test]
+    fn parts_of_a_name_are_found_from_three_characters_on() {
+        assert!(contains_name_part("x7SvCq", "svc_db") && contains_name_part("1APP2", "CN=app,DC=example"));
+        assert!(!contains_name_part("x7dbq", "svc_db") && !contains_name_part("orde", "orders"));
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod service;
 use std::{collections::BTreeMap, fs, path::Path};
 
 use api::{document::Declaration, resource::Spec};
+use harness::tls_front::TlsFront;
 use model::{
     caps,
     resource::{
@@ -15,7 +16,7 @@ use model::{
 use secrecy::SecretString;
 use workers::{
     Material,
-    target::{NodeSettings, kind},
+    target::{NodeSettings, Requirements, kind},
 };
 
 use crate::exam::{Examined, assert_covered};
@@ -90,6 +91,32 @@ async fn a_web_api_that_takes_passwords_keeps_every_promise_of_a_target() {
     };
     let found = examined.pass_with(Some(access())).await;
     assert_covered("http", "a service of the tests", &found);
+}
+
+#[tokio::test]
+async fn a_private_ca_can_be_given_inline() {
+    let service = Service::start(&["orders"]).await;
+    let mut front = TlsFront::default();
+    let port = front.port(service.port()).await;
+    let mut examined = Examined {
+        kind: "http",
+        params: params(&service, PASSWORDS, &[]),
+        password: None,
+        strategy: Strategy::SingleUser { username: "orders".into() },
+        role: Some("readers"),
+        application: None,
+        node: NodeSettings::default(),
+        outage: None,
+    };
+    examined.params.insert("url", format!("https://127.0.0.1:{port}/api"));
+    let check = async |examined: &Examined<'_>| {
+        let provider = kind("http").unwrap().connect(&examined.target(), access(), &examined.node).unwrap();
+        provider.check(Requirements::rotation(&examined.strategy)).await
+    };
+    let fault = check(&examined).await.unwrap_err();
+    assert!(fault.message.contains("`ca_cert`"), "{fault}");
+    examined.params.insert("ca_cert", fs::read_to_string(front.ca_file()).unwrap());
+    assert_eq!(check(&examined).await, Ok(Vec::new()));
 }
 
 #[test]

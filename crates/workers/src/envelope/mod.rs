@@ -123,7 +123,9 @@ pub async fn print(
     .map(|line| paper::comment(&line))
     .concat();
     if trace::omits_ca(target) {
-        text += &paper::comment("The target's `ca_cert` is too long to print. Keep a copy, and add --param ca_file=FILE.");
+        text += &paper::comment(
+            "The target's `ca_cert` is too long to print. Keep a copy, and add --param ca_file=FILE.",
+        );
     }
     text += &paper::write(HEADER, &header);
     for ((number, holder), shares) in (1..).zip(&envelope.holders).zip(split(&header, password)) {

@@ -63,7 +63,10 @@ pub(super) fn omits_ca(target: &Target) -> bool {
 }
 
 /// The printed parameters with `changes` applied. A CA in either form replaces the printed one.
-fn changed_address(printed: &BTreeMap<String, String>, changes: Vec<(String, String)>) -> BTreeMap<String, String> {
+fn changed_address(
+    printed: &BTreeMap<String, String>,
+    changes: Vec<(String, String)>,
+) -> BTreeMap<String, String> {
     let is_ca = |name: &str| [CA_FILE, CA_CERT].contains(&name);
     let mut params = printed.clone();
     if changes.iter().any(|(name, value)| is_ca(name) && !value.is_empty()) {

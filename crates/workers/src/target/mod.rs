@@ -204,6 +204,17 @@ pub fn connect(
     }
 }
 
+/// Refuses to retire or disconnect the administrative user, unless it keeps another password. `is_admin` recognizes its name.
+fn protect_admin(request: &RetireRequest<'_>, is_admin: impl Fn(&str) -> bool) -> Result<(), Fault> {
+    let name = &request.login.principal;
+    if is_admin(name) && !request.survivor.is_some_and(|survivor| is_admin(&survivor.principal)) {
+        return Err(Fault::permanent(format!(
+            "`{name}` is the administrative user and cannot end itself: give the target another `admin_user` first"
+        )));
+    }
+    Ok(())
+}
+
 /// A validated parameter can still be rejected by a different build.
 fn refused(target: &Target, error: &ParamError) -> Fault {
     Fault::permanent(format!("target `{}`: {error}", target.name))

@@ -26,6 +26,13 @@ pub(super) const CONSUMER_HOST: Param =
     Param::optional("consumer_host", Form::Text, "host for consumers; defaults to `host`");
 pub(super) const CONSUMER_PORT: Param =
     Param::optional("consumer_port", Form::Port, "port for consumers; defaults to `port`");
+pub(super) const MANAGE_SECOND_USER: Param = Param::default(
+    "manage_second_user",
+    Form::OneOf(&["false", "true"]),
+    "false",
+    "whether Revolve creates and repairs the second of two alternating users, as a copy of the first",
+);
+pub(super) const MANAGE_SECOND_USER_HINT: &str = "with the target parameter `manage_second_user: true`, Revolve creates and repairs the second user itself";
 /// The access of a kind that one user administers.
 pub(super) const PASSWORD: Param =
     Param::required("password", Form::Text, "password of the administrative user");

@@ -87,8 +87,8 @@ impl Tls {
         }
     }
 
-    pub fn is_enabled(&self) -> bool {
-        self.mode != TlsMode::Disable
+    pub const fn is_enabled(&self) -> bool {
+        !matches!(self.mode, TlsMode::Disable)
     }
 
     /// The configuration for this mode and CA, or `None` if TLS is disabled. It presents `own` to servers that request a
@@ -255,7 +255,9 @@ fn parse_pasted_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, String> 
     const END: &str = "-----ENDCERTIFICATE-----";
     let text: String = text.replace("\\n", "").replace("\\r", "").split_whitespace().collect();
     if text.contains("PRIVATEKEY") {
-        return Err("it contains a private key, and parameters are not secret: give only the CA's certificate".into());
+        return Err(
+            "it contains a private key, and parameters are not secret: give only the CA's certificate".into(),
+        );
     }
     let parse = |(number, section): (usize, &str)| {
         let der = section.split_once(END).and_then(|(body, _)| BASE64.decode(body).ok());
@@ -265,7 +267,9 @@ fn parse_pasted_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, String> 
     };
     let certificates: Vec<_> = text.split(BEGIN).enumerate().skip(1).map(parse).collect::<Result<_, _>>()?;
     if certificates.is_empty() {
-        return Err("it has no `-----BEGIN CERTIFICATE-----`: give the PEM text, or a path as `ca_file`".into());
+        return Err(
+            "it has no `-----BEGIN CERTIFICATE-----`: give the PEM text, or a path as `ca_file`".into()
+        );
     }
     Ok(certificates)
 }

@@ -78,6 +78,10 @@ impl Service {
         Self { address, state, acceptor: acceptor.abort_handle() }
     }
 
+    pub const fn port(&self) -> u16 {
+        self.address.port()
+    }
+
     pub fn url(&self) -> String {
         format!("http://{}/api", self.address)
     }

@@ -18,13 +18,13 @@ use model::{
         target::{SecretPolicy, Target},
     },
 };
-use reqwest::Url;
+use reqwest::{StatusCode, Url};
+use secrecy::ExposeSecret as _;
 use serde_json::Value;
 
 use super::{
     Address, Capabilities, ClosedSessions, InstallRequest, Kind, NodeSettings, Obstacle, Origin, Probe,
-    Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary,
-    client_config_as, obstacle, refused,
+    Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary, client_config_as, obstacle, refused,
     tls::{CA_CERT, CA_FILE, TrustedCa},
     values::{DATABASE, OVERLAP, PORT, VALUE, Values},
 };
@@ -59,6 +59,8 @@ static DESCRIPTION: Description = Description {
 
 /// Most pages of one list.
 const PAGES: u32 = 100;
+const NOT_FOUND_CAUSES: &str =
+    "the target's `access` has lost the right to see it, or the request has the wrong path or id";
 
 pub struct Http;
 
@@ -103,7 +105,8 @@ impl Kind for Http {
         if let Some(missing) = settings.requests.secrets.iter().find(|name| access.get(name).is_empty()) {
             return Err(Fault::wrong_credential(format!("the access lacks `{missing}`, which requests use")));
         }
-        let http = Client::over(client_config_as(settings.ca.certificates()?, None)?, settings.request_timeout)?;
+        let http =
+            Client::over(client_config_as(settings.ca.certificates()?, None)?, settings.request_timeout)?;
         let url = settings.url.as_str().trim_end_matches('/').to_owned();
         Ok(Box::new(Service {
             caller: Caller { http, url, params: settings.others, access },
@@ -192,7 +195,7 @@ impl Service {
         principal.rsplit_once('/').filter(|_| is_joined).unwrap_or((principal, principal))
     }
 
-    async fn end(&self, verb: Verb, login: &Login) -> Result<(), Fault> {
+    async fn end(&self, verb: Verb, login: &Login) -> Result<StatusCode, Fault> {
         let (account, id) = self.parts(&login.principal);
         let random = Password::generate(&self.secrets);
         let variables = [
@@ -201,7 +204,42 @@ impl Service {
             (PASSWORD, login.password()),
             ("random", random.expose()),
         ];
-        self.caller.ask(self.request(verb)?, &variables).await.map(drop)
+        self.caller.ask(self.request(verb)?, &variables).await.map(|reply| reply.status)
+    }
+
+    /// Refuses to retire a secret with which the requests themselves authenticate, unless the same account keeps another.
+    fn protect_access(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
+        let login = request.login;
+        let is_access = !login.password().is_empty()
+            && self.caller.access.iter().any(|(_, secret)| secret.expose_secret() == login.password());
+        if is_access && request.survivor.is_none_or(|survivor| survivor.principal != login.principal) {
+            return Err(Fault::permanent(format!(
+                "`{}` is the target's own `access` and cannot end itself: give the target another one first",
+                login.principal
+            )));
+        }
+        Ok(())
+    }
+
+    /// Explains a 404 from `retire`. Many services answer that way to a caller that lacks the right, so it proves nothing.
+    async fn explain_not_found(&self, login: &Login) -> String {
+        let name = &login.principal;
+        let probe = if login.password().is_empty() { None } else { Some(self.probe(login).await) };
+        match probe {
+            Some(Probe::Refused(_)) => {
+                format!("`{name}` was already gone: `retire` got HTTP 404, and it no longer logs in")
+            }
+            Some(Probe::Live | Probe::Admitted(_)) => {
+                format!(
+                    "`{name}` is not ended: `retire` got HTTP 404, but it still logs in; most likely {NOT_FOUND_CAUSES}"
+                )
+            }
+            Some(Probe::Unknown(_) | Probe::Unasked(_)) | None => {
+                format!(
+                    "`retire` got HTTP 404 for `{name}`: either it was already gone, or {NOT_FOUND_CAUSES}"
+                )
+            }
+        }
     }
 
     /// What is missing for the accounts of a strategy, as far as `check` finds out, or `list` where there is no `check`.
@@ -338,7 +376,10 @@ impl Provider for Service {
         if let Some(note) = self.values.replaced(ending) {
             return Ok(note);
         }
-        self.end(Verb::Retire, ending.login).await?;
+        self.protect_access(ending)?;
+        if self.end(Verb::Retire, ending.login).await? == StatusCode::NOT_FOUND {
+            return Ok(self.explain_not_found(ending.login).await);
+        }
         Ok(format!("`{}` is ended", ending.login.principal))
     }
 
@@ -372,7 +413,13 @@ impl Provider for Service {
         if !principal.starts_with(TEMPORARY_PREFIX) {
             return Err(Fault::permanent(format!("`{principal}` is not a temporary user")));
         }
-        self.caller.ask(self.request(Verb::Remove)?, &[("account", principal), ("role", role)]).await?;
+        let reply =
+            self.caller.ask(self.request(Verb::Remove)?, &[("account", principal), ("role", role)]).await?;
+        if reply.status == StatusCode::NOT_FOUND {
+            return Ok(format!(
+                "`remove` got HTTP 404 for `{principal}`: either it was already gone, or {NOT_FOUND_CAUSES}"
+            ));
+        }
         Ok(format!("`{principal}` is removed"))
     }
 }

@@ -137,3 +137,25 @@ async fn values_reach_the_service_as_data_and_do_not_come_back_in_messages() {
     }
     assert!(connect("").is_err(), "the access lacks what requests use");
 }
+
+#[tokio::test]
+async fn a_404_is_not_reported_as_ended_and_the_targets_own_token_is_never_retired() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let target = target(&url, ISSUED, &[("value", "issued"), ("plan", "x")]);
+    let access = Material::new([("token".to_owned(), "own".into())]);
+    let service = Http.connect(&target, access, &NodeSettings::default()).unwrap();
+    let [leaked, own] = ["leaked", "own"].map(|token| Login::new("7", secrecy::SecretString::from(token)));
+
+    for (probe_status, expected) in [(200, "still logs in; most likely"), (401, "was already gone:")] {
+        let request = RetireRequest { login: &leaked, survivor: None };
+        let (note, ()) = tokio::join!(service.retire(&request), async {
+            for status in [404, probe_status] {
+                serve(&listener, &format!("{status} X\r\nConnection: close\r\n\r\n")).await;
+            }
+        });
+        assert!(note.as_ref().unwrap().contains(expected), "{note:?}");
+    }
+    let fault = service.retire(&RetireRequest { login: &own, survivor: None }).await.unwrap_err();
+    assert!(fault.message.contains("cannot end itself"), "{fault}");
+}

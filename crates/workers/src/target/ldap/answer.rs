@@ -5,7 +5,10 @@ use ldap3::{
     asn1::{PL, parse_tag},
 };
 
-use crate::{fault::Fault, target::{Probe, tls::with_certificate_advice}};
+use crate::{
+    fault::Fault,
+    target::{Probe, tls::with_certificate_advice},
+};
 
 pub const SUCCESS: u32 = 0;
 const TIME_LIMIT: u32 = 3;
@@ -30,6 +33,14 @@ pub const PASSWORD_POLICY: &str = "1.3.6.1.4.1.42.2.27.8.5.1";
 const EXPIRED: u8 = 0;
 const LOCKED: u8 = 1;
 const CHANGE_AFTER_RESET: u8 = 2;
+/// The control that 389 Directory Server adds to a successful bind if the password must be changed.
+const PASSWORD_EXPIRED: &str = "2.16.840.1.113730.3.4.4";
+const MUST_CHANGE: &str = "the directory demands a password change before it allows anything else";
+
+/// Whether the password is right, but only lets its entry change it.
+pub fn must_change(probe: &Probe) -> bool {
+    matches!(probe, Probe::Admitted(why) if why == MUST_CHANGE)
+}
 
 /// What the answer to a bind tells of the password.
 pub fn bound(result: &LdapResult) -> Probe {
@@ -37,9 +48,12 @@ pub fn bound(result: &LdapResult) -> Probe {
     match policy_error(result) {
         // Both come after the right password alone.
         Some(EXPIRED) => return Probe::Admitted("it has expired".into()),
-        Some(CHANGE_AFTER_RESET) => return Probe::Admitted("the directory wants another one first".into()),
+        Some(CHANGE_AFTER_RESET) => return Probe::Admitted(MUST_CHANGE.into()),
         Some(LOCKED) => return Probe::Unknown(Fault::retryable(format!("the account is locked: {why}"))),
-        Some(_) | None if result.rc == SUCCESS => return Probe::Live,
+        Some(_) | None if result.rc == SUCCESS => {
+            let is_marked = result.ctrls.iter().any(|control| control.1.ctype == PASSWORD_EXPIRED);
+            return if is_marked { Probe::Admitted(MUST_CHANGE.into()) } else { Probe::Live };
+        }
         Some(_) | None => {}
     }
     if result.rc != INVALID_CREDENTIALS {
@@ -47,7 +61,8 @@ pub fn bound(result: &LdapResult) -> Probe {
     }
     // Active Directory gives a Windows error: some come only after the right password, and one before any.
     match windows_error(&result.text) {
-        Some("530" | "531" | "532" | "773") => Probe::Admitted(why),
+        Some("530" | "531" | "532") => Probe::Admitted(why),
+        Some("773") => Probe::Admitted(MUST_CHANGE.into()),
         Some("775") => Probe::Unknown(Fault::retryable(format!("the account is locked: {why}"))),
         Some(_) | None => Probe::Refused(why),
     }
@@ -144,6 +159,7 @@ mod tests {
         assert!(matches!(bound(&result(49, "")), Probe::Refused(_)));
         assert!(matches!(windows("52e"), Probe::Refused(_)));
         assert!(matches!(windows("532"), Probe::Admitted(_)));
+        assert!(must_change(&windows("773")) && !must_change(&windows("531")));
         assert!(matches!(windows("775"), Probe::Unknown(_)));
         assert_eq!(bound(&result(0, "")), Probe::Live);
         for code in [8, 13, 51, 52, 53] {
@@ -159,7 +175,7 @@ mod tests {
             bound(&LdapResult { ctrls: vec![Control(None, control)], ..result(rc, "") })
         };
         assert!(matches!(probe_of(49, EXPIRED), Probe::Admitted(_)));
-        assert!(matches!(probe_of(0, CHANGE_AFTER_RESET), Probe::Admitted(_)));
+        assert!(must_change(&probe_of(0, CHANGE_AFTER_RESET)));
         assert!(matches!(probe_of(49, LOCKED), Probe::Unknown(_)));
         assert!(matches!(probe_of(49, 9), Probe::Refused(_)));
     }

@@ -8,13 +8,13 @@ use model::{resource::target::SecretPolicy, time::Time};
 use super::{
     answer::{CONSTRAINT_VIOLATION, ENTRY_EXISTS, NO_SUCH_ATTRIBUTE, NO_SUCH_OBJECT, SUCCESS, VALUE_EXISTS},
     groups::Group,
-    names, password,
+    must_change, names, password,
     session::{Attributes, Session, values},
     settings::Directory,
 };
 use crate::{
     fault::Fault,
-    secret::{Login, Password},
+    secret::{Login, Password, contains_name_part},
     target::Temporary,
 };
 
@@ -49,6 +49,10 @@ pub async fn install(
         SUCCESS | VALUE_EXISTS if is_added => Ok(format!("`{dn}` has one more password")),
         SUCCESS => Ok(format!("`{dn}` has a new password")),
         NO_SUCH_OBJECT => Err(Fault::rejected(format!("there is no entry `{dn}`: create it first"))),
+        CONSTRAINT_VIOLATION if directory == Directory::ActiveDirectory => {
+            let advice = complexity_advice(session, dn, secret).await?;
+            Err(session.refused(&result).advised(advice))
+        }
         CONSTRAINT_VIOLATION if !session.is_private => Err(session
             .refused(&result)
             .advised("where hashes are refused passwords are sent over TLS: declare `tls: verify-full`")),
@@ -57,6 +61,19 @@ pub async fn install(
             .advised("where hashes are refused an entry has one password: use `alternating-users`")),
         _ => Err(session.refused(&result)),
     }
+}
+
+/// Active Directory does not say which rule a password breaks.
+async fn complexity_advice(session: &mut Session, dn: &str, secret: &str) -> Result<&'static str, Fault> {
+    const NAMES: [&str; 2] = ["sAMAccountName", "displayName"];
+    let entry = session.entry(dn, "(objectClass=*)", &NAMES).await?;
+    let mut names = entry.iter().flat_map(|entry| NAMES.iter().flat_map(move |name| values(entry, name)));
+    Ok(match names.any(|name| contains_name_part(secret, name)) {
+        true => {
+            "the new password happens to contain a part of the account's name: abort the rotation and start another"
+        }
+        false => "`secrets` of the target sets the length and the characters of passwords",
+    })
 }
 
 /// Takes the old password from an entry that goes on with a new one. `None` if the entry does not have it as Revolve stores
@@ -189,7 +206,7 @@ async fn until_noted(session: &mut Session, dn: &str, change: Change<'_>) -> Res
     let mut tries = 0;
     loop {
         let result = match change {
-            Change::Entry(changes) => session.modify(dn, changes.to_vec()).await?,
+            Change::Entry(changes) => must_change::modify_password(session, dn, changes).await?,
             Change::Password(secret) => session.set_password(dn, secret).await?,
         };
         tries += 1;

@@ -6,6 +6,7 @@
 mod answer;
 mod entries;
 mod groups;
+mod must_change;
 mod names;
 mod password;
 mod policy;

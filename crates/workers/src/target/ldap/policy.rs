@@ -10,8 +10,7 @@ use model::{
 };
 
 use super::{
-    answer::PASSWORD_POLICY,
-    names, password,
+    must_change, names, password,
     session::{Session, first, values},
     settings::{Directory, Settings},
 };
@@ -47,6 +46,8 @@ pub struct Policy {
     wants_old: Rule<()>,
     /// Whether the entry has to choose another one after Revolve has set it.
     wants_another: Rule<()>,
+    /// Whether that depends on rights which Revolve cannot see, while it may not clear the mark.
+    may_want_another: Rule<()>,
 }
 
 /// An entry under the policies that may count for it: more than one where the directory does not tell which.
@@ -69,11 +70,7 @@ pub async fn of_entry(
     let mut found = match settings.directory {
         Directory::ActiveDirectory => active_directory(session, dn).await?,
         Directory::OpenLdap if session.is_389().await? => ruled_389(session, settings, dn).await?,
-        Directory::OpenLdap
-            if session.root("supportedControl").await?.iter().any(|it| it == PASSWORD_POLICY) =>
-        {
-            openldap(session, dn).await?
-        }
+        Directory::OpenLdap if session.has_ppolicy().await? => openldap(session, dn).await?,
         Directory::OpenLdap => EntryPolicies::default(),
     };
     if !matches!(wanted.strategy, Some(Strategy::SingleUser { .. })) {
@@ -83,7 +80,17 @@ pub async fn of_entry(
     let is_in_use = wanted
         .current
         .is_some_and(|login| settings.entry(&login.principal).is_ok_and(|it| names::is_same(&it, dn)));
-    Ok(found.judge(dn, wanted.lifetime, is_in_use.then(now)))
+    let marked_by =
+        if is_in_use { must_change::marked_by(session, settings.directory, dn).await? } else { None };
+    // 389 Directory Server stores the mark as an expiry in 1970.
+    found.ends = found.ends.filter(|_| marked_by.is_none());
+    let mut obstacles = found.judge(dn, wanted.lifetime, is_in_use.then(now));
+    obstacles.extend(marked_by.map(|attribute| {
+        Obstacle::locked_out(format!(
+            "`{dn}` must change its password before it can work (`{attribute}`): clear that mark, or rotate the credential"
+        ))
+    }));
+    Ok(obstacles)
 }
 
 impl EntryPolicies {
@@ -171,6 +178,12 @@ impl Policy {
                  an entry that is no password administrator, or switch it off"
             )));
         }
+        if let Some(((), attribute)) = self.may_want_another {
+            found.push(Obstacle::notice(format!(
+                "if Revolve's entry has `manage` access to `userPassword`, `{attribute}` in `{place}` makes `{dn}` change each new \
+                 password before it can work: give it `write` access instead, or let it write `pwdReset`"
+            )));
+        }
         found
     }
 }
@@ -191,8 +204,14 @@ async fn openldap(session: &mut Session, dn: &str) -> Result<EntryPolicies, Faul
             found.extend(session.search(&context, Scope::Subtree, "(objectClass=pwdPolicy)", &["*"]).await?);
         }
     }
+    let mut policies: Vec<Policy> = found.iter().map(Policy::of_openldap).collect();
+    if policies.iter().any(|policy| policy.may_want_another.is_some())
+        && must_change::may_clear_pwd_reset(session, dn).await?
+    {
+        policies.iter_mut().for_each(|policy| policy.may_want_another = None);
+    }
     Ok(EntryPolicies {
-        policies: found.iter().map(Policy::of_openldap).collect(),
+        policies,
         began: first(&entry, "pwdChangedTime").and_then(password::read_time),
         ends: None,
         locked_by: (first(&entry, "pwdAccountLockedTime") == Some(LOCKED_BY_HAND))
@@ -272,6 +291,7 @@ impl Policy {
                 .map(|most| (most, "pwdMaxFailure")),
             wants_old: is_on(found, "pwdSafeModify").then_some(((), "pwdSafeModify")),
             wants_another: None,
+            may_want_another: is_on(found, "pwdMustChange").then_some(((), "pwdMustChange")),
         }
     }
 
@@ -295,6 +315,7 @@ impl Policy {
             wants_old: None,
             wants_another: (is_root && is_on(found, "passwordMustChange"))
                 .then_some(((), "passwordMustChange")),
+            may_want_another: None,
         })
     }
 }

@@ -11,8 +11,9 @@ use crate::{
     target::network::{Endpoint, is_loopback},
 };
 
-/// Domain controllers have this flag in `userAccountControl`; the rule asks for a single bit (MS-ADTS 3.1.1.3.4.4.1).
-const CONTROLLERS: &str = "(&(objectCategory=computer)(userAccountControl:1.2.840.113556.1.4.803:=8192))";
+/// In `userAccountControl`, writable domain controllers have the flag 0x2000. Read-only ones, which cache passwords, have
+/// 0x4000000 (MS-ADTS 6.1.1.3). The rule matches either bit (MS-ADTS 3.1.1.3.4.4.2).
+const CONTROLLERS: &str = "(&(objectCategory=computer)(userAccountControl:1.2.840.113556.1.4.804:=67117056))";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ReplicaAddress {
@@ -47,7 +48,9 @@ fn beside(settings: &Settings, named: Vec<ReplicaAddress>) -> Vec<Endpoint> {
         let one = Endpoint { host: host.to_lowercase(), port: port.unwrap_or(declared[0].port) };
         let is_known =
             |known: &Endpoint| known.port == one.port && known.host.eq_ignore_ascii_case(&one.host);
-        if (settings.network.tls.is_enabled() || is_loopback(&one.host)) && !declared.iter().chain(&found).any(is_known) {
+        if (settings.network.tls.is_enabled() || is_loopback(&one.host))
+            && !declared.iter().chain(&found).any(is_known)
+        {
             found.push(one);
         }
     }

@@ -9,7 +9,7 @@ use model::{
 use tokio::sync::OnceCell;
 
 use super::{
-    entries, groups, names, password, policy, preflight, replicas,
+    answer, entries, groups, must_change, names, password, policy, preflight, replicas,
     session::{Connector, Session, first},
     settings::{DESCRIPTION, Directory, Settings},
     supports,
@@ -21,7 +21,7 @@ use crate::{
     target::{
         ClosedSessions, InstallRequest, Obstacle, Place, PlaceKind, Probe, Provider, Requirements,
         RetireRequest, TEMPORARY_PREFIX, Temporary, Use, Verification, Weight, network::Endpoint, obstacle,
-        provider::verify,
+        protect_admin, provider::verify,
     },
 };
 
@@ -54,6 +54,10 @@ impl Server {
 
     fn entry(&self, account: &str) -> Result<String, Fault> {
         self.settings().entry(account).map_err(Fault::permanent)
+    }
+
+    fn is_admin(&self, account: &str) -> bool {
+        self.entry(account).is_ok_and(|dn| names::is_same(&dn, &self.settings().admin_user))
     }
 
     /// The entry of a temporary user. Rejects any other name.
@@ -142,14 +146,23 @@ impl Server {
         login: &Login,
         is_added: bool,
     ) -> Result<String, Fault> {
-        let set = entries::install(session, self.settings().directory, dn, login.password(), is_added).await;
-        match set {
+        let directory = self.settings().directory;
+        let note = match entries::install(session, directory, dn, login.password(), is_added).await {
             // Some policies refuse the password that is there already, which an earlier attempt may have set.
             Err(fault) if fault.class == FailureClass::RejectedByTarget => {
-                let is_set = matches!(self.probe(login).await, Probe::Live);
-                if is_set { Ok(format!("`{dn}` has this password already")) } else { Err(fault) }
+                let probe = self.probe(login).await;
+                if probe != Probe::Live && !answer::must_change(&probe) {
+                    return Err(fault);
+                }
+                format!("`{dn}` has this password already")
             }
-            done => done,
+            done => done?,
+        };
+        match must_change::clear(session, directory, dn).await {
+            Ok(()) => Ok(note),
+            // The password is set, so the install has happened. Verification stops the rotation.
+            Err(fault) if fault.class == FailureClass::RejectedByTarget => Ok(format!("{note}; {fault}")),
+            Err(fault) => Err(Fault { effect: Effect::Unknown, ..fault }),
         }
     }
 
@@ -181,7 +194,13 @@ impl Server {
         let ended = match survivor {
             Some(survivor) => {
                 let passwords = [ending.login.password(), survivor.password()];
-                self.retire_value(&mut session, server, dn, passwords).await
+                match self.retire_value(&mut session, server, dn, passwords).await {
+                    // Removing a password counts as a reset too.
+                    Ok(note) => {
+                        must_change::clear(&mut session, self.settings().directory, dn).await.map(|()| note)
+                    }
+                    Err(fault) => Err(fault),
+                }
             }
             None => entries::retire(&mut session, self.settings().directory, dn).await,
         };
@@ -374,28 +393,31 @@ impl Provider for Server {
         let note = verify(self, login).await?;
         // A successful login resets the count of failures.
         let places = self.probe_everywhere(login).await;
-        for (place, probe) in &places {
-            if let Probe::Refused(why) = probe {
-                let message = format!(
-                    "`{}` is refused at {place}, which may not have heard of it yet: {why}",
-                    login.principal
-                );
-                return Err(Fault::retryable(message));
-            }
+        let name = &login.principal;
+        if places.iter().any(|(_, probe)| answer::must_change(probe))
+            && !places.iter().any(|(_, it)| *it == Probe::Live)
+        {
+            return Err(Fault::rejected(format!(
+                "`{name}` can bind, but must change its password before it can work: let Revolve write `pwdReset` (389 Directory \
+                 Server: `passwordExpirationTime`; Active Directory: `pwdLastSet`), or exempt the entry from that policy"
+            )));
+        }
+        let is_behind = |probe: &Probe| matches!(probe, Probe::Refused(_)) || answer::must_change(probe);
+        if let Some((place, _)) = places.iter().find(|(_, probe)| is_behind(probe)) {
+            let message = format!("waiting for {place} to replicate the new password of `{name}`");
+            // A rotation waits for as long as it takes. A grant has someone waiting for an answer.
+            let is_temporary = name.starts_with(TEMPORARY_PREFIX);
+            return Err(if is_temporary { Fault::retryable(message) } else { Fault::unreachable(message) });
         }
         Ok(Verification { note, places: if places.len() > 1 { places } else { Vec::new() } })
     }
 
     async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        crate::target::provider::close_user(
-            self,
-            stand_in,
-            names::is_same(&self.entry(&stand_in.principal)?, &self.settings().admin_user),
-        )
-        .await
+        crate::target::provider::close_user(self, stand_in, self.is_admin(&stand_in.principal)).await
     }
 
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        protect_admin(ending, |name| self.is_admin(name))?;
         let dn = self.entry(&ending.login.principal)?;
         let servers = self.servers().await;
         let ended = join_all(servers.iter().map(|server| self.retire_at(server, &dn, ending))).await;

@@ -16,11 +16,7 @@ use crate::{
     Effect,
     fault::Fault,
     secret::{Login, Material},
-    target::{
-        Probe,
-        certificate::ClientCertificate,
-        network::Endpoint,
-    },
+    target::{Probe, certificate::ClientCertificate, network::Endpoint},
 };
 
 /// Attributes with their values, as they are sent.
@@ -189,6 +185,12 @@ impl Session {
     /// Whether it is a 389 Directory Server, as FreeIPA has it.
     pub async fn is_389(&mut self) -> Result<bool, Fault> {
         Ok(self.root("vendorName").await?.iter().any(|vendor| vendor.contains("389 Project")))
+    }
+
+    /// Whether it has password policies in the manner of OpenLDAP's `ppolicy` overlay.
+    pub async fn has_ppolicy(&mut self) -> Result<bool, Fault> {
+        Ok(!self.is_389().await?
+            && self.root("supportedControl").await?.iter().any(|it| it == PASSWORD_POLICY))
     }
 
     /// The fault that a result stands for, saying where.

@@ -10,7 +10,10 @@ use crate::{
     target::{
         TEMPORARY_PREFIX,
         certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-        network::{CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network, PASSWORD, STATEMENT_TIMEOUT},
+        network::{
+            CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network, PASSWORD,
+            STATEMENT_TIMEOUT,
+        },
         tls::{CA_CERT, CA_FILE, TLS},
     },
 };

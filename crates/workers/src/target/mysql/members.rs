@@ -79,6 +79,14 @@ pub async fn is_cut_off(session: &mut Session) -> Result<bool, Fault> {
     Ok(value(session, STATUS).await?.is_some_and(|status| status == "non-Primary"))
 }
 
+/// Whether this replica applies changes late on purpose. `false` if the administrative user may not see its status.
+pub async fn is_delayed(session: &mut Session) -> Result<bool, Fault> {
+    let channels: Vec<Row> = asked(session.rows("SHOW REPLICA STATUS").await)?.unwrap_or_default();
+    Ok(channels
+        .iter()
+        .any(|row| row.get_opt::<u64, _>("SQL_Delay").and_then(Result::ok).is_some_and(|it| it > 0)))
+}
+
 /// Takes away those that are declared, under whatever name.
 async fn undeclared(all: Members, servers: &[Endpoint]) -> Members {
     let declared = servers.len() - 1;
@@ -144,11 +152,11 @@ async fn add_group(session: &mut Session, members: &mut Members) -> Result<(), F
     Ok(())
 }
 
-/// The readers of Amazon Aurora.
+/// The readers of Amazon Aurora. The rows of deleted instances linger, so old ones are ignored, as AWS's drivers do.
 async fn add_aurora(session: &mut Session, settings: &Settings, members: &mut Members) -> Result<(), Fault> {
     const VERSION: &str = "SHOW GLOBAL VARIABLES LIKE 'aurora_version'";
     const READERS: &str = "SELECT SERVER_ID FROM information_schema.REPLICA_HOST_STATUS \
-        WHERE SESSION_ID <> 'MASTER_SESSION_ID'";
+        WHERE SESSION_ID <> 'MASTER_SESSION_ID' AND LAST_UPDATE_TIMESTAMP >= NOW() - INTERVAL 300 SECOND";
     if value(session, VERSION).await?.is_none() {
         return Ok(());
     }
@@ -159,16 +167,20 @@ async fn add_aurora(session: &mut Session, settings: &Settings, members: &mut Me
     Ok(())
 }
 
-/// The address of one instance, beside that of its cluster: `shop.cluster-c7.eu-west-1.rds.amazonaws.com`, or of another instance.
+/// Derives the address of an instance from that of its cluster, a proxy or another instance, such as
+/// `shop.cluster-c7.eu-west-1.rds.amazonaws.com`. In China, `rds` may come before the region. A global endpoint names no
+/// region, so nothing follows from it.
 fn aurora_instance(declared: &Endpoint, name: &str) -> Option<Endpoint> {
-    let (_, domain) = declared.host.split_once('.')?;
-    if !domain.contains(".rds.amazonaws.com") {
+    let host = declared.host.trim_end_matches('.').to_lowercase();
+    let suffix = [".amazonaws.com", ".amazonaws.com.cn"].into_iter().find(|suffix| host.ends_with(suffix))?;
+    let labels: Vec<&str> = host.strip_suffix(suffix)?.split('.').collect();
+    let [_, .., id, first, second] = labels[..] else { return None };
+    if ![first, second].contains(&"rds") || first == "global" {
         return None;
     }
-    // Clusters have an address for the writer, one for all readers, and others that people make.
-    let prefixes = ["cluster-ro-", "cluster-custom-", "cluster-"];
-    let domain = prefixes.iter().find_map(|prefix| domain.strip_prefix(prefix)).unwrap_or(domain);
-    Some(Endpoint { host: format!("{name}.{domain}"), port: declared.port })
+    let prefixes = ["cluster-ro-", "cluster-custom-", "cluster-", "proxy-"];
+    let id = prefixes.iter().find_map(|prefix| id.strip_prefix(prefix)).unwrap_or(id);
+    Some(Endpoint { host: format!("{name}.{id}.{first}.{second}{suffix}"), port: declared.port })
 }
 
 /// The replicas that are connected.
@@ -251,7 +263,18 @@ mod tests {
         assert_eq!(at("shop.cluster-c7.eu-west-1.rds.amazonaws.com"), instance);
         assert_eq!(at("shop.cluster-ro-c7.eu-west-1.rds.amazonaws.com"), instance);
         assert_eq!(at("shop-1.c7.eu-west-1.rds.amazonaws.com"), instance);
-        assert_eq!(at("db.example.com"), None);
+        assert_eq!(at("pool.proxy-c7.eu-west-1.rds.amazonaws.com"), instance);
+        assert_eq!(at("readers.endpoint.proxy-c7.eu-west-1.RDS.amazonaws.com."), instance);
+        for china in ["c7.rds.cn-north-1.amazonaws.com.cn", "c7.cn-north-1.rds.amazonaws.com.cn"] {
+            assert_eq!(at(&format!("shop.cluster-{china}")), Some(format!("shop-2.{china}")));
+        }
+        for unknown in [
+            "db.example.com",
+            "shop.global-g1.global.rds.amazonaws.com",
+            "a.b.c.rds.amazonaws.com.example.com",
+        ] {
+            assert_eq!(at(unknown), None, "{unknown}");
+        }
     }
 
     #[tokio::test]

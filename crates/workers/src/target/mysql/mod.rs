@@ -6,12 +6,14 @@
 mod accounts;
 mod activity;
 mod answer;
+mod grants;
 mod members;
 mod method;
 mod permissions;
 mod places;
 mod preflight;
 mod privileges;
+mod second_user;
 mod session;
 mod settings;
 mod sha_crypt;
@@ -38,7 +40,7 @@ use super::{
     Address, Capabilities, ClosedSessions, InstallRequest, Kind, NodeSettings, Obstacle, Origin, Place,
     Probe, Provider, Requirements, RetireRequest, Rights, Temporary, Use, Verification,
     network::Endpoint,
-    obstacle,
+    obstacle, protect_admin,
     provider::{refuses_any_password, verify},
     refused,
 };
@@ -50,6 +52,7 @@ use crate::{
 use accounts::{Dialect, identifier};
 use permissions::TableGrant;
 use preflight::Connection;
+use second_user::Comparison;
 use session::{Connector, Session};
 use settings::{DESCRIPTION, Settings};
 use users::Users;
@@ -129,6 +132,16 @@ struct Server {
     admin: Login,
 }
 
+/// What the read-only checks have found.
+#[derive(Default)]
+struct Survey {
+    obstacles: Vec<Obstacle>,
+    /// The users that log in at present.
+    live: Vec<String>,
+    /// How two alternating users differ.
+    comparison: Comparison,
+}
+
 impl Server {
     /// The primary, as it is declared.
     fn primary(&self) -> &Endpoint {
@@ -150,25 +163,29 @@ impl Server {
         Ok(Users { session, facts, host: self.user_host(), is_private })
     }
 
-    /// The obstacles, and the users that log in at present.
-    async fn survey(&self, wanted: Requirements<'_>) -> Result<(Vec<Obstacle>, Vec<String>), Fault> {
+    async fn survey(&self, wanted: Requirements<'_>) -> Result<Survey, Fault> {
         let mut session = self.administer().await?;
         let admin = preflight::admin(&mut session).await?;
-        let mut found = admin.obstacles();
-        let mut live = Vec::new();
+        let mut survey = Survey { obstacles: admin.obstacles(), ..Survey::default() };
         if !admin.reads_accounts() {
-            return Ok((found, live));
+            return Ok(survey);
         }
         if let Some(strategy) = wanted.strategy {
             supports(strategy).map_err(Fault::permanent)?;
-            let (obstacles, able) = self.survey_users(&mut session, &admin, strategy, wanted).await?;
-            found.extend(obstacles);
-            live = able;
+            if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy {
+                let host = self.user_host();
+                survey.comparison =
+                    second_user::compare(&mut session, &admin, [first, second], host, wanted.current).await?;
+            }
+            self.survey_users(&mut session, &admin, strategy, wanted, &mut survey).await?;
+            survey
+                .obstacles
+                .extend(survey.comparison.obstacles(self.connector.settings().manages_second_user));
         }
         for role in wanted.break_glass_roles {
-            found.extend(preflight::of_lent(&mut session, &admin, role).await?);
+            survey.obstacles.extend(preflight::of_lent(&mut session, &admin, role).await?);
         }
-        Ok((found, live))
+        Ok(survey)
     }
 
     async fn survey_users(
@@ -177,14 +194,16 @@ impl Server {
         admin: &preflight::Admin,
         strategy: &Strategy,
         wanted: Requirements<'_>,
-    ) -> Result<(Vec<Obstacle>, Vec<String>), Fault> {
+        Survey { obstacles: found, live, comparison }: &mut Survey,
+    ) -> Result<(), Fault> {
         let network = &self.connector.settings().network;
-        let own = Connection { has_tls: network.tls.is_enabled(), has_certificate: self.connector.has_certificate() };
+        let own = Connection {
+            has_tls: network.tls.is_enabled(),
+            has_certificate: self.connector.has_certificate(),
+        };
         let (host, facts) = (self.user_host(), &admin.facts);
         let overlaps = matches!(strategy, Strategy::Overlapping { .. });
-        let mut found: Vec<Obstacle> =
-            preflight::of_policy(facts, overlaps, network.is_private()).into_iter().collect();
-        let (mut live, mut missing) = (Vec::new(), false);
+        found.extend(preflight::of_policy(facts, overlaps, network.is_private()));
         for name in strategy.usernames() {
             if name == self.admin.principal && !wanted.is_own_login {
                 return Err(Fault::permanent(format!(
@@ -194,10 +213,18 @@ impl Server {
             let all = accounts::named(session, facts.dialect, name).await?;
             let (account, others) = accounts::declared(all, host);
             let current = wanted.current.filter(|current| current.principal == name).map(Login::password);
-            found.extend(preflight::of_account(name, host, account.as_ref(), own));
-            found.extend(preflight::namesakes(name, account.as_ref(), &others, current));
+            // The comparison reports a missing second user, with everything that it needs.
+            if account.is_some() || comparison.is_equal() {
+                found.extend(preflight::of_account(name, host, account.as_ref(), own));
+                found.extend(preflight::namesakes(
+                    name,
+                    account.as_ref(),
+                    &others,
+                    current,
+                    &comparison.hosts,
+                ));
+            }
             found.extend(admin.followed_as(name));
-            missing |= account.is_none();
             if let Some(account) = account {
                 let together = others.iter().filter(|other| account.moves_with(other, current));
                 found.extend(
@@ -210,12 +237,11 @@ impl Server {
                 live.extend((!account.is_locked).then(|| name.to_owned()));
             }
         }
-        if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy
-            && !missing
-        {
-            found.extend(preflight::alike(session, [first, second], host).await?);
-        }
-        Ok((found, live))
+        Ok(())
+    }
+
+    fn protect_admin(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
+        protect_admin(request, |name| name == self.admin.principal)
     }
 
     /// Checks that the server rejects a wrong password. It may count failed logins until one succeeds.
@@ -245,7 +271,7 @@ impl Server {
 #[async_trait]
 impl Provider for Server {
     async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
-        let (mut found, live) = self.survey(wanted).await?;
+        let Survey { obstacles: mut found, live, .. } = self.survey(wanted).await?;
         found.extend(self.unseen().await?.map(Obstacle::notice));
         found.extend(self.connector.settings().network.tls.unverified_notice());
         for name in live {
@@ -260,12 +286,19 @@ impl Provider for Server {
     }
 
     async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        let (found, live) = self.survey(wanted).await?;
-        obstacle::pass(&found)?;
+        let Survey { obstacles, live, comparison } = self.survey(wanted).await?;
+        obstacle::pass(&obstacles)?;
         for name in live {
             self.refuses_any(&name, wanted).await?;
         }
-        Ok(())
+        if comparison.is_equal() {
+            return Ok(());
+        }
+        // Differences pass only with `manage_second_user`.
+        let mut users = self.users().await?;
+        comparison.repair(&mut users.session, users.facts.dialect).await?;
+        drop(users);
+        obstacle::pass(&self.survey(wanted).await?.comparison.obstacles(false))
     }
 
     async fn places(&self) -> Result<Vec<Place>, Fault> {
@@ -334,6 +367,7 @@ impl Provider for Server {
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
         let note = verify(self, login).await?;
         let places = self.followed(login).await;
+        self.wait_for_replicas(login, &places).await?;
         Ok(Verification { note, places })
     }
 
@@ -353,15 +387,18 @@ impl Provider for Server {
     }
 
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        self.protect_admin(ending)?;
         let survivor = ending.survivor.filter(|survivor| survivor.principal == ending.login.principal);
         self.users().await?.retire(ending.login, survivor).await
     }
 
     async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(ending)?;
         self.cut(&ending.login.principal).await
     }
 
     async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(ending)?;
         self.cut_late(&ending.login.principal, places).await
     }
 
@@ -376,9 +413,9 @@ impl Provider for Server {
             return self.users().await?.install_with_grants(temporary, &grants).await;
         }
         let roles = std::slice::from_ref(&temporary.role);
-        let (found, _) =
+        let survey =
             self.survey(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;
-        obstacle::pass(&found)?;
+        obstacle::pass(&survey.obstacles)?;
         let mut users = self.users().await?;
         let said = users.install_temporary(temporary).await?;
         if users.facts.dialect == Dialect::MariaDb {

@@ -16,10 +16,10 @@ use super::{
 use crate::{
     fault::Fault,
     secret::Login,
-    target::{ClosedSessions, Place, PlaceKind, Probe, Use, network::Endpoint},
+    target::{ClosedSessions, Place, PlaceKind, Probe, TEMPORARY_PREFIX, Use, network::Endpoint},
 };
 
-/// How often to poll replicas for a new password. A replica may be hours behind on purpose.
+/// How often to poll replicas for a new password within one attempt.
 const LOOKS: u32 = 20;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 
@@ -155,6 +155,40 @@ impl Server {
             seen = self.probe_each(login).await;
         }
         if seen.len() > 1 { seen } else { Vec::new() }
+    }
+
+    /// Fails, without using up the step's attempts, while a replica still refuses a new password. Temporary users do not
+    /// wait, because break-glass access must work while replication is broken.
+    pub(super) async fn wait_for_replicas(
+        &self,
+        login: &Login,
+        seen: &[(String, Probe)],
+    ) -> Result<(), Fault> {
+        let is_refused = |probe: &Probe| matches!(probe, Probe::Refused(_));
+        let refusing: Vec<&String> =
+            seen.iter().filter(|(_, it)| is_refused(it)).map(|(place, _)| place).collect();
+        if refusing.is_empty() || login.principal.starts_with(TEMPORARY_PREFIX) {
+            return Ok(());
+        }
+        let (declared, found) = (self.connector.servers(), self.members().await?.found);
+        for server in declared.iter().chain(&found).filter(|server| refusing.contains(&&server.to_string())) {
+            if declared.contains(server) || self.will_catch_up(server).await? {
+                return Err(Fault::unreachable(format!(
+                    "waiting for {server} to replicate the new password of `{}`; if this lasts, check its replication",
+                    login.principal
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a discovered replica shares the accounts, and is not known to be delayed on purpose.
+    async fn will_catch_up(&self, server: &Endpoint) -> Result<bool, Fault> {
+        match self.connector.administer(server, &self.admin).await {
+            Ok(mut session) => Ok(!members::is_delayed(&mut session).await?),
+            Err(fault) if is_away(&fault) => Err(fault),
+            Err(_) => Ok(false),
+        }
     }
 
     /// Closes the sessions of a user at servers that were down before.

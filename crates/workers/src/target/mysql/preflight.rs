@@ -7,6 +7,7 @@ use model::{resource::credential::Strategy, time::Span};
 use super::{
     accounts::{self, Account, Dialect, ServerInfo, identifier, quoted},
     answer,
+    grants::GrantSet,
     privileges::Holder,
     session::Session,
 };
@@ -104,6 +105,10 @@ impl Grants {
 }
 
 impl Admin {
+    pub fn grant_set(&self) -> GrantSet {
+        GrantSet::parse(&self.grants.0)
+    }
+
     pub fn reads_accounts(&self) -> bool {
         let any = ["SELECT", "ALL PRIVILEGES"];
         self.grants.has("*.*", &any) || self.grants.has("`mysql`.*", &any)
@@ -181,7 +186,9 @@ pub fn of_account(name: &str, host: &str, account: Option<&Account>, own: Connec
     }
     if account.needs_tls && !own.has_tls {
         // Without TLS the server refuses the right password as it does a wrong one.
-        return vec![Obstacle::refused(format!("{quoted} requires TLS: declare `tls: verify-full` or `tls: verify-ca`"))];
+        return vec![Obstacle::refused(format!(
+            "{quoted} requires TLS: declare `tls: verify-full` or `tls: verify-ca`"
+        ))];
     }
     Vec::new()
 }
@@ -269,12 +276,13 @@ pub fn of_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option
     Some(Obstacle::notice(format!("{takes}: new passwords may show in its log of queries")))
 }
 
-/// Other accounts of the same name; or one of them is meant.
+/// Other accounts of the same name; or one of them is meant. At `shared_hosts`, either alternating user gets new passwords.
 pub fn namesakes(
     name: &str,
     declared: Option<&Account>,
     others: &[Account],
     current: Option<&str>,
+    shared_hosts: &BTreeSet<String>,
 ) -> Vec<Obstacle> {
     let quoted = |account: &Account| quoted(name, &account.host);
     let Some(declared) = declared else {
@@ -291,6 +299,9 @@ pub fn namesakes(
     let notice = |other: &Account| {
         let what = match (declared.moves_with(other, current), other.is_locked) {
             (true, _) => "has the same password and gets the new ones with it",
+            (false, _) if shared_hosts.contains(&other.host.to_lowercase()) => {
+                "gets the new passwords too, like the other user's account for this host"
+            }
             (false, true) => "is locked and stays so",
             (false, false) => {
                 "keeps its password, and refuses the new ones to whoever comes from there; its sessions are cut as well, for the server tells \
@@ -300,28 +311,6 @@ pub fn namesakes(
         Obstacle::notice(format!("{} {what}", quoted(other)))
     };
     others.iter().map(notice).collect()
-}
-
-/// Checks that two alternating users have the same rights.
-pub async fn alike(session: &mut Session, users: [&str; 2], host: &str) -> Result<Vec<Obstacle>, Fault> {
-    let mut rights = Vec::new();
-    for user in users {
-        let quoted = quoted(user, host);
-        let grants = format!("SHOW GRANTS FOR {quoted}");
-        let lines: Vec<String> = session.rows(&grants).await.map_err(|error| answer::unsent(&error))?;
-        rights.push((quoted.clone(), lines.iter().map(|line| right(line, &quoted)).collect::<BTreeSet<_>>()));
-    }
-    let mut found = Vec::new();
-    for (has, lacks) in [(&rights[0], &rights[1]), (&rights[1], &rights[0])] {
-        for (before, behind) in has.1.difference(&lacks.1) {
-            let what = format!(
-                "users that take turns must have the same rights: {} has what {} has not",
-                has.0, lacks.0
-            );
-            found.push(Obstacle::refused(what).mended_by(format!("{before}{}{behind}", lacks.0)));
-        }
-    }
-    Ok(found)
 }
 
 /// Splits a `SHOW GRANTS` line around the user and its authentication clause.
@@ -427,12 +416,12 @@ mod tests {
             ..Account::default()
         };
         let others = [account("10.%", "leaked"), account("localhost", "its own")];
-        let reported = namesakes("app", Some(&account("%", "leaked")), &others, None);
+        let reported = namesakes("app", Some(&account("%", "leaked")), &others, None, &BTreeSet::new());
         assert!(
             reported[0].what.contains("gets the new ones") && reported[1].what.contains("keeps its password"),
             "{reported:?}"
         );
-        let reported = namesakes("app", None, &others, None);
+        let reported = namesakes("app", None, &others, None, &BTreeSet::new());
         assert!(reported.len() == 1 && reported[0].what.contains("`user_host: 10.%`"), "{reported:?}");
     }
 

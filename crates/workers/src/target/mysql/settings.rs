@@ -7,7 +7,10 @@ use crate::{
     target::{
         Address,
         certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-        network::{ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network, PASSWORD, STATEMENT_TIMEOUT},
+        network::{
+            ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, MANAGE_SECOND_USER,
+            Network, PASSWORD, STATEMENT_TIMEOUT,
+        },
         tls::{CA_CERT, CA_FILE, TLS},
     },
 };
@@ -39,6 +42,7 @@ pub(super) static DESCRIPTION: Description = Description {
         ENDPOINTS,
         CONSUMER_HOST,
         CONSUMER_PORT,
+        MANAGE_SECOND_USER,
         // Enough to keep a server busy, and few enough to leave its other clients their connections.
         Param::default(
             "max_connections",
@@ -61,6 +65,7 @@ pub struct Settings {
     pub user_host: String,
     /// Most connections that one node opens at a time.
     pub max_connections: usize,
+    pub manages_second_user: bool,
 }
 
 impl Settings {
@@ -75,6 +80,7 @@ impl Settings {
             admin_user: admin_user.to_owned(),
             user_host: params.required("user_host")?.to_owned(),
             max_connections: params.count("max_connections")?,
+            manages_second_user: params.flag(MANAGE_SECOND_USER.name)?,
         })
     }
 

@@ -43,13 +43,27 @@ impl Users<'_> {
             return Err(Fault::rejected(format!("there is no user {user}: create it with its grants first")));
         };
         let current = installing.current.filter(|current| current.principal == *name).map(Login::password);
+        let shared_hosts = match installing.current.filter(|current| current.principal != *name) {
+            Some(other_user) => self.hosts_opened_by(other_user).await?,
+            None => Vec::new(),
+        };
+        let moves =
+            |other: &&Account| declared.moves_with(other, current) || shared_hosts.contains(&other.host);
         let mut said = Vec::new();
         // The declared one comes last: once the password works there, it works at the others too.
-        for other in others.iter().filter(|other| declared.moves_with(other, current)) {
+        for other in others.iter().filter(moves) {
             said.push(self.add(other, installing, current).await?);
         }
         said.push(self.add(&declared, installing, current).await?);
         Ok(said.join("; "))
+    }
+
+    /// The host patterns from which applications can use `login`. The user that takes over must work from all of them.
+    async fn hosts_opened_by(&mut self, login: &Login) -> Result<Vec<String>, Fault> {
+        let (_, others) = self.accounts(&login.principal).await?;
+        let is_opened =
+            |account: &Account| !account.is_locked && account.takes(login.password()) == Some(true);
+        Ok(others.into_iter().filter(is_opened).map(|account| account.host).collect())
     }
 
     async fn add(
@@ -172,6 +186,10 @@ impl Users<'_> {
         let emptied = match (self.facts.dialect, account.methods.first()) {
             (Dialect::MariaDb, _) if self.facts.takes_hashes() => {
                 alternatives(&[Method::ended(account.plugin())]).as_str().to_owned()
+            }
+            // MySQL refuses a malformed hash for this plugin.
+            (Dialect::MySql, Some(method)) if method.plugin == NATIVE => {
+                by_hash(&Method::password(NATIVE, super::anyone(name).password()))
             }
             (Dialect::MySql, Some(method)) if method.is_known() => by_hash(&Method::ended(&method.plugin)),
             (Dialect::MariaDb | Dialect::MySql, _) => String::new(),

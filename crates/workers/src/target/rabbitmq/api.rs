@@ -23,6 +23,8 @@ use crate::{
 };
 
 const SALT_BYTES: usize = 4;
+/// The tag of users that the management API of RabbitMQ 4 refuses to change or delete.
+pub const PROTECTED: &str = "protected";
 
 pub struct Api {
     http: Http,
@@ -102,6 +104,12 @@ struct NamedItem {
 }
 
 #[derive(Deserialize)]
+struct Overview {
+    #[serde(default)]
+    rabbitmq_version: String,
+}
+
+#[derive(Deserialize)]
 struct Page {
     items: Vec<NamedItem>,
 }
@@ -119,6 +127,12 @@ impl User {
             Value::Array(tags) => tags.iter().filter_map(Value::as_str).collect(),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => Vec::new(),
         }
+    }
+
+    /// The same user without the tag [`PROTECTED`].
+    pub fn unprotected(&self) -> Self {
+        let tags: Vec<&str> = self.tags().into_iter().filter(|tag| *tag != PROTECTED).collect();
+        Self { tags: if self.tags.is_string() { json!(tags.join(",")) } else { json!(tags) }, ..self.clone() }
     }
 }
 
@@ -146,6 +160,12 @@ impl Api {
     pub async fn nodes(&self) -> Result<Vec<Node>, Fault> {
         let url = self.url(&["nodes"]) + "?columns=name,running";
         self.read_at(&url).await.map(Option::unwrap_or_default)
+    }
+
+    /// Whether the broker is too old to honour the tag [`PROTECTED`].
+    pub async fn ignores_protection(&self) -> Result<bool, Fault> {
+        let overview: Option<Overview> = self.read(&["overview"]).await?;
+        Ok(overview.is_some_and(|overview| overview.rabbitmq_version.starts_with("3.")))
     }
 
     pub async fn user(&self, name: &str) -> Result<Option<User>, Fault> {

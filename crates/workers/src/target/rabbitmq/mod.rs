@@ -32,7 +32,7 @@ use super::{
     certificate::ClientCertificate,
     is_loopback,
     network::{Endpoint, reach},
-    obstacle,
+    obstacle, protect_admin,
     provider::refuses_any_password,
     refused,
 };
@@ -161,6 +161,7 @@ impl Broker {
             found.extend(preflight::alike(first, second));
         }
         for account in &accounts {
+            found.extend(preflight::of_protection(&self.api, account.user()).await?);
             let anyone = Login::new(&account.user().name, Password::generate(&SecretPolicy::default()));
             match refuses_any_password(self, &anyone).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
@@ -291,6 +292,7 @@ impl Provider for Broker {
     }
 
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        protect_admin(ending, |name| name == self.settings.admin_user)?;
         let name = &ending.login.principal;
         if lives_on(ending) {
             return Ok(format!("`{name}` has one password, and it is a newer one"));
@@ -304,6 +306,7 @@ impl Provider for Broker {
 
     /// Where the user lives on, its connections are closed once: those with the new password come back.
     async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        protect_admin(ending, |name| name == self.settings.admin_user)?;
         let count = connections::close(&self.api, &ending.login.principal, lives_on(ending)).await?;
         let missed = self.away().await?.into_iter().map(|node| (node, AWAY.to_owned())).collect();
         Ok(ClosedSessions { count, missed })
@@ -323,7 +326,8 @@ impl Provider for Broker {
         let Some(account) = account else {
             return Err(Fault::rejected(format!("user `{role}` does not exist")));
         };
-        self.api.put_user(name, Some(temporary.login.password()), account.user()).await?;
+        // A protected copy could never be removed.
+        self.api.put_user(name, Some(temporary.login.password()), &account.user().unprotected()).await?;
         account.copy_to(&self.api, name).await?;
         Ok(format!("`{name}` may do what `{role}` may, until Revolve ends it"))
     }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::api::{Api, Permission, TopicPermission, User, limits};
+use super::api::{Api, PROTECTED, Permission, TopicPermission, User, limits};
 use crate::{
     fault::Fault,
-    target::{Obstacle, shell::quoted},
+    target::{Obstacle, Weight, shell::quoted},
 };
 
 /// The tag that makes users.
@@ -42,13 +42,30 @@ pub fn of_user(name: &str, account: Option<&Account>, vhost: &str) -> Option<Obs
     })
 }
 
+/// Reports a user whose password the management API refuses to change.
+pub async fn of_protection(api: &Api, user: &User) -> Result<Option<Obstacle>, Fault> {
+    if !user.tags().contains(&PROTECTED) {
+        return Ok(None);
+    }
+    let name = &user.name;
+    let unprotected = user.unprotected();
+    let arguments: Vec<String> = [name.as_str()].into_iter().chain(unprotected.tags()).map(quoted).collect();
+    Ok(Some(Obstacle {
+        weight: if api.ignores_protection().await? { Weight::Notice } else { Weight::Missing },
+        what: format!(
+            "`{name}` has the tag `{PROTECTED}`, so the management API of RabbitMQ 4 refuses to change its password"
+        ),
+        mend: Some(format!("rabbitmqctl set_user_tags {}", arguments.join(" "))),
+    }))
+}
+
 /// Whether two users that alternate are alike: what works with one has to work with the other. Where both have something and
 /// differ in it, the second is to follow the first.
 pub fn alike(first: &Account, second: &Account) -> Vec<Obstacle> {
     let mut found = lacking(first, second, false);
     found.extend(lacking(second, first, true));
     let tags = |account: &Account| {
-        let tags = account.user.tags().into_iter().map(str::to_owned);
+        let tags = account.user.tags().into_iter().filter(|tag| *tag != PROTECTED).map(str::to_owned);
         tags.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
     };
     let tagged = tags(first);

@@ -8,7 +8,10 @@ use crate::{
     target::{
         Address,
         certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-        network::{ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, Endpoint, HOST, Network, PASSWORD, STATEMENT_TIMEOUT, is_loopback},
+        network::{
+            ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, Endpoint, HOST, Network, PASSWORD, STATEMENT_TIMEOUT,
+            is_loopback,
+        },
         tls::{CA_CERT, CA_FILE, TLS, Tls, TlsMode},
     },
 };
@@ -133,8 +136,9 @@ mod tests {
 
     #[test]
     fn a_password_is_sent_to_consumers_address_as_safely_as_to_the_server() {
-        let tried =
-            |pairs: &[_]| parse(pairs).unwrap().for_consumers().map(|(there, tls)| (there.to_string(), tls.is_enabled()));
+        let tried = |pairs: &[_]| {
+            parse(pairs).unwrap().for_consumers().map(|(there, tls)| (there.to_string(), tls.is_enabled()))
+        };
         assert_eq!(tried(&[]), None);
         assert_eq!(tried(&[("consumer_port", "7000")]), Some(("localhost:7000".into(), false)));
         assert_eq!(tried(&[("consumer_host", "mq")]), Some(("mq:5672".into(), true)));

@@ -12,7 +12,10 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::{fault::Fault, target::{network::Endpoint, tls::with_certificate_advice}};
+use crate::{
+    fault::Fault,
+    target::{network::Endpoint, tls::with_certificate_advice},
+};
 
 /// Bytes that are taken from the network at a time.
 const PART: usize = 4096;
@@ -90,7 +93,9 @@ async fn receive(tls: &mut ClientConnection, stream: &mut TcpStream) -> io::Resu
 /// Classifies a connection failure. Only an untrusted certificate is not transient.
 pub fn fault(error: &io::Error) -> Fault {
     match error.get_ref() {
-        Some(inner) if inner.is::<rustls::Error>() => with_certificate_advice(Fault::permanent(format!("TLS: {inner}"))),
+        Some(inner) if inner.is::<rustls::Error>() => {
+            with_certificate_advice(Fault::permanent(format!("TLS: {inner}")))
+        }
         _ => Fault::unreachable(error.to_string()),
     }
 }

@@ -7,7 +7,10 @@ use ::redis::RedisError;
 use model::process::attempt::FailureClass;
 use rustls::AlertDescription;
 
-use crate::{fault::Fault, target::{Probe, tls::with_certificate_advice}};
+use crate::{
+    fault::Fault,
+    target::{Probe, tls::with_certificate_advice},
+};
 
 type Cause = Arc<dyn std::error::Error + Send + Sync>;
 

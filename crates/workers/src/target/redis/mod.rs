@@ -31,7 +31,7 @@ use model::{
 use super::{
     Address, Capabilities, ClosedSessions, InstallRequest, Kind, NodeSettings, Obstacle, Origin, Place,
     PlaceKind, Probe, Provider, Requirements, RetireRequest, Rights, TEMPORARY_PREFIX, Temporary, Use,
-    Verification, Weight, obstacle, refused,
+    Verification, Weight, obstacle, protect_admin, refused,
 };
 use crate::{
     fault::Fault,
@@ -123,11 +123,17 @@ struct Survey {
     found: Vec<Obstacle>,
     /// The users that can log in with a password now, each with its server's index.
     live: Vec<(usize, String)>,
+    /// What `manage_second_user` has to do, each with its server's index.
+    repairs: Vec<(usize, preflight::Repair)>,
 }
 
 impl Redises {
     async fn find(&self) -> Vec<Server> {
         self.connector.find(&self.admin).await
+    }
+
+    fn protect_admin(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
+        protect_admin(request, |name| name == self.admin.principal)
     }
 
     /// Finds obstacles. If `is_urgent`, one usable server is enough, and obstacles at the others become notices.
@@ -146,12 +152,13 @@ impl Redises {
                 )));
             }
         }
-        let is_alone = self.connector.servers().len() == 1;
+        let mut repairs = Vec::new();
         let (mut found, mut live, mut faults) = (Vec::new(), Vec::new(), Vec::new());
         for (index, server) in servers.iter().enumerate() {
-            match preflight::at(server, name, wanted, is_alone).await {
+            match preflight::at(server, self.connector.settings(), wanted).await {
                 Ok(here) => {
                     found.push(here.obstacles);
+                    repairs.extend(here.repair.map(|repair| (index, repair)));
                     live.extend(here.live.into_iter().map(|name| (index, name)));
                 }
                 Err(fault) if server.is_needed && !is_urgent => return Err(fault),
@@ -174,7 +181,7 @@ impl Redises {
         if let Some(strategy) = wanted.strategy.filter(|_| !is_urgent) {
             found.extend(preflight::of_followers(servers, strategy).await?);
         }
-        Ok(Survey { found, live })
+        Ok(Survey { found, live, repairs })
     }
 
     /// Changes every server at once; in the order of the servers.
@@ -227,11 +234,16 @@ impl Provider for Redises {
     async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
         let is_urgent = wanted.current.is_none();
         let servers = self.find().await;
-        let Survey { found, live } = self.survey(&servers, &wanted, is_urgent).await?;
+        let Survey { found, live, repairs } = self.survey(&servers, &wanted, is_urgent).await?;
         obstacle::pass(&found)?;
         for (index, name) in live {
             let anyone = Login::new(name, Password::generate(&SecretPolicy::default()));
             self.refuse_any_password(&servers[index], &anyone).await?;
+        }
+        for (index, repair) in repairs {
+            let session = servers[index].session()?;
+            session.set(&repair.user, &repair.rules).await?;
+            session.save().await?;
         }
         Ok(())
     }
@@ -381,6 +393,7 @@ impl Provider for Redises {
     }
 
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        self.protect_admin(ending)?;
         let name = &ending.login.principal;
         let ended = Self::at_each(&self.find().await, |server| change::end(server, ending)).await;
         Tally::of(ended).tell(&match ending.survivor.is_some_and(|survivor| survivor.principal == *name) {
@@ -390,6 +403,7 @@ impl Provider for Redises {
     }
 
     async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(ending)?;
         let all = self.find().await;
         let servers: Vec<Server> =
             all.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
@@ -398,6 +412,7 @@ impl Provider for Redises {
     }
 
     async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(ending)?;
         let servers = self.find().await;
         let cut = Self::at_each(&servers, |server| change::cut(server, &ending.login.principal)).await;
         if cut.iter().all(Result::is_err) {

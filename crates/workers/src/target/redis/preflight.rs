@@ -9,11 +9,12 @@ use super::{
     answer, clients,
     servers::Server,
     session::{Keeps, Session},
+    settings::Settings,
     user::User,
 };
 use crate::{
     fault::Fault,
-    target::{Obstacle, Requirements, Weight},
+    target::{Obstacle, Requirements, Weight, network::MANAGE_SECOND_USER_HINT},
 };
 
 /// Commands that every change takes, each with the rule that allows it.
@@ -35,30 +36,40 @@ const CLUSTER: (&[&str], &str) = (&["cluster", "nodes"], "+cluster|nodes");
 /// With which a server tells who is connected.
 const CLIENTS: (&[&str], &str) = (&["client", "list"], "+client|list");
 
+const IN_USE: &str = "`manage_second_user` does not change a user that may be in use";
+
 #[derive(Default)]
 pub struct PreflightResult {
     pub obstacles: Vec<Obstacle>,
     /// The users that can log in with passwords at present.
     pub live: Vec<String>,
+    /// What `manage_second_user` has to do at this server.
+    pub repair: Option<Repair>,
 }
 
-/// Finds the obstacles at a server; they are only notices if it is not needed. `is_alone` means that it is the only declared
-/// one.
+/// The rules that make a user equal to the one that it alternates with. They create a missing user, disabled.
+pub struct Repair {
+    pub user: String,
+    pub rules: Vec<String>,
+}
+
+/// Finds the obstacles at a server; they are only notices if it is not needed.
 pub async fn at(
     server: &Server,
-    admin: &str,
+    settings: &Settings,
     wanted: &Requirements<'_>,
-    is_alone: bool,
 ) -> Result<PreflightResult, Fault> {
+    let (admin, is_alone) = (settings.admin_user.as_str(), settings.network.servers.len() == 1);
     let session = server.session()?;
-    let mut found = PreflightResult { obstacles: of_admin(session, admin).await?, live: Vec::new() };
+    let mut found =
+        PreflightResult { obstacles: of_admin(session, admin).await?, ..PreflightResult::default() };
     let is_able = found.obstacles.is_empty();
     if is_able {
         found.obstacles.extend(of_server(session, admin, is_alone).await?);
         if let Some(strategy) = wanted.strategy {
-            let users = of_users(session, strategy).await?;
+            let users = of_users(session, strategy, wanted, settings.manages_second_user).await?;
             found.obstacles.extend(users.obstacles);
-            found.live = users.live;
+            (found.live, found.repair) = (users.live, users.repair);
         }
     }
     if !server.is_needed {
@@ -159,22 +170,45 @@ async fn of_server(session: &Session, admin: &str, is_alone: bool) -> Result<Vec
 }
 
 /// What keeps users from being rotated, and those that can log in with passwords at present.
-async fn of_users(session: &Session, strategy: &Strategy) -> Result<PreflightResult, Fault> {
-    let (mut obstacles, mut users) = (Vec::new(), Vec::new());
+async fn of_users(
+    session: &Session,
+    strategy: &Strategy,
+    wanted: &Requirements<'_>,
+    is_managed: bool,
+) -> Result<PreflightResult, Fault> {
+    let (mut obstacles, mut users, mut repair) = (Vec::new(), Vec::<User>::new(), None);
     for name in strategy.usernames() {
-        match session.user(name).await? {
-            None => obstacles.push(missing(name, &session.place)),
-            Some(user) => users.push(user),
+        let user = session.user(name).await?;
+        if let Some(first) = users.first() {
+            if let Some((obstacle, fix)) = difference(first, name, user.as_ref(), &session.place) {
+                // New rules replace the old ones, which could take rights away from a running application.
+                let is_idle = user.as_ref().is_none_or(|second| !second.is_on)
+                    || wanted.current.is_some_and(|current| current.principal == first.name);
+                let Obstacle { what, mend, .. } = &obstacle;
+                obstacles.push(match (is_managed, is_idle) {
+                    (true, true) => {
+                        repair = Some(fix);
+                        Obstacle::notice(format!(
+                            "{what}; the next rotation will run: {}",
+                            mend.as_deref().unwrap_or_default()
+                        ))
+                    }
+                    (true, false) => Obstacle { what: format!("{what} ({IN_USE})"), ..obstacle },
+                    (false, _) => {
+                        Obstacle { what: format!("{what} ({MANAGE_SECOND_USER_HINT})"), ..obstacle }
+                    }
+                });
+            }
+        } else if user.is_none() {
+            obstacles.push(missing(name, &session.place));
         }
+        users.extend(user);
     }
     for user in users.iter().filter(|user| user.is_on && user.takes_any) {
         obstacles.push(Obstacle::notice(format!("`{}` takes any password until it is rotated", user.name)));
     }
-    if let [first, second] = &users[..] {
-        obstacles.extend(alike(first, second));
-    }
     let live = users.into_iter().filter(|user| user.is_on && !user.takes_any).map(|user| user.name).collect();
-    Ok(PreflightResult { obstacles, live })
+    Ok(PreflightResult { obstacles, live, repair })
 }
 
 fn missing(name: &str, place: &str) -> Obstacle {
@@ -182,19 +216,31 @@ fn missing(name: &str, place: &str) -> Obstacle {
     Obstacle::missing(what, format!("ACL SETUSER {name} off"))
 }
 
-/// Checks that two alternating users have the same rights.
-fn alike(first: &User, second: &User) -> Option<Obstacle> {
-    (first.rules != second.rules).then(|| {
-        let what = format!(
-            "users that take turns must have the same rules: `{}` has ({}), `{}` has ({})",
+/// How the second of two alternating users differs from the first, and what makes it equal.
+fn difference(first: &User, name: &str, second: Option<&User>, place: &str) -> Option<(Obstacle, Repair)> {
+    let reset = ["resetkeys", "clearselectors"].map(str::to_owned);
+    let repair = Repair { user: name.to_owned(), rules: [&reset[..], &first.rules].concat() };
+    let command = format!("ACL SETUSER {name} {}", repair.rules.join(" "));
+    let obstacle = match second {
+        None => Obstacle::missing(
+            format!("there is no user `{name}` at {place} to alternate with `{}`", first.name),
+            command,
+        ),
+        Some(second) if rights(first).eq(rights(second)) => return None,
+        Some(second) => Obstacle::refused(format!(
+            "users that take turns must have the same rules: `{}` has ({}), `{name}` has ({})",
             first.name,
             first.rules.join(" "),
-            second.name,
             second.rules.join(" ")
-        );
-        let mend = format!("ACL SETUSER {} resetkeys clearselectors {}", second.name, first.rules.join(" "));
-        Obstacle::refused(what).mended_by(mend)
-    })
+        ))
+        .mended_by(command),
+    };
+    Some((obstacle, repair))
+}
+
+/// Whether the server lists the default flag `sanitize-payload` depends on how the user was created.
+fn rights(user: &User) -> impl Iterator<Item = &String> {
+    user.rules.iter().filter(|rule| *rule != "sanitize-payload")
 }
 
 /// Checks that the user to copy for break-glass exists and is not too privileged.
@@ -293,7 +339,7 @@ mod tests {
     fn users_that_take_turns_may_differ_in_passwords_alone() {
         let [first, second, third] = ["user a on #11 ~x* +get", "user b off ~x* +get", "user c on ~x* +set"]
             .map(|line| User::read(line).unwrap());
-        assert_eq!(alike(&first, &second), None);
-        assert!(alike(&first, &third).unwrap().mend.unwrap().ends_with("~x* +get"));
+        assert!(difference(&first, "b", Some(&second), "here").is_none());
+        assert!(difference(&first, "c", Some(&third), "here").unwrap().0.mend.unwrap().ends_with("~x* +get"));
     }
 }

@@ -3,7 +3,8 @@
 use std::{fmt, io, sync::Arc};
 
 use ::redis::{
-    AsyncConnectionConfig, Cmd, FromRedisValue, RedisConnectionInfo, RedisError, aio::MultiplexedConnection, cmd,
+    AsyncConnectionConfig, Cmd, FromRedisValue, RedisConnectionInfo, RedisError, aio::MultiplexedConnection,
+    cmd,
 };
 use rustls_pki_types::ServerName;
 use tokio::{net::TcpStream, time::timeout};
@@ -133,7 +134,8 @@ impl Connector {
                 }
             };
             let config = AsyncConnectionConfig::new().set_response_timeout(Some(network.statement_timeout));
-            let (client, driver) = Box::pin(MultiplexedConnection::new_with_config(&user, stream, config)).await?;
+            let (client, driver) =
+                Box::pin(MultiplexedConnection::new_with_config(&user, stream, config)).await?;
             Ok::<_, RedisError>(Connection { client, _driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
         };
         timeout(network.connect_timeout, connect).await.map_err(io::Error::from)?

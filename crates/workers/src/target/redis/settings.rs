@@ -6,7 +6,10 @@ use crate::{
     params::{Description, Form, Param, ParamError, Params},
     target::{
         certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-        network::{CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, Endpoint, HOST, Network, PASSWORD, STATEMENT_TIMEOUT, endpoints},
+        network::{
+            CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, Endpoint, HOST, MANAGE_SECOND_USER,
+            Network, PASSWORD, STATEMENT_TIMEOUT, endpoints,
+        },
         tls::{CA_CERT, CA_FILE, TLS},
     },
 };
@@ -35,6 +38,7 @@ pub(super) static DESCRIPTION: Description = Description {
         ),
         CONSUMER_HOST,
         CONSUMER_PORT,
+        MANAGE_SECOND_USER,
     ],
     access: &[
         PASSWORD,
@@ -51,6 +55,7 @@ pub struct Settings {
     pub network: Network,
     pub sentinels: Vec<Endpoint>,
     pub admin_user: String,
+    pub manages_second_user: bool,
 }
 
 impl Settings {
@@ -60,6 +65,7 @@ impl Settings {
         let admin_user = params.required("admin_user")?;
         super::check_user(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
         let sentinels = endpoints("sentinels", params.text("sentinels")?, SENTINEL_PORT)?;
-        Ok(Self { network, sentinels, admin_user: admin_user.to_owned() })
+        let manages_second_user = params.flag(MANAGE_SECOND_USER.name)?;
+        Ok(Self { network, sentinels, admin_user: admin_user.to_owned(), manages_second_user })
     }
 }

@@ -1,0 +1,65 @@
+//! Checks that the kinds with a network address and an administrative user share.
+
+use std::path::Path;
+
+use harness::certificates::Client;
+use secrecy::SecretString;
+use workers::{
+    Login, Material,
+    target::{self, NodeSettings, Probe, Provider, Requirements, RetireRequest, Weight},
+};
+
+use crate::exam::Examined;
+
+/// Each TLS mode verifies what it promises, and an error names the mode that works. The server's certificate must be from
+/// `ca_file`, and name `127.0.0.1` but not `localhost`.
+pub async fn tls_modes(examined: &Examined<'_>, access: &Material, ca_file: &Path) {
+    let ca = std::fs::read_to_string(ca_file).unwrap().replace('\n', "\r\n  ");
+    let other_ca = Client::named("other").authority;
+    let connect = |host: &str, mode: &str, ca: Option<&str>| {
+        let mut target = examined.target();
+        target.params.remove("ca_file");
+        let params = [("host", host), ("tls", mode)].into_iter().chain(ca.map(|pem| ("ca_cert", pem)));
+        target.params.extend(params.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        target::connect(&target, Some(access), &NodeSettings::default()).unwrap()
+    };
+    let wrong = Login::new(examined.strategy.usernames()[0], SecretString::from("a wrong password"));
+
+    for (host, mode, ca) in [
+        ("127.0.0.1", "verify-full", Some(ca.as_str())),
+        ("localhost", "verify-ca", Some(ca.as_str())),
+        ("localhost", "require", None),
+    ] {
+        let provider = connect(host, mode, ca);
+        let found = provider.check(Requirements::default()).await.unwrap();
+        let warns = found.iter().any(|it| it.weight == Weight::Notice && it.what.contains("`tls: require`"));
+        assert_eq!(warns, mode == "require", "{mode}: {found:?}");
+        let probe = provider.probe(&wrong).await;
+        assert!(matches!(probe, Probe::Refused(_)), "{mode}: {probe:?}");
+    }
+    for (mode, ca, advice) in
+        [("verify", &ca, "set `tls: verify-ca`"), ("verify-ca", &other_ca, "set `tls: require`")]
+    {
+        let provider = connect("localhost", mode, Some(ca));
+        let fault = provider.check(Requirements::default()).await.unwrap_err();
+        assert!(fault.message.contains(advice), "{mode}: {fault}");
+        let probe = provider.probe(&wrong).await;
+        assert!(
+            matches!(&probe, Probe::Unknown(fault) if fault.message.contains(advice)),
+            "{mode}: {probe:?}"
+        );
+    }
+}
+
+/// Retiring the administrative user is refused, also in favour of another user, and it keeps working.
+pub async fn admin_is_never_disabled(provider: &dyn Provider, admin: &Login) {
+    let other = Login::new("other", admin.material.clone());
+    for survivor in [None, Some(&other)] {
+        let fault = provider.retire(&RetireRequest { login: admin, survivor }).await.unwrap_err();
+        assert!(fault.message.contains("administrative user"), "{fault}");
+    }
+    provider.close_user(admin).await.unwrap_err();
+    let severed = provider.sever(&RetireRequest { login: admin, survivor: None }).await;
+    assert_eq!(severed.map_or(0, |closed| closed.count), 0);
+    provider.check(Requirements::default()).await.unwrap();
+}

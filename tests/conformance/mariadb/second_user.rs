@@ -1,0 +1,99 @@
+//! The second of two alternating users, at MariaDB and at MySQL.
+
+use harness::MySql;
+use model::resource::credential::Strategy;
+use workers::target::{InstallRequest, Obstacle, Probe, Provider, Requirements, Weight};
+
+use super::{App, SETUP, connect, examined, login};
+
+const FIRST_USER: &str = "CREATE DATABASE books; CREATE TABLE books.items (id INT, `a, TO b` INT); \
+    CREATE TABLE shop.sales (id INT); \
+    CREATE USER one@'%' IDENTIFIED BY 'in use', one@'10.%' IDENTIFIED BY 'in use' WITH MAX_USER_CONNECTIONS 50; \
+    ALTER USER one@'10.%' REQUIRE SSL; GRANT orders TO one@'%'; GRANT SELECT ON books.* TO one@'10.%'; \
+    GRANT SELECT (id, `a, TO b`), INSERT ON books.items TO one@'%'";
+
+#[tokio::test]
+async fn the_second_user_of_mariadb_is_as_good_as_the_first() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    server.run("GRANT UPDATE ON mysql.* TO revolve@'%'").await;
+    is_as_good_as_the_first(&server, |role, user| format!("SET DEFAULT ROLE {role} FOR {user}")).await;
+}
+
+/// `default_role` builds the server's statement from a role and a user.
+pub async fn is_as_good_as_the_first(server: &MySql, default_role: fn(&str, &str) -> String) {
+    server.run(&format!("{FIRST_USER}; {}", default_role("orders", "one"))).await;
+    let application = App(server);
+    let mut examined = examined(server, strategy("two"), &application);
+    let by_hand = connect(&examined);
+    examined.params.insert("manage_second_user", "true".into());
+    let managed = connect(&examined);
+
+    // The reported statements create a missing user, with everything that the first has.
+    let found = problems(&*by_hand, "two").await;
+    assert!(found[0].what.contains("manage_second_user: true"), "{found:#?}");
+    run_fixes(server, &found).await;
+    takes_over(server, &*by_hand, "two").await;
+
+    for (change, reported) in [
+        (default_role("NONE", "two"), "default role"),
+        ("ALTER USER two@'10.%' REQUIRE NONE".to_owned(), "REQUIRE SSL"),
+        ("ALTER USER two@'%' WITH MAX_USER_CONNECTIONS 1".to_owned(), "MAX_USER_CONNECTIONS 50"),
+        ("REVOKE SELECT (id) ON books.items FROM two@'%'".to_owned(), "SELECT (`id`)"),
+    ] {
+        server.run(&change).await;
+        let found = problems(&*by_hand, "two").await;
+        assert!(found.len() == 1 && found[0].what.contains(reported), "{change}: {found:#?}");
+        preflight(&*by_hand, "two").await.unwrap_err();
+        run_fixes(server, &found).await;
+    }
+
+    // Revolve does nothing unless it may do everything, and a check never changes anything.
+    let exists = async || server.run("SELECT COUNT(*) FROM mysql.user WHERE User = 'three'").await != "0";
+    let fault = preflight(&*managed, "three").await.unwrap_err();
+    assert!(fault.message.contains("lacks the right") && !exists().await, "{fault}");
+    server.run("GRANT SELECT, INSERT ON books.* TO revolve@'%' WITH GRANT OPTION").await;
+    assert!(problems(&*managed, "three").await.is_empty() && !exists().await);
+    takes_over(server, &*managed, "three").await;
+    assert_eq!(problems(&*by_hand, "three").await, []);
+
+    server.run("GRANT INSERT ON books.* TO three@'%'").await;
+    let fault = preflight(&*managed, "three").await.unwrap_err();
+    assert!(fault.message.contains("never changes the first user"), "{fault}");
+}
+
+/// Rotates from `one` to `second`, which then works with the default role, and from the first user's other hosts.
+async fn takes_over(server: &MySql, provider: &dyn Provider, second: &str) {
+    let (current, new) = (login("one", "in use"), login(second, "the new password"));
+    preflight(provider, second).await.unwrap();
+    provider
+        .install(&InstallRequest { current: Some(&current), ..InstallRequest::first(&new) })
+        .await
+        .unwrap();
+    let mut session = server.open(second, new.password()).await.unwrap();
+    session.ask("SELECT id FROM shop.sales; SELECT `a, TO b` FROM books.items").await.unwrap();
+    let seen = provider.probe_everywhere(&new).await;
+    assert!(matches!(&seen[..], [(_, Probe::Live), (_, Probe::Admitted(_))]), "{seen:?}");
+}
+
+fn strategy(second: &str) -> Strategy {
+    Strategy::AlternatingUsers { usernames: ["one".into(), second.into()] }
+}
+
+async fn preflight(provider: &dyn Provider, second: &str) -> Result<(), workers::Fault> {
+    let (strategy, current) = (strategy(second), login("one", "in use"));
+    provider.preflight(Requirements { current: Some(&current), ..Requirements::rotation(&strategy) }).await
+}
+
+async fn problems(provider: &dyn Provider, second: &str) -> Vec<Obstacle> {
+    let (strategy, current) = (strategy(second), login("one", "in use"));
+    let found =
+        provider.check(Requirements { current: Some(&current), ..Requirements::rotation(&strategy) }).await;
+    found.unwrap().into_iter().filter(|obstacle| obstacle.weight > Weight::Notice).collect()
+}
+
+async fn run_fixes(server: &MySql, found: &[Obstacle]) {
+    for obstacle in found {
+        server.run(obstacle.mend.as_deref().unwrap()).await;
+    }
+}
