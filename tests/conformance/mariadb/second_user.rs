@@ -24,41 +24,41 @@ async fn the_second_user_of_mariadb_is_as_good_as_the_first() {
 pub async fn is_as_good_as_the_first(server: &MySql, default_role: fn(&str, &str) -> String) {
     server.run(&format!("{FIRST_USER}; {}", default_role("orders", "one"))).await;
     let application = App(server);
-    let mut examined = examined(server, strategy("two"), &application);
+    let mut examined = examined(server, strategy("second"), &application);
     let by_hand = connect(&examined);
     examined.params.insert("manage_second_user", "true".into());
     let managed = connect(&examined);
 
     // The reported statements create a missing user, with everything that the first has.
-    let found = problems(&*by_hand, "two").await;
+    let found = problems(&*by_hand, "second").await;
     assert!(found[0].what.contains("manage_second_user: true"), "{found:#?}");
     run_fixes(server, &found).await;
-    takes_over(server, &*by_hand, "two").await;
+    takes_over(server, &*by_hand, "second").await;
 
     for (change, reported) in [
-        (default_role("NONE", "two"), "default role"),
-        ("ALTER USER two@'10.%' REQUIRE NONE".to_owned(), "REQUIRE SSL"),
-        ("ALTER USER two@'%' WITH MAX_USER_CONNECTIONS 1".to_owned(), "MAX_USER_CONNECTIONS 50"),
-        ("REVOKE SELECT (id) ON books.items FROM two@'%'".to_owned(), "SELECT (`id`)"),
+        (default_role("NONE", "second"), "default role"),
+        ("ALTER USER second@'10.%' REQUIRE NONE".to_owned(), "REQUIRE SSL"),
+        ("ALTER USER second@'%' WITH MAX_USER_CONNECTIONS 1".to_owned(), "MAX_USER_CONNECTIONS 50"),
+        ("REVOKE SELECT (id) ON books.items FROM second@'%'".to_owned(), "SELECT (`id`)"),
     ] {
         server.run(&change).await;
-        let found = problems(&*by_hand, "two").await;
+        let found = problems(&*by_hand, "second").await;
         assert!(found.len() == 1 && found[0].what.contains(reported), "{change}: {found:#?}");
-        preflight(&*by_hand, "two").await.unwrap_err();
+        preflight(&*by_hand, "second").await.unwrap_err();
         run_fixes(server, &found).await;
     }
 
     // Revolve does nothing unless it may do everything, and a check never changes anything.
-    let exists = async || server.run("SELECT COUNT(*) FROM mysql.user WHERE User = 'three'").await != "0";
-    let fault = preflight(&*managed, "three").await.unwrap_err();
+    let exists = async || server.run("SELECT COUNT(*) FROM mysql.user WHERE User = 'third'").await != "0";
+    let fault = preflight(&*managed, "third").await.unwrap_err();
     assert!(fault.message.contains("lacks the right") && !exists().await, "{fault}");
     server.run("GRANT SELECT, INSERT ON books.* TO revolve@'%' WITH GRANT OPTION").await;
-    assert!(problems(&*managed, "three").await.is_empty() && !exists().await);
-    takes_over(server, &*managed, "three").await;
-    assert_eq!(problems(&*by_hand, "three").await, []);
+    assert!(problems(&*managed, "third").await.is_empty() && !exists().await);
+    takes_over(server, &*managed, "third").await;
+    assert_eq!(problems(&*by_hand, "third").await, []);
 
-    server.run("GRANT INSERT ON books.* TO three@'%'").await;
-    let fault = preflight(&*managed, "three").await.unwrap_err();
+    server.run("GRANT INSERT ON books.* TO third@'%'").await;
+    let fault = preflight(&*managed, "third").await.unwrap_err();
     assert!(fault.message.contains("never changes the first user"), "{fault}");
 }
 
