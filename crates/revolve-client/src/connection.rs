@@ -14,7 +14,7 @@ use api::MESSAGE_BYTES;
 use secrecy::ExposeSecret;
 use tokio::time::sleep;
 use tonic::{
-    Request, Response, Status,
+    Code, Request, Response, Status,
     metadata::{Ascii, MetadataValue},
     transport::Channel,
 };
@@ -24,9 +24,9 @@ use crate::{
     subscriber::{SubscribeOptions, Subscriber},
     transport::Transport,
     v1::{
-        AcknowledgeRequest, RevisionRange, TakeTurnRequest, WatchRequest, WatchResponse,
-        admin_service_client::AdminServiceClient, feed_service_client::FeedServiceClient,
-        turn_service_client::TurnServiceClient,
+        AcknowledgeRequest, LeaveInstanceRequest, RevisionRange, TakeTurnRequest, WatchRequest,
+        WatchResponse, admin_service_client::AdminServiceClient, feed_service_client::FeedServiceClient,
+        instance_service_client::InstanceServiceClient, turn_service_client::TurnServiceClient,
     },
 };
 
@@ -96,7 +96,14 @@ impl Client {
     /// Follows the feed from `options.after` on.
     #[must_use]
     pub fn subscribe(&self, options: SubscribeOptions) -> Subscriber {
-        Subscriber::new(self.clone(), options)
+        self.subscribe_as("", options)
+    }
+
+    /// Follows the feed as a named instance of the token's consumer. Rotations wait until every running instance has acknowledged,
+    /// so call [`Subscriber::leave`] on a clean shutdown. An empty name means no instance.
+    #[must_use]
+    pub fn subscribe_as(&self, instance: &str, options: SubscribeOptions) -> Subscriber {
+        Subscriber::new(self.clone(), instance.to_owned(), options)
     }
 
     /// Acknowledges events for the token's consumer. Success means that a quorum has committed it; a repeat changes nothing.
@@ -126,14 +133,12 @@ impl Client {
     ) -> Result<u64, Error> {
         let ranges =
             ranges.into_iter().map(|range| RevisionRange { first: *range.start(), last: *range.end() });
-        let instance = MetadataValue::try_from(instance).map_err(|_| Error::Failed {
-            message: "the name of an instance is ASCII, such as the name of a pod".to_owned(),
-        })?;
+        let instance = instance_metadata(instance)?;
         let request =
             AcknowledgeRequest { stage: stage.into(), ranges: ranges.collect(), detail: detail.to_owned() };
         let answer = self
             .call(Effect::Idempotent, request, |channel, mut request| {
-                if !instance.is_empty() {
+                if let Some(instance) = &instance {
                     request.metadata_mut().insert(api::INSTANCE, instance.clone());
                 }
                 async move { FeedServiceClient::new(channel).acknowledge(request).await }
@@ -143,16 +148,31 @@ impl Client {
     }
 
     /// Asks whether this instance may switch to the event's version now; false means ask again shortly. While the old version
-    /// works, instances switch a few at a time. The turn ends when the instance acknowledges the event as enforced.
+    /// works, instances switch a few at a time. The turn ends when the instance acknowledges the event as enforced. A server that
+    /// does not support turns lets every instance switch.
     ///
     /// # Errors
-    /// [`Error::Failed`] when the cluster does not support turns.
+    /// [`Error`] says whether it was refused, or why no node has answered. An error does not grant a turn.
     pub async fn take_turn(&self, instance: &str, revision: u64) -> Result<bool, Error> {
         let request = TakeTurnRequest { instance: instance.to_owned(), revision };
         let answer = self.call(Effect::Idempotent, request, |channel, request| async move {
-            TurnServiceClient::new(channel).take_turn(request).await
+            default_if_unimplemented(TurnServiceClient::new(channel).take_turn(request).await)
         });
         Ok(!answer.await?.wait)
+    }
+
+    /// Reports that an instance has shut down cleanly, so that rotations stop waiting for it. Drop its [`Subscriber`] first. An
+    /// instance whose application has failed acknowledges the event as failed instead. Does nothing at a server that does not
+    /// track instances.
+    ///
+    /// # Errors
+    /// [`Error`] says whether it was refused, or why no node has answered.
+    pub async fn leave_as(&self, instance: &str) -> Result<(), Error> {
+        let request = LeaveInstanceRequest { instance: instance.to_owned() };
+        let answer = self.call(Effect::Idempotent, request, |channel, request| async move {
+            default_if_unimplemented(InstanceServiceClient::new(channel).leave(request).await)
+        });
+        answer.await.map(drop)
     }
 
     /// Sends `message` to one address after the other, for as long as it had no effect yet or may be repeated.
@@ -238,12 +258,17 @@ impl Client {
     pub(crate) async fn watch(
         &self,
         message: WatchRequest,
+        instance: Option<MetadataValue<Ascii>>,
         index: usize,
     ) -> Result<tonic::Streaming<WatchResponse>, Error> {
         let node = &self.inner.nodes[index];
         let mut feed =
             FeedServiceClient::new(node.transport.channel.clone()).max_decoding_message_size(MESSAGE_BYTES);
-        match feed.watch(self.request(message)).await {
+        let mut request = self.request(message);
+        if let Some(instance) = instance {
+            request.metadata_mut().insert(api::INSTANCE, instance);
+        }
+        match feed.watch(request).await {
             Ok(stream) => {
                 self.inner.preferred.store(index, Ordering::Relaxed);
                 Ok(stream.into_inner())
@@ -268,6 +293,22 @@ impl Client {
 
 pub(crate) fn admin(channel: Channel) -> AdminServiceClient<Channel> {
     AdminServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES)
+}
+
+/// The value of the metadata `revolve-instance`; none for an empty name.
+pub(crate) fn instance_metadata(instance: &str) -> Result<Option<MetadataValue<Ascii>>, Error> {
+    let value = MetadataValue::try_from(instance).map_err(|_| Error::Failed {
+        message: "the name of an instance is ASCII, such as the name of a pod".to_owned(),
+    })?;
+    Ok(Some(value).filter(|value| !value.is_empty()))
+}
+
+/// Treats a call that an older server does not know as an empty response.
+fn default_if_unimplemented<R: Default>(result: Result<Response<R>, Status>) -> Result<Response<R>, Status> {
+    match result {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(R::default())),
+        result => result,
+    }
 }
 
 fn bearer(token: &secrecy::SecretString) -> Result<MetadataValue<Ascii>, OptionsError> {

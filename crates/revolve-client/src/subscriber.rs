@@ -14,7 +14,7 @@ use tonic::{Code, Streaming};
 
 use crate::{
     Client, Error, ReceiptStage,
-    connection::Effect,
+    connection::{Effect, instance_metadata},
     v1::{
         self, WatchRequest, WatchResponse, checkpoint_service_client::CheckpointServiceClient,
         watch_response::Message,
@@ -72,6 +72,8 @@ pub enum Update {
 #[derive(Debug)]
 pub struct Subscriber {
     client: Client,
+    /// Empty if it follows as no instance.
+    instance: String,
     options: SubscribeOptions,
     progress: Progress,
     stream: Option<Streaming<WatchResponse>>,
@@ -157,11 +159,12 @@ enum Action {
 }
 
 impl Subscriber {
-    pub(crate) fn new(client: Client, options: SubscribeOptions) -> Self {
+    pub(crate) fn new(client: Client, instance: String, options: SubscribeOptions) -> Self {
         let now = Instant::now();
         Self {
             progress: Progress::new(options.after),
             client,
+            instance,
             options,
             stream: None,
             attempt: 0,
@@ -246,7 +249,7 @@ impl Subscriber {
         })
     }
 
-    /// Acknowledges that events were received or are enforced. See [`Client::acknowledge`].
+    /// Acknowledges that events were received or are enforced, as its instance if it has one. See [`Client::acknowledge`].
     ///
     /// # Errors
     /// As [`Client::acknowledge`].
@@ -255,7 +258,16 @@ impl Subscriber {
         stage: ReceiptStage,
         ranges: impl IntoIterator<Item = RangeInclusive<u64>>,
     ) -> Result<u64, Error> {
-        self.client.acknowledge(stage, ranges, "").await
+        self.client.acknowledge_as(&self.instance, stage, ranges, "").await
+    }
+
+    /// Closes the stream and, if it follows as an instance, reports a clean shutdown. See [`Client::leave_as`].
+    ///
+    /// # Errors
+    /// As [`Client::leave_as`].
+    pub async fn leave(mut self) -> Result<(), Error> {
+        self.stream = None;
+        if self.instance.is_empty() { Ok(()) } else { self.client.leave_as(&self.instance).await }
     }
 
     /// A signed statement of where this feed ends at present, as a JWS with `revision` and `iat`: when [`Progress::position`] stays
@@ -276,6 +288,7 @@ impl Subscriber {
 
     /// Opens a stream after the backoff, which is kept when this future is dropped.
     async fn open(&mut self) -> Result<(), Error> {
+        let instance = instance_metadata(&self.instance)?;
         sleep_until(self.not_before).await;
         let attempt = self.attempt;
         self.address = self.client.address_after((attempt > 0).then_some(self.address));
@@ -287,7 +300,8 @@ impl Subscriber {
             consumer: self.options.consumer.clone().unwrap_or_default(),
             all: self.options.all,
         };
-        let opened = timeout_at(Instant::now() + OPEN_TIMEOUT, self.client.watch(request, self.address));
+        let opened =
+            timeout_at(Instant::now() + OPEN_TIMEOUT, self.client.watch(request, instance, self.address));
         let unanswered = || Error::Unknown { message: format!("no answer within {OPEN_TIMEOUT:?}") };
         match opened.await.unwrap_or_else(|_| Err(unanswered())) {
             Ok(stream) => {

@@ -324,3 +324,10 @@ async fn a_refusal_ends_it_at_once() {
     assert!(matches!(error, Error::PermissionDenied(_)), "{error}");
     assert_eq!(feed.asked().len(), 1);
 }
+
+#[tokio::test]
+async fn a_server_without_turns_and_instances_lets_an_instance_switch_and_leave() {
+    let client = client([Feed::default().listen().await]);
+    assert!(client.take_turn("pod-1", 3).await.unwrap());
+    client.subscribe_as("pod-1", SubscribeOptions::default()).leave().await.unwrap();
+}
