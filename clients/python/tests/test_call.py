@@ -25,6 +25,14 @@ def test_a_revocation_is_repeated_with_the_same_key_until_a_leader_is_there() ->
     assert [request.delay > 0 for request in script.requests] == [False, False, True, False, True]
 
 
+def test_leaving_ignores_only_a_server_that_does_not_track_instances() -> None:
+    script = Script(answer(404, {}), answer(403, {"code": "permission_denied"}))
+    script.run(Calls(Servers(NODES)).leave("pod-1"))
+    assert (script.requests[0].path, script.requests[0].body) == ("/v1/feed/leave", {"instance": "pod-1"})
+    with pytest.raises(RevolveError):
+        script.run(Calls(Servers(NODES)).leave("pod-1"))
+
+
 def test_what_might_take_effect_twice_is_not_repeated() -> None:
     for steps in (Calls(Servers(NODES)).delete("schedules", "orders-db"), Calls(Servers(NODES)).lift("rev-1", "test")):
         with pytest.raises(RevolveError) as raised:

@@ -112,6 +112,17 @@ def test_certificates_are_read_again_before_the_subscription_ends() -> None:
     assert len(script.requests) == 3
 
 
+@pytest.mark.parametrize(
+    ("options", "name"), [({}, "pod-1"), ({"until_caught_up": True}, None), ({"observe": "*"}, None)]
+)
+def test_only_an_instance_that_keeps_acknowledging_polls_under_its_name(
+    options: FollowOptions, name: str | None
+) -> None:
+    script = Script(page((0, 3), up_to=3))
+    script.run(Feed(Servers(NODES), {**options, "instance": "pod-1"}).next())
+    assert script.requests[0].headers.get("revolve-instance") == name
+
+
 def test_the_place_is_saved_behind_what_was_handled(tmp_path: Any) -> None:
     options: FollowOptions = {"place": FilePlace(tmp_path / "place.json"), "instance": "pod-1"}
     script = Script(page((0, 3), (3, 5), (5, 6), up_to=8))

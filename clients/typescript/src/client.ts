@@ -164,6 +164,21 @@ export class Client {
     }
   }
 
+  /**
+   * Reports that an instance has shut down cleanly, so that rotations stop waiting for it. Stop following the feed first. Do not
+   * call it after a failure: the rollout should stay halted then.
+   */
+  async leave(instance: string): Promise<void> {
+    try {
+      await this.#transport.call({ method: "POST", path: "/v1/feed/leave", body: { instance }, isIdempotent: true });
+    } catch (error) {
+      // An older server does not track instances.
+      if (!(error instanceof RevolveError && (error.status === 404 || error.status === 501))) {
+        throw error;
+      }
+    }
+  }
+
   /** Keeps the revocations of this consumer here, so that each request can be checked without a call. */
   revocationSet(options: RevocationSetOptions = {}): RevocationSet {
     return new RevocationSet(this.#transport, options);

@@ -19,7 +19,7 @@ const CAUGHT_UP_PATIENCE_MS = 60_000;
 export interface FollowOptions {
   /** Where to go on, such as `new FilePlace("place.json")`. Without one, it begins with the first event that is kept. */
   place?: Place;
-  /** The name of this running copy, when the consumer has several. */
+  /** The name of this instance, when the consumer has several. Call `leave` with it on a clean shutdown. */
   instance?: string;
   /** End after so many. */
   maxEvents?: number;
@@ -59,6 +59,7 @@ export class Feed {
   readonly #acknowledges: boolean;
   readonly #pollSeconds: number;
   readonly #whose: Record<string, string>;
+  readonly #headers: Record<string, string>;
   readonly #backoff = new Backoff();
   readonly #hurried = new Backoff();
   #waiting: Update[] = [];
@@ -90,6 +91,10 @@ export class Feed {
     this.#needsSnapshot = defaults.needsSnapshot;
     this.#pollSeconds = defaults.pollSeconds;
     this.#whose = whose(options.observe);
+    // Rotations wait for an instance that polls under its name, so a run that ends by itself does not.
+    const keepsRunning = this.#acknowledges && !options.untilCaughtUp && options.maxEvents === undefined;
+    const { instance = "" } = options;
+    this.#headers = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
   }
 
   /** Goes on at the saved place. */
@@ -333,7 +338,8 @@ export class Feed {
     if (delay > 0) {
       await sleep(delay, signal);
     }
-    return this.#transport.send({ ...request, query: { ...request.query, ...this.#whose }, signal });
+    const query = { ...request.query, ...this.#whose };
+    return this.#transport.send({ ...request, query, headers: this.#headers, signal });
   }
 
   #noteSuccess(): void {

@@ -109,6 +109,22 @@ test("the place is saved behind what was handled", async () => {
   await assert.rejects(follow(new Script(), { place }), { code: "invalid_place" });
 });
 
+test("only an instance that keeps running polls under its name, and it leaves", async () => {
+  const script = new Script(page([[0, 3]], 3), Response.json({}, { status: 404 }), Response.json({}, { status: 403 }));
+  const client = new Client({ addr: NODES, token: "canary", fetch: script.fetch });
+  await client.follow({ instance: "pod-1" }).next();
+  assert.equal(script.requests[0]?.headers.get("revolve-instance"), "pod-1");
+  // An older server does not know the route.
+  await client.leave("pod-1");
+  assert.equal(script.requests[1]?.url.pathname, "/v1/feed/leave");
+  assert.deepEqual(script.requests[1]?.body, { instance: "pod-1" });
+  await assert.rejects(client.leave("pod-1"), { status: 403 });
+
+  const once = new Script(page([], 3));
+  await follow(once, { instance: "pod-1", untilCaughtUp: true });
+  assert.equal(once.requests[0]?.headers.has("revolve-instance"), false);
+});
+
 test("an event is not acknowledged when the loop ends before it is handled", async () => {
   const script = new Script(page([[0, 1]], 1));
   const client = new Client({ addr: NODES, token: "canary", fetch: script.fetch });

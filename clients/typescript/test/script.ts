@@ -2,7 +2,7 @@ import type { Event } from "revolve-client";
 
 /** Gives prepared answers in the place of a cluster, and keeps what was asked. */
 export class Script {
-  readonly requests: { url: URL; body: unknown }[] = [];
+  readonly requests: { url: URL; headers: Headers; body: unknown }[] = [];
   readonly #answers: (Response | Error)[];
 
   constructor(...answers: (Response | Error)[]) {
@@ -11,7 +11,8 @@ export class Script {
 
   readonly fetch = async (url: string, init: RequestInit): Promise<Response> => {
     init.signal?.throwIfAborted();
-    this.requests.push({ url: new URL(url), body: init.body ? JSON.parse(String(init.body)) : undefined });
+    const body = init.body ? JSON.parse(String(init.body)) : undefined;
+    this.requests.push({ url: new URL(url), headers: new Headers(init.headers), body });
     const answer = this.#answers.shift();
     if (answer === undefined) {
       return new Promise((_, reject) => {

@@ -77,6 +77,13 @@ class AsyncClient:
                 backoff.reset()
                 await self._transport.run(feed.enforced())
 
+    async def leave(self, instance: str) -> None:
+        """Report that an instance has shut down cleanly, so that rotations stop waiting for it.
+
+        Stop following the feed first. Do not call it after a failure: the rollout should stay halted then.
+        """
+        await self._transport.run(self._calls.leave(instance))
+
     def revocation_set(
         self,
         *,

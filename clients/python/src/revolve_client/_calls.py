@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from typing import Any, TypeVar
 from urllib.parse import quote
 
@@ -116,6 +117,15 @@ class Calls:
         path = f"/v1/revocations/{_segment(revocation)}/lift"
         answer = yield from call(self.servers, "POST", path, body={"reason": reason})
         return _revocation(answer)
+
+    def leave(self, instance: str) -> Steps[None]:
+        """Report a clean shutdown."""
+        try:
+            yield from call(self.servers, "POST", "/v1/feed/leave", body={"instance": instance}, is_idempotent=True)
+        except RevolveError as error:
+            # An older server does not track instances.
+            if error.status not in {HTTPStatus.NOT_FOUND, HTTPStatus.NOT_IMPLEMENTED}:
+                raise
 
     def trigger(self, schedule: str) -> Steps[Document]:
         """Start a rotation."""

@@ -81,6 +81,13 @@ class Client:
                 backoff.reset()
                 self._transport.run(feed.enforced())
 
+    def leave(self, instance: str) -> None:
+        """Report that an instance has shut down cleanly, so that rotations stop waiting for it.
+
+        Stop following the feed first. Do not call it after a failure: the rollout should stay halted then.
+        """
+        self._transport.run(self._calls.leave(instance))
+
     def revocation_set(
         self,
         *,

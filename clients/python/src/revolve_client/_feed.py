@@ -40,7 +40,7 @@ class FollowOptions(TypedDict, total=False):
     place: Place | None
     """Where to go on, such as `FilePlace("place.json")`. Without one, it begins with the first event that is kept."""
     instance: str | None
-    """The name of this running copy, when the consumer has several."""
+    """The name of this instance, when the consumer has several. Call `leave` with it on a clean shutdown."""
     max_events: int | None
     """End after so many."""
     until_caught_up: bool
@@ -79,6 +79,11 @@ class Feed:
         observed = options.get("observe")
         self._acknowledges = acknowledges and observed is None
         self._whose = {} if observed is None else {"all": "true"} if observed == "*" else {"consumer": observed}
+        # Rotations wait for an instance that polls under its name, so a run that ends by itself does not.
+        keeps_running = self._acknowledges and not self._until_caught_up and self._events_left is None
+        name = self._instance or ""
+        is_named = keeps_running and name != "" and name.isascii()
+        self._headers = {"revolve-instance": name} if is_named else {}
         self._checkpoints = options.get("checkpoints")
         self._waiting: deque[Update] = deque()
         self._fetched = 0
@@ -303,6 +308,7 @@ class Feed:
             method=method,
             path=path,
             query={**(query or {}), **self._whose},
+            headers=self._headers,
             body=body,
             timeout=timeout,
             delay=delay,
