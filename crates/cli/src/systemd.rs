@@ -1,4 +1,4 @@
-//! Reports the state of a node to systemd (sd_notify(3)). Does nothing outside a unit.
+//! Reports the state of this process to systemd (sd_notify(3)). Does nothing outside a unit.
 
 use sd_notify::NotifyState;
 

@@ -6,8 +6,9 @@ cluster:
   clientKey: /run/secrets/orders.key
 instance: orders
 state: /var/lib/revolve
-# The application reads the file again for each connection, so nobody is told.
+# The application reads the file again for each connection, so it needs no signal. `grace` says that this is intended.
 credentials:
   - name: orders-db
     files:
       - {path: /run/credentials/db.env, format: env}
+    grace: 10s

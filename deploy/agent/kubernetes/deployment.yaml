@@ -3,7 +3,7 @@ kind: Deployment
 metadata:
   name: orders
 spec:
-  # Declare as many `instances` of the consumer.
+  # Rotations wait for every running pod. Declare the smallest number of replicas as the consumer's `instances`.
   replicas: 2
   selector:
     matchLabels:

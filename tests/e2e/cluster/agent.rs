@@ -1,7 +1,9 @@
 //! The last metre: a new value reaches the files and the program that reads them, and is acknowledged only when it works there.
 
+mod rollout;
+
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::{fs::PermissionsExt as _, net::UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -137,7 +139,7 @@ async fn a_program_is_run_with_the_value_and_again_at_each_rotation() {
         read -r answer <&3
         echo "$answer $(printf %s "$MINE" | sha256sum)" >using
         trap 'exit 7' USR1
-        while :; do sleep 1 & wait $!; done
+        while kill -0 $PPID; do sleep 1 & wait $!; done
     "#;
     let mut command = story.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
     command.args(["--grace", "100ms", "--env", "MINE=password", "--", "bash", "-c", script]);
@@ -157,41 +159,42 @@ async fn a_program_is_run_with_the_value_and_again_at_each_rotation() {
 }
 
 #[tokio::test]
-async fn running_copies_restart_one_after_the_other_while_the_old_login_works() {
-    const COPIES: [&str; 3] = ["copy-1", "copy-2", "copy-3"];
-    let story = Story::start().await;
-    let client = &story.stage.client;
-    eventually("the cluster to know turns", WITHIN, async || {
-        let status = client.get_cluster(v1::GetClusterRequest {}).await.map_err(|error| error.to_string())?;
-        if status.feature_level >= 3 { Ok(()) } else { Err(format!("level {}", status.feature_level)) }
-    })
-    .await;
-    let resources = vec![v1::Consumer { instances: 3, ..consumer() }.into()];
-    client.apply(v1::ApplyRequest { resources, ..Default::default() }).await.unwrap();
-    let script = r#"
-        trap 'echo "$0 ends" >>log; exit' TERM
-        echo "$0 starts" >>log
-        while :; do sleep 1 & wait $!; done
-    "#;
-    let _copies = COPIES.map(|copy| {
-        let mut command = story.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
-        command.args(["--instance", copy, "--grace", "100ms", "--", "bash", "-c", script, copy]);
-        Child::spawn(copy, story.folder.path(), command)
-    });
+async fn the_agent_is_ready_once_its_file_exists_before_any_check_and_also_without_the_cluster() {
+    let mut story = Story::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
     story.rotate_to(1).await;
-    // A first rotation awaits no consumer, so a slow copy would otherwise start with the second version.
-    eventually("every copy to start", WITHIN, async || {
-        read(&story.path("log")).lines().count() == COPIES.len()
-    })
-    .await;
-    story.rotate_to(2).await;
-    let log = read(&story.path("log"));
-    let lines: Vec<&str> = log.lines().skip(COPIES.len()).collect();
-    assert_eq!(lines.len(), 2 * COPIES.len(), "{log}");
-    for pair in lines.chunks(2) {
-        let copy = pair[0].trim_end_matches(" ends");
-        assert_eq!(pair[1], format!("{copy} starts"), "nobody else ends meanwhile: {log}");
-    }
+    let (socket_path, file) = (story.path("notify"), story.path("db.env"));
+    let socket = UnixDatagram::bind(&socket_path).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    let run_until_ready = async |story: &Story| {
+        let mut command = story.revolve(["agent", "--config", "agent.yaml"]);
+        command.env("NOTIFY_SOCKET", &socket_path);
+        let mut agent = Child::spawn("agent", story.folder.path(), command);
+        eventually("READY=1", WITHIN, async || {
+            let mut message = [0; 256];
+            socket.recv(&mut message).is_ok() && message.starts_with(b"READY=1")
+        })
+        .await;
+        assert!(read(&file).contains("ORDERS_DB_PASSWORD="));
+        assert!(agent.stop(WITHIN).await.success());
+    };
+    // No application runs, so the check never passes.
+    run_until_ready(&story).await;
+    // A reboot empties /run, and keeps the state.
+    fs::remove_file(&file).unwrap();
+    run_until_ready(&story).await;
+    story.stage.cluster.kill_node(1);
+    run_until_ready(&story).await;
+}
+
+#[tokio::test]
+async fn a_template_with_an_unknown_field_ends_the_agent() {
+    let story = Story::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
+    story.rotate_to(1).await;
+    let template = "format: template, template: '{{user}}'";
+    story.write("agent.yaml", &read(&story.path("agent.yaml")).replace("format: env", template), 0o644);
+    let mut agent = story.agent();
+    assert_eq!(agent.wait(WITHIN).await.code(), Some(64));
+    assert!(agent.stderr().contains("has no field `user`"), "{}", agent.tail());
 }
 
 #[tokio::test]

@@ -1,11 +1,13 @@
 //! `revolve exec` manages every process of its program, and does not retry what cannot succeed.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use harness::stage::demo::DemoStage;
-use harness::stage::{CREDENTIAL, WITHIN};
+use harness::stage::{CREDENTIAL, Consumer, WITHIN, revocation::revoke};
 use harness::{Child, Setup, cluster::revolve, eventually};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use secrecy::ExposeSecret as _;
 use tempfile::TempDir;
 
 /// The start script dies at SIGTERM. Its server holds a lock, as others hold a port, and exits only when the test lets it.
@@ -21,8 +23,20 @@ exit 0
 
 #[tokio::test]
 async fn a_server_behind_a_start_script_has_exited_before_the_next_starts_and_before_exec_exits() {
+    restart_and_stop_a_start_script("/dev/null").await;
+}
+
+#[tokio::test]
+async fn a_server_behind_a_start_script_is_also_stopped_when_the_input_is_a_terminal() {
+    restart_and_stop_a_start_script("/dev/ptmx").await;
+}
+
+async fn restart_and_stop_a_start_script(stdin: &str) {
     let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
-    let (directory, mut exec) = start_exec(&stage, &["--", "sh", "-c", START_SCRIPT]);
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"exec "$@" <"$0""#, stdin]).arg(revolve([]).get_program());
+    command.args(["exec", "--credential", CREDENTIAL, "--", "sh", "-c", START_SCRIPT]);
+    let (directory, mut exec) = spawn(&stage, command);
     let expect_events = async |expected: &[&str]| {
         eventually("the server's events", WITHIN, async || {
             let events = fs::read_to_string(directory.path().join("events")).unwrap_or_default();
@@ -49,19 +63,74 @@ async fn a_server_behind_a_start_script_has_exited_before_the_next_starts_and_be
 }
 
 #[tokio::test]
-async fn a_misspelled_field_is_an_error_at_once() {
+async fn a_revocation_kills_a_worker_of_a_job_that_ignores_sigterm() {
     let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
-    let (_directory, mut exec) = start_exec(&stage, &["--env", "PGUSER=user", "--", "true"]);
-    assert!(!exec.wait(WITHIN).await.success());
-    assert!(exec.stderr().contains("has no field `user`; it has "), "{}", exec.stderr());
+    let token = stage.consumer_token("batch").await;
+    let script = r#"sh -c 'trap "" TERM; echo $$ >worker; while [ -e worker ]; do sleep 0.02; done'; exit 0"#;
+    let mut command = exec_command(&["--job", "import", "--ttl", "3s", "--kill-after", "100ms"]);
+    command.args(["--", "sh", "-c", script]).env("REVOLVE_TOKEN", token.expose_secret());
+    let (directory, mut exec) = spawn(&stage, command);
+    let worker = eventually("the worker to start", WITHIN, async || {
+        fs::read_to_string(directory.path().join("worker")).unwrap_or_default().trim().parse::<i32>()
+    })
+    .await;
+    revoke(&stage, "key-compromise", 0).await;
+    assert_eq!(exec.wait(WITHIN).await.code(), Some(5), "{}", exec.tail());
+    assert!(kill(Pid::from_raw(worker), None).is_err(), "the worker has outlived `exec`");
 }
 
-fn start_exec(stage: &DemoStage, arguments: &[&str]) -> (TempDir, Child) {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+#[tokio::test]
+async fn the_program_gets_filled_templates_and_the_socket_of_systemd() {
+    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let mut command = exec_command(&["--env", "LOGIN=v{{version}} {{orders-db.password|json}}"]);
+    command.args(["--", "sh", "-c", r#"echo "$LOGIN $NOTIFY_SOCKET""#]).env("NOTIFY_SOCKET", "notify");
+    let (_directory, mut exec) = spawn(&stage, command);
+    assert!(exec.wait(WITHIN).await.success(), "{}", exec.tail());
+    assert_eq!(exec.stdout(), format!("v1 {:?} notify\n", stage.secret().await.password));
+}
+
+#[tokio::test]
+async fn an_error_that_retrying_cannot_fix_ends_exec_before_the_program_starts() {
+    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let token = stage.consumer_token("orders").await;
+    for (arguments, is_consumer, code, message) in [
+        ("--env PGUSER=user -- echo", false, 64, "has no field `user`; it has "),
+        ("--env URL={{user}} -- echo", false, 64, "`--env URL`: line 1 of the template"),
+        ("--credential unknown -- echo", false, 5, "there is no credential `unknown`"),
+        ("--credential unknown -- echo", true, 4, "not covered by the subscription"),
+        ("--consumer orders -- echo", false, 64, "the token does not belong to a consumer"),
+        ("--consumer unknown -- echo", true, 5, "the token does not belong to consumer `unknown`"),
+        ("--consumer orders --check ./missing -- echo", true, 64, "is not an executable program"),
+        ("--consumer orders -- ./missing", true, 64, "`./missing` cannot be started"),
+    ] {
+        let mut command = exec_command(&arguments.split(' ').collect::<Vec<_>>());
+        if is_consumer {
+            command.env("REVOLVE_TOKEN", token.expose_secret());
+        }
+        let (_directory, mut exec) = spawn(&stage, command);
+        assert_eq!(exec.wait(WITHIN).await.code(), Some(code), "{arguments}");
+        assert!(exec.stderr().contains(message) && exec.stdout().is_empty(), "{arguments}");
+    }
+    // None of them is left behind as an instance that a rotation would wait for.
+    let feed = stage.cluster.client(token);
+    let _consumer = Consumer::follow(&feed);
+    stage.rotate().await;
+}
+
+fn exec_command(arguments: &[&str]) -> Command {
     let mut command = revolve(["exec", "--credential", CREDENTIAL]);
-    command.args(arguments).current_dir(directory.path());
+    command.args(arguments);
+    command
+}
+
+/// Runs the command in a new directory, with the admin's token unless it has its own.
+fn spawn(stage: &DemoStage, mut command: Command) -> (TempDir, Child) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    if !command.get_envs().any(|(name, value)| name == "REVOLVE_TOKEN" && value.is_some()) {
+        command.env("REVOLVE_TOKEN_FILE", stage.cluster.token_file());
+    }
     command.env("REVOLVE_ADDR", format!("http://{}", stage.cluster.client_address(1)));
-    command.env("REVOLVE_TOKEN_FILE", stage.cluster.token_file()).env("XDG_CONFIG_HOME", directory.path());
+    command.env("XDG_CONFIG_HOME", directory.path()).current_dir(directory.path());
     let exec = Child::spawn("exec", directory.path(), command);
     (directory, exec)
 }

@@ -10,28 +10,24 @@ use std::{
 
 use anyhow::Context as _;
 use futures::future::select_all;
-use nix::{
-    errno::Errno,
-    sys::{
-        signal::{Signal, kill, killpg},
-        wait::{WaitPidFlag, WaitStatus, waitpid},
-    },
-    unistd::Pid,
-};
+use nix::{sys::signal::Signal, unistd::Pid};
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::{
     process::{Child, Command},
     signal::unix::SignalKind,
     sync::{mpsc, oneshot},
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout, timeout_at},
 };
 
+use super::process_group::{self, ProcessGroup};
 use crate::exit::CommandError;
 
-/// How long the program and the processes that it started may take to exit before they are killed.
-const STOP_WITHIN: Duration = Duration::from_secs(30);
+/// Default of [`Program::kill_after`].
+const KILL_AFTER: Duration = Duration::from_secs(30);
 /// How long killed processes are waited for. One that its parent never reaps would be waited for forever.
 const KILLED_WITHIN: Duration = Duration::from_secs(5);
+/// A program that outlives Ctrl-C by this long has handled it, as `psql` does, and is restarted at rotations again.
+const INTERRUPT_HANDLED_AFTER: Duration = Duration::from_secs(30);
 /// Nothing reports the exit of a process that is not our child.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A program that cannot use a value mostly ends at once; one that runs this long has started.
@@ -49,13 +45,26 @@ const HANDED_ON: [Signal; 7] = [
 /// Signals after which the child is not restarted.
 const LAST: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
 
+pub struct Program {
+    /// The program and its arguments.
+    pub words: Vec<OsString>,
+    /// How long its processes may take to exit after SIGTERM. If it is not set, the caller of `exec` decides how long a shutdown
+    /// may take, and only the stops that `exec` begins are limited.
+    pub kill_after: Option<Duration>,
+}
+
+pub struct ProgramExit {
+    /// A shell-style exit code.
+    pub code: u8,
+    /// What happened, unless the program has succeeded or was asked to shut down.
+    pub failure: Option<String>,
+}
+
 pub enum Order {
     /// Stop the child if it runs, then start it with these variables.
     Start(Vec<(String, SecretString)>),
     Signal(Signal),
     Stop,
-    /// Exit with an error that no retry can fix.
-    Fail(CommandError),
 }
 
 pub type ChildRequest = (Order, oneshot::Sender<()>);
@@ -66,7 +75,7 @@ impl Signals {
     fn new() -> io::Result<Self> {
         let listen =
             |signal: Signal| Ok((signal, tokio::signal::unix::signal(SignalKind::from_raw(signal as i32))?));
-        HANDED_ON.into_iter().map(listen).collect::<io::Result<_>>().map(Self)
+        HANDED_ON.into_iter().chain([Signal::SIGCHLD]).map(listen).collect::<io::Result<_>>().map(Self)
     }
 
     async fn next(&mut self) -> Signal {
@@ -80,121 +89,178 @@ impl Signals {
     }
 }
 
-struct Program<'a> {
-    words: &'a [OsString],
+pub struct Supervisor<'a> {
+    program: &'a Program,
     signals: Signals,
     child: Option<Child>,
-    /// The child's own process group, while any process is left in it.
-    group: Option<Pid>,
+    /// The program's processes, while any is left.
+    group: Option<ProcessGroup>,
+    has_started: bool,
     /// The shutdown signal, once received.
     last: Option<Signal>,
+    /// When the program should have reacted to that signal.
+    shutdown_deadline: Option<Instant>,
 }
 
-/// Runs the child until it exits or this process gets a shutdown signal. Returns a shell-style exit code.
+/// Runs the program until it exits or this process gets a shutdown signal, and stops what it leaves behind. Returns its exit code.
 pub async fn supervise(
-    words: &[OsString],
+    program: &Program,
     mut orders: mpsc::Receiver<ChildRequest>,
 ) -> Result<u8, CommandError> {
-    let signals = Signals::new().context("cannot wait for signals")?;
-    let mut program = Program { words, signals, child: None, group: None, last: None };
-    let mut starting: Option<(Instant, oneshot::Sender<()>)> = None;
-    loop {
-        let started_at = starting.as_ref().map(|(at, _)| *at);
-        tokio::select! {
-            status = ended(&mut program.child) => {
-                let status = status?;
-                program.stop().await?;
-                return Ok(code(status));
-            }
-            signal = program.signals.next() => program.hand_on(signal),
-            () = sleep_until(started_at.unwrap_or_else(Instant::now)), if started_at.is_some() => {
-                if let Some((_, done)) = starting.take() {
-                    // The sender may have moved on to a newer request.
-                    let _ = done.send(());
-                }
-            }
-            Some((order, done)) = orders.recv() => {
-                starting = None;
-                match order {
-                    Order::Start(variables) => {
-                        program.stop().await?;
-                        if program.last.is_none() {
-                            program.start(&variables)?;
-                            starting = Some((Instant::now() + STARTED_AFTER, done));
-                        }
-                    }
-                    Order::Fail(error) => {
-                        program.stop().await?;
-                        return Err(error);
-                    }
-                    Order::Signal(signal) => {
-                        program.send(signal);
-                        let _ = done.send(());
-                    }
-                    Order::Stop => {
-                        program.stop().await?;
-                        let _ = done.send(());
-                    }
-                }
-            }
-        }
-        if let (None, Some(signal)) = (&program.child, program.last) {
-            return Ok(code(ExitStatus::from_raw(signal as i32)));
-        }
-    }
+    let mut supervisor = Supervisor::new(program)?;
+    let exit = supervisor.run(&mut orders).await;
+    supervisor.stop().await?;
+    Ok(exit?.code)
 }
 
-impl Program<'_> {
+impl<'a> Supervisor<'a> {
+    pub fn new(program: &'a Program) -> anyhow::Result<Self> {
+        let signals = Signals::new().context("cannot wait for signals")?;
+        process_group::adopt_orphans();
+        Ok(Self {
+            program,
+            signals,
+            child: None,
+            group: None,
+            has_started: false,
+            last: None,
+            shutdown_deadline: None,
+        })
+    }
+
+    pub const fn has_started(&self) -> bool {
+        self.has_started
+    }
+
+    /// Carries out orders until the program exits or this process gets a shutdown signal. After a failure it returns at once, so
+    /// that the caller can report it, and must then call [`Self::stop`].
+    pub async fn run(
+        &mut self,
+        orders: &mut mpsc::Receiver<ChildRequest>,
+    ) -> Result<ProgramExit, CommandError> {
+        let mut starting: Option<(Instant, oneshot::Sender<()>)> = None;
+        loop {
+            let started_at = starting.as_ref().map(|(at, _)| *at);
+            tokio::select! {
+                status = ended(&mut self.child) => return Ok(self.finish(status?).await?),
+                signal = self.signals.next() => self.hand_on(signal),
+                () = sleep_until_some(self.shutdown_deadline) => self.end_shutdown(),
+                () = sleep_until_some(started_at) => {
+                    if let Some((_, done)) = starting.take() {
+                        // The sender may have moved on to a newer request.
+                        let _ = done.send(());
+                    }
+                }
+                Some((order, done)) = orders.recv() => {
+                    starting = None;
+                    match order {
+                        Order::Start(variables) => {
+                            self.stop().await?;
+                            if self.last.is_none() {
+                                self.start(&variables)?;
+                                starting = Some((Instant::now() + STARTED_AFTER, done));
+                            }
+                        }
+                        Order::Signal(signal) => {
+                            self.send(signal);
+                            // A program that has no handler for the signal dies at once.
+                            starting = Some((Instant::now() + STARTED_AFTER, done));
+                        }
+                        Order::Stop => {
+                            self.stop().await?;
+                            let _ = done.send(());
+                        }
+                    }
+                }
+            }
+            if let (None, Some(signal)) = (&self.child, self.last) {
+                return Ok(ProgramExit { code: code(ExitStatus::from_raw(signal as i32)), failure: None });
+            }
+        }
+    }
+
+    /// Sends SIGTERM to the program's whole process group and waits for it. A start script usually exits at once,
+    /// while its server still finishes requests and holds its port.
+    pub async fn stop(&mut self) -> anyhow::Result<()> {
+        // Many servers take a second signal as an order to drop their requests.
+        if self.last != Some(Signal::SIGTERM) {
+            self.send(Signal::SIGTERM);
+        }
+        let kill_after = self.program.kill_after.unwrap_or(KILL_AFTER);
+        if self.wait_for_exit(kill_after, None).await? {
+            return Ok(());
+        }
+        tracing::warn!("the program did not exit within {kill_after:?} and is killed");
+        if !self.wait_for_exit(KILLED_WITHIN, Some(Signal::SIGKILL)).await? {
+            tracing::warn!("some processes of the program are still there after SIGKILL");
+            (self.child, self.group) = (None, None);
+        }
+        Ok(())
+    }
+
     fn start(&mut self, variables: &[(String, SecretString)]) -> Result<(), CommandError> {
-        let [program, arguments @ ..] = self.words else {
+        let [program, arguments @ ..] = self.program.words.as_slice() else {
             return Err(CommandError::usage("no program is named", "put it after `--`"));
         };
         let mut command = Command::new(program);
         // The child gets its values, but not the token that could read others.
         command.args(arguments).env_remove("REVOLVE_TOKEN");
         command.envs(variables.iter().map(|(name, text)| (name, text.expose_secret())));
-        // Only the foreground process group may read from a terminal.
-        let has_group = !io::stdin().is_terminal();
-        if has_group {
+        // Only the foreground process group may read from a terminal, so the program stays in ours.
+        let shared_group = io::stdin().is_terminal().then(ProcessGroup::shared);
+        if shared_group.is_none() {
             command.process_group(0);
         }
         let started = command.spawn().map_err(|error| {
             CommandError::usage(format!("`{}` cannot be started: {error}", program.display()), "")
         })?;
-        self.group = pid_of(&started).filter(|_| has_group);
-        self.child = Some(started);
+        self.group = shared_group.or_else(|| pid_of(&started).map(ProcessGroup::Own));
+        (self.child, self.has_started) = (Some(started), true);
         Ok(())
     }
 
-    /// Sends SIGTERM to the program's whole process group and waits for it. A start script usually exits at once,
-    /// while its server still finishes requests and holds its port.
-    async fn stop(&mut self) -> anyhow::Result<()> {
-        // Many servers take a second signal as an order to drop their requests.
-        if self.last != Some(Signal::SIGTERM) {
-            self.send(Signal::SIGTERM);
+    async fn finish(&mut self, status: ExitStatus) -> anyhow::Result<ProgramExit> {
+        // A terminal and systemd signal the program and this process together, and the program may have been quicker.
+        let deadline = Instant::now() + POLL_INTERVAL;
+        while let Ok(signal) = timeout_at(deadline, self.signals.next()).await {
+            self.hand_on(signal);
         }
-        if !self.wait_for_exit(STOP_WITHIN).await? {
-            tracing::warn!("the program did not exit within {STOP_WITHIN:?} and is killed");
+        let has_failed = !status.success() && self.last.is_none();
+        if !has_failed {
+            self.stop().await?;
+        }
+        Ok(ProgramExit {
+            code: code(status),
+            failure: has_failed.then(|| format!("the program ended with {status}")),
+        })
+    }
+
+    /// The program has outlived a shutdown signal.
+    fn end_shutdown(&mut self) {
+        self.shutdown_deadline = None;
+        if self.last.is_some_and(is_from_terminal) {
+            self.last = None;
+        } else {
+            tracing::warn!("the program did not exit in time and is killed");
             self.send(Signal::SIGKILL);
-            if !self.wait_for_exit(KILLED_WITHIN).await? {
-                tracing::warn!("some processes of the program are still there after SIGKILL");
-                (self.child, self.group) = (None, None);
-            }
         }
-        Ok(())
     }
 
-    /// Forwards signals until every process has exited, and returns whether that happened `within` this time.
-    async fn wait_for_exit(&mut self, within: Duration) -> anyhow::Result<bool> {
+    /// Forwards signals until every process has exited, and returns whether that happened `within` this time. The signal
+    /// `repeated` also reaches the processes that appear meanwhile.
+    async fn wait_for_exit(&mut self, within: Duration, repeated: Option<Signal>) -> anyhow::Result<bool> {
         let deadline = Instant::now() + within;
         loop {
+            if let Some(signal) = repeated {
+                self.send(signal);
+            }
             if let Some(child) = &mut self.child
                 && child.try_wait().context("failed to wait for the program")?.is_some()
             {
                 self.child = None;
             }
             if self.child.is_none() {
-                self.group = self.group.filter(|group| has_processes(*group));
+                self.group = self.group.take().filter(ProcessGroup::has_processes);
             }
             let has_exited = self.child.is_none() && self.group.is_none();
             if has_exited || Instant::now() >= deadline {
@@ -207,40 +273,43 @@ impl Program<'_> {
     }
 
     fn send(&self, signal: Signal) {
-        // An id is not reused while the child is not reaped, or while its group has a process.
-        let result = match (self.group, self.child.as_ref().and_then(pid_of)) {
-            (Some(group), _) => killpg(group, signal),
-            (None, Some(child)) => kill(child, signal),
-            (None, None) => Ok(()),
-        };
-        match result {
-            Ok(()) | Err(Errno::ESRCH) => {}
-            Err(error) => tracing::warn!(%error, "failed to send {signal} to the program"),
+        if let Some(group) = &self.group {
+            group.signal(signal, self.child.as_ref().and_then(pid_of));
         }
     }
 
     fn hand_on(&mut self, signal: Signal) {
-        if LAST.contains(&signal) {
-            self.last = Some(signal);
+        if signal == Signal::SIGCHLD {
+            return process_group::reap_orphans(self.child.as_ref().and_then(pid_of));
         }
-        // A terminal has sent these to the program as well.
-        let is_of_terminal = matches!(signal, Signal::SIGINT | Signal::SIGQUIT | Signal::SIGWINCH);
-        if !(is_of_terminal && io::stdin().is_terminal()) {
+        if LAST.contains(&signal) {
+            let limit = if is_from_terminal(signal) {
+                Some(INTERRUPT_HANDLED_AFTER)
+            } else {
+                self.program.kill_after
+            };
+            (self.last, self.shutdown_deadline) = (Some(signal), limit.map(|limit| Instant::now() + limit));
+        }
+        if !is_from_terminal(signal) {
             self.send(signal);
         }
     }
+}
+
+/// Whether the terminal has sent this signal, and so has sent it to the program as well.
+fn is_from_terminal(signal: Signal) -> bool {
+    matches!(signal, Signal::SIGINT | Signal::SIGQUIT | Signal::SIGWINCH) && io::stdin().is_terminal()
 }
 
 fn pid_of(child: &Child) -> Option<Pid> {
     child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw)
 }
 
-/// Whether a process is left in a group whose leader has been reaped.
-fn has_processes(group: Pid) -> bool {
-    // As the first process of a container, `exec` inherits the orphans and has to reap them.
-    let reap = || waitpid(Pid::from_raw(-group.as_raw()), Some(WaitPidFlag::WNOHANG));
-    while reap().is_ok_and(|status| status != WaitStatus::StillAlive) {}
-    killpg(group, None) != Err(Errno::ESRCH)
+async fn sleep_until_some(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
 }
 
 async fn ended(child: &mut Option<Child>) -> anyhow::Result<ExitStatus> {

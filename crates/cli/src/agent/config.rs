@@ -7,6 +7,7 @@ use std::{
 };
 
 use api::document::Span;
+use model::placeholder;
 use nix::{
     sys::signal::Signal,
     unistd::{Group, User},
@@ -46,7 +47,8 @@ pub struct Credential {
     pub check: Vec<String>,
     pub check_within: Duration,
     /// Without a check: how long the application may use the old value after it is notified.
-    pub grace: Duration,
+    /// `None` if it is not configured, which means [`GRACE`].
+    pub grace: Option<Duration>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -242,7 +244,7 @@ fn read_credential(written: WrittenCredential, folder: &Path) -> Result<Credenti
         ));
     }
     let check_within = check_within.map_or(CHECK_WITHIN, |span| Duration::from_millis(span.0));
-    let grace = grace.map_or(GRACE, |span| Duration::from_millis(span.0));
+    let grace = grace.map(|span| Duration::from_millis(span.0));
     Ok(Credential { name, files, tell, check, check_within, grace })
 }
 
@@ -276,6 +278,7 @@ fn read_target(written: WrittenFile, folder: &Path) -> Result<Target, CommandErr
         (_, None, None) => String::new(),
         (_, _, _) => return Err(wrong("a template needs `format: template`")),
     };
+    placeholder::fill(&template, |_| Ok(String::new())).map_err(|error| wrong(&error))?;
     let mode = mode.map_or(Some(MODE), |mode| u32::from_str_radix(&mode, 8).ok());
     let mode = mode.filter(|mode| mode & !0o777 == 0).ok_or_else(|| wrong("`mode` is written like 0640"))?;
     if mode & 0o007 != 0 {
@@ -397,6 +400,7 @@ credentials:
             ("0640", "rw", "`mode` is written like 0640"),
             ("format: env", "format: pgpass", "PostgreSQL ignores a password file that a group may read"),
             ("mode: 0640", "owner: nobody-of-that-name", "there is no user `nobody-of-that-name`"),
+            ("{{username}}", "{{username|hex}}", "line 1 of the template: `hex` is not known"),
             ("signal: hup", "signal: hop", "`hop` is not a signal"),
             ("process: orders, ", "", "`signal` needs either `pidFile` or `process`"),
             ("    check: ", "    exec: [x]\n    check: ", "keep one of `signal`, `exec` and `systemd`"),

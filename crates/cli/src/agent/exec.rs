@@ -1,36 +1,32 @@
 //! `revolve exec`: a program with the values of credentials in its environment or in files, started again at each rotation.
 
-use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    ffi::OsString,
-    fs,
-    os::unix::fs::DirBuilderExt as _,
-    path::{Path, PathBuf},
-    process::ExitCode,
-    time::Duration,
-};
+mod files;
+mod instance;
+mod sink;
 
-use anyhow::{Context as _, Result};
+use std::{convert::Infallible, ffi::OsString, path::PathBuf, process::ExitCode, time::Duration};
+
+use anyhow::Result;
 use api::document::Span;
 use clap::builder::NonEmptyStringValueParser;
 use model::time::Time;
-use nix::sys::signal::Signal;
-use secrecy::SecretString;
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::Instant,
-};
+use tokio::sync::mpsc;
 
+use self::{
+    files::Files,
+    instance::InstanceName,
+    sink::{Delivery, OnRotation, ProgramSink},
+};
 use super::{
-    child::{ChildRequest, Order, supervise},
-    config::{CHECK_WITHIN, GRACE, host_name, signal},
+    child::{ChildRequest, Order, Program, Supervisor, supervise},
+    config::{GRACE, signal},
     follow::{Follower, Identity},
-    job, lease, program,
+    job, lease,
+    mapping::Mapping,
+    program::is_executable,
     proof::Door,
-    value::{Value, variable},
-    value_sink::{InstalledValue, ValueSink},
-    write::{self, Access},
+    value_sink::ValueSink as _,
+    warn_unnotified,
 };
 use crate::{
     app::{self, App},
@@ -42,7 +38,6 @@ use crate::{
 
 /// How long to wait for the cluster at startup.
 const PATIENCE: Duration = Duration::from_secs(30);
-const PRIVATE: Access = Access { mode: 0o600, owner: None, group: None };
 
 /// Run a program with credentials in its environment, and restart it at each rotation
 #[derive(Debug, clap::Args)]
@@ -86,102 +81,113 @@ pub struct Args {
     /// Write the fields to temporary files in this folder; ORDERS_DB_PASSWORD_FILE and so on hold the paths
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
-    /// Another variable for a field, such as PGPASSWORD=password; with several credentials, PGPASSWORD=orders-db.password
-    #[arg(long, value_name = "VARIABLE=FIELD", value_parser = mapping)]
-    env: Vec<(String, String)>,
+    /// Another variable for a field or a template, such as DATABASE_URL=url or 'AUTH={{username}}:{{password}}'; with several
+    /// credentials, DATABASE_URL=orders-db.url
+    #[arg(long, value_name = "VARIABLE=FIELD")]
+    env: Vec<Mapping>,
+    /// How long the program's processes may take to exit after SIGTERM before they are killed [default: 30s]
+    #[arg(long, value_name = "SPAN")]
+    kill_after: Option<Span>,
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     program: Vec<OsString>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OnRotation {
-    Restart,
-    Signal(Signal),
-    Nothing,
-}
-
-struct User {
-    names: Vec<String>,
-    values: BTreeMap<String, Value>,
-    on_rotation: OnRotation,
-    files: Option<Files>,
-    variables: Vec<(String, String)>,
-    orders: mpsc::Sender<ChildRequest>,
-    is_running: bool,
-    /// The values last passed to the program.
-    given: BTreeMap<String, Value>,
-    in_use: BTreeMap<String, u32>,
-    check: Vec<String>,
-    grace: Duration,
-    /// When the grace period ends.
-    ready_at: Option<Instant>,
-}
-
-/// The folder of field files. Dropping it deletes them.
-struct Files {
-    folder: PathBuf,
-    names: Vec<String>,
-    was_made: bool,
-}
-
 pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
     let on_rotation = args.on_rotation()?;
+    if let Some(check) = args.check.as_ref().filter(|check| !is_executable(check)) {
+        let message = format!("the check `{check}` is not an executable program");
+        return Err(CommandError::usage(
+            message,
+            "give `--check` the path of one program, without arguments",
+        ));
+    }
     let settings = Settings::gather(flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };
+    let duration = |span: Span| Duration::from_millis(span.0);
+    let program = Program { words: args.program, kill_after: args.kill_after.map(duration) };
     if let Some(task) = args.task {
         let door = Door::new(&app, args.proof, args.wanted.identity.clone());
-        return lease::run(&door, task, args.lease, args.wanted, &args.env, &args.program).await;
+        return lease::run(&door, task, args.lease, args.wanted, &args.env, &program).await;
     }
-    let identity = Identity {
-        instance: args.instance.clone().map_or_else(host_name, Ok)?,
-        acknowledges: args.consumer.is_some(),
-        consumer: args.consumer.clone(),
-        patience: Some(PATIENCE),
-    };
-    let files = args.files.as_deref().map(|folder| Files::make(folder, &args.credential)).transpose()?;
+    if on_rotation == OnRotation::Nothing
+        && args.consumer.is_some()
+        && args.check.is_none()
+        && args.grace.is_none()
+    {
+        warn_unnotified(&args.credential.join(", "), "use `--on-rotation signal NAME` or `--check`");
+    }
+    // A credential that is named twice would be waited for twice.
+    let mut credentials = args.credential;
+    credentials.sort();
+    credentials.dedup();
     let (orders, ordered) = mpsc::channel(1);
-    let user = User {
-        names: args.credential,
-        values: BTreeMap::new(),
+    let delivery = Delivery {
+        files: args.files.as_deref().map(|folder| Files::make(folder, &credentials)).transpose()?,
+        credentials: credentials.clone(),
         on_rotation,
-        files,
-        variables: args.env,
-        orders,
-        is_running: false,
-        given: BTreeMap::new(),
-        in_use: BTreeMap::new(),
+        mappings: args.env,
         check: args.check.into_iter().collect(),
-        grace: args.grace.map_or(GRACE, |span| Duration::from_millis(span.0)),
-        ready_at: None,
+        grace: args.grace.map_or(GRACE, duration),
     };
+    let sink = ProgramSink::new(delivery, orders);
     if let Some(name) = &args.job {
         let mut run = job::Run::new(&app, name, args.wanted.ttl);
-        let ended = run_job(&mut run, user, supervise(&args.program, ordered)).await;
+        let ended = run_job(&mut run, sink, supervise(&program, ordered)).await;
         run.end().await;
         return ended;
     }
-    let mut follower = Follower::new(user, identity, 0, Time::default());
-    tokio::select! {
-        code = supervise(&args.program, ordered) => Ok(ExitCode::from(code?)),
-        ended = follower.run(|| app.client()) => match ended {
-            Err(error) => Err(error),
-            Ok(never) => match never {},
-        },
+    let instance = match (args.instance, &args.consumer) {
+        (None, Some(consumer)) => InstanceName::reserve(&(&app.settings.addresses, consumer, &credentials))?,
+        (name, _) => InstanceName::given(name.unwrap_or_default()),
+    };
+    let identity = Identity {
+        instance: instance.name.clone(),
+        acknowledges: args.consumer.is_some(),
+        consumer: args.consumer,
+        patience: Some(PATIENCE),
+    };
+    run_service(&app, Follower::new(sink, identity, 0, Time::default()), &program, ordered).await
+}
+
+/// Runs the program through rotations, and reports to the cluster how it has ended.
+async fn run_service(
+    app: &App,
+    mut follower: Follower<ProgramSink>,
+    program: &Program,
+    mut orders: mpsc::Receiver<ChildRequest>,
+) -> Result<ExitCode, CommandError> {
+    let connect = || app.client();
+    let mut supervisor = Supervisor::new(program)?;
+    let outcome = tokio::select! {
+        exit = supervisor.run(&mut orders) => exit,
+        Err(error) = follower.run(connect) => Err(error),
+    };
+    let failure = match &outcome {
+        Ok(exit) => exit.failure.clone(),
+        // A wrong command line says nothing about the version.
+        Err(error) => supervisor.has_started().then(|| error.chain()),
+    };
+    match failure {
+        // The next instance must not get its turn while the remaining processes are being stopped.
+        Some(detail) => tokio::join!(follower.report_crash(connect, &detail), supervisor.stop()).1?,
+        None => follower.leave(connect).await,
     }
+    Ok(ExitCode::from(outcome?.code))
 }
 
 /// Runs the program once with the values of the moment. Only a revocation stops it.
 async fn run_job(
     run: &mut job::Run<'_>,
-    mut user: User,
+    mut sink: ProgramSink,
     program: impl Future<Output = Result<u8, CommandError>>,
 ) -> Result<ExitCode, CommandError> {
-    let values = run.start(&user.names).await?;
+    let values = run.start(&sink.credentials()).await?;
+    sink.stage(&values.iter().collect::<Vec<_>>()).await?;
     let attend = async {
         let start = async {
             for value in &values {
-                user.give(value).await?;
+                sink.give(value).await?;
             }
             std::future::pending::<Result<Infallible>>().await
         };
@@ -189,7 +195,7 @@ async fn run_job(
             Err(error) = start => return Err(error),
             revoked = run.until_revoked() => revoked,
         };
-        user.order(Order::Stop).await.map(|()| revoked)
+        sink.order(Order::Stop).await.map(|()| revoked)
     };
     tokio::select! {
         biased;
@@ -224,259 +230,11 @@ impl Args {
     }
 }
 
-impl User {
-    async fn give(&mut self, value: &Value) -> Result<()> {
-        if let Some(files) = &self.files {
-            files.write(value)?;
-        }
-        self.values.insert(value.credential.clone(), value.clone());
-        if self.values.len() < self.names.len() {
-            return Ok(());
-        }
-        if !self.has_all_values() {
-            self.hand_over().await?;
-        }
-        if !self.check.is_empty() {
-            let hook_env = [
-                ("REVOLVE_CREDENTIAL", value.credential.clone()),
-                ("REVOLVE_VERSION", value.version.to_string()),
-            ];
-            program::check(&self.check, &hook_env, CHECK_WITHIN).await.map_err(anyhow::Error::msg)?;
-        }
-        self.in_use = self.values.values().map(|value| (value.credential.clone(), value.version)).collect();
-        Ok(())
-    }
-
-    /// Whether the program runs with these values already. A version may come again, or be the same as another.
-    fn has_all_values(&self) -> bool {
-        let is_given = |(name, value): (&String, &Value)| {
-            self.given.get(name).is_some_and(|given| given.is_same_as(value))
-        };
-        self.is_running && self.values.iter().all(is_given)
-    }
-
-    /// Starts the program with the values, or signals it.
-    async fn hand_over(&mut self) -> Result<()> {
-        let order = match (self.on_rotation, self.is_running) {
-            (OnRotation::Restart, true) => Some(Order::Start(self.environment()?)),
-            // A field that `--env` misspells will never come, and no program is running that could be kept.
-            (_, false) => {
-                Some(self.environment().map_or_else(|error| Order::Fail(error.into()), Order::Start))
-            }
-            (OnRotation::Signal(signal), true) => Some(Order::Signal(signal)),
-            (OnRotation::Nothing, true) => None,
-        };
-        // The caller may cancel this future and retry.
-        if let Some(order) = order {
-            self.order(order).await?;
-        }
-        if std::mem::replace(&mut self.is_running, true) {
-            self.ready_at = Some(Instant::now() + self.grace);
-            let versions: Vec<String> = self.values.values().map(|value| format!("{value:?}")).collect();
-            tracing::info!("the program has {}", versions.join(", "));
-        }
-        self.given = self.values.clone();
-        Ok(())
-    }
-
-    async fn take_away(&mut self, credential: &str) -> Result<()> {
-        if !self.values.contains_key(credential) {
-            return Ok(());
-        }
-        if let Some(files) = &self.files {
-            files.remove(credential)?;
-        }
-        match self.on_rotation {
-            OnRotation::Restart => {
-                tracing::warn!(
-                    credential,
-                    "the value is revoked: the program is stopped until there is another"
-                );
-                self.order(Order::Stop).await?;
-                self.is_running = false;
-            }
-            OnRotation::Signal(signal) => self.order(Order::Signal(signal)).await?,
-            OnRotation::Nothing => {}
-        }
-        self.values.remove(credential);
-        self.given.remove(credential);
-        Ok(())
-    }
-
-    /// Waits until the program has done it. When it ends instead, so does this process.
-    async fn order(&self, order: Order) -> Result<()> {
-        let (done, carried_out) = oneshot::channel();
-        self.orders.send((order, done)).await.ok().context("the program has ended")?;
-        carried_out.await.context("the program has ended")
-    }
-
-    /// All variables: the fields, or the files that hold them.
-    fn environment(&self) -> Result<Vec<(String, SecretString)>> {
-        let mut variables = Vec::new();
-        for value in self.values.values() {
-            for (field, text) in value.fields() {
-                let name = variable(&value.credential, field);
-                variables.push(match &self.files {
-                    Some(files) => (name + "_FILE", files.path(&value.credential, field).into()),
-                    None => (name, text.into()),
-                });
-            }
-        }
-        for (name, field) in &self.variables {
-            let (value, field) = self.find(field)?;
-            let text = value.field(field)?;
-            let file = self.files.as_ref().map(|files| files.path(&value.credential, field));
-            variables.push((name.clone(), file.map_or_else(|| text.into(), Into::into)));
-        }
-        Ok(variables)
-    }
-
-    /// Resolves `password` or `orders-db.password` to a value and a field name.
-    fn find<'a>(&'a self, field: &'a str) -> Result<(&'a Value, &'a str)> {
-        let of = |value: &'a Value| Some((value, field.strip_prefix(&value.credential)?.strip_prefix('.')?));
-        let mut values = self.values.values();
-        let only = || values.next().filter(|_| self.names.len() == 1).map(|value| (value, field));
-        self.values.values().find_map(of).or_else(only).with_context(|| {
-            format!("`{field}` could be of any credential: write it like `{}.{field}`", self.names[0])
-        })
-    }
-}
-
-impl ValueSink for User {
-    fn credentials(&self) -> Vec<String> {
-        self.names.clone()
-    }
-
-    fn held(&self, credential: &str) -> Option<InstalledValue> {
-        let version = self.values.get(credential)?.version;
-        Some(InstalledValue { version, is_in_use: self.in_use.get(credential) == Some(&version) })
-    }
-
-    async fn take(&mut self, value: &Value) -> Result<(), String> {
-        self.give(value).await.map_err(|error| format!("{error:#}"))
-    }
-
-    async fn lose(&mut self, credential: &str) -> Result<(), String> {
-        self.take_away(credential).await.map_err(|error| format!("{error:#}"))
-    }
-
-    fn interrupts(&self, _: &str) -> bool {
-        self.is_running && self.on_rotation == OnRotation::Restart
-    }
-
-    fn grace(&self, _: &str) -> Duration {
-        let ready_at = self.ready_at.filter(|_| self.check.is_empty());
-        ready_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
-    }
-
-    fn note_place(&mut self, _: u64, _: Time) {}
-}
-
-impl Files {
-    fn make(folder: &Path, credentials: &[String]) -> Result<Self> {
-        let shown = folder.display();
-        let was_made = !folder.exists();
-        let private = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-        for credential in credentials {
-            private(folder)
-                .and_then(|()| private(&folder.join(credential)))
-                .with_context(|| format!("the folder `{shown}` cannot be used"))?;
-        }
-        let folder =
-            fs::canonicalize(folder).with_context(|| format!("the folder `{shown}` cannot be used"))?;
-        Ok(Self { folder, names: credentials.to_vec(), was_made })
-    }
-
-    fn path(&self, credential: &str, field: &str) -> String {
-        self.folder.join(credential).join(field).display().to_string()
-    }
-
-    fn write(&self, value: &Value) -> Result<()> {
-        for (field, text) in value.fields() {
-            write::put(Path::new(&self.path(&value.credential, field)), text, PRIVATE)?;
-        }
-        Ok(())
-    }
-
-    fn remove(&self, credential: &str) -> Result<()> {
-        let folder = self.folder.join(credential);
-        for entry in fs::read_dir(&folder)? {
-            write::remove(&entry?.path())?;
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Files {
-    fn drop(&mut self) {
-        for credential in &self.names {
-            if let Err(error) = fs::remove_dir_all(self.folder.join(credential)) {
-                tracing::error!(%error, "the values in `{}` cannot be removed", self.folder.display());
-            }
-        }
-        if self.was_made {
-            // Somebody may have put a file of their own there.
-            let _ = fs::remove_dir(&self.folder);
-        }
-    }
-}
-
 fn leased(text: &str) -> Result<(String, String), String> {
     match text.split_once('/') {
         Some((target, role)) if !target.is_empty() && !role.is_empty() => {
             Ok((target.to_owned(), role.to_owned()))
         }
         _ => Err("write it like pg-main/readonly".to_owned()),
-    }
-}
-
-fn mapping(text: &str) -> Result<(String, String), String> {
-    let (name, field) = text.split_once('=').ok_or("write it like PGPASSWORD=password")?;
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    if name.is_empty() || !name.chars().all(is_plain) || field.is_empty() {
-        return Err("write it like PGPASSWORD=password".to_owned());
-    }
-    Ok((name.to_owned(), field.to_owned()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{super::value::tests::version, *};
-
-    #[tokio::test]
-    async fn the_program_is_started_again_for_another_value_alone() {
-        let (orders, mut ordered) = mpsc::channel(1);
-        let mut user = User {
-            names: vec!["orders-db".into()],
-            values: BTreeMap::new(),
-            on_rotation: OnRotation::Restart,
-            files: None,
-            variables: Vec::new(),
-            orders,
-            is_running: false,
-            given: BTreeMap::new(),
-            in_use: BTreeMap::new(),
-            check: Vec::new(),
-            grace: GRACE,
-            ready_at: None,
-        };
-        let program = tokio::spawn(async move {
-            let mut starts = 0;
-            while let Some((order, done)) = ordered.recv().await {
-                starts += u32::from(matches!(order, Order::Start(_)));
-                done.send(()).unwrap();
-            }
-            starts
-        });
-        for (number, password) in [(1, "one"), (1, "one"), (2, "one")] {
-            user.take(&version(number, password)).await.unwrap();
-            assert_eq!(user.held("orders-db"), Some(InstalledValue { version: number, is_in_use: true }));
-            assert!(user.grace("orders-db").is_zero(), "it had no other value");
-        }
-        // As after a restore, where a number may come again.
-        user.take(&version(2, "two")).await.unwrap();
-        assert!(!user.grace("orders-db").is_zero());
-        drop(user);
-        assert_eq!(program.await.unwrap(), 2);
     }
 }

@@ -2,6 +2,7 @@
 //! versions, so a repeated event or a restart does nothing twice.
 
 mod acknowledge;
+mod install;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,8 +17,9 @@ use client::{
 use model::time::Time;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use self::{acknowledge::Announcement, install::Outcome};
 use super::{
-    fetch::{FetchResult, explain, fetch},
+    fetch::{FetchResult, explain},
     pending::{PendingWork, RETRY_MAX, backoff, ranges},
     value_sink::ValueSink,
 };
@@ -25,8 +27,6 @@ use crate::{app, exit::CommandError, output::when};
 
 /// Events that come closer together than this are acted on together.
 const QUIET: Duration = Duration::from_millis(100);
-/// How long a revoked value may stay while a newer one is asked for.
-const GONE_WITHIN: Duration = Duration::from_secs(2);
 /// How soon to ask for a turn again while other instances hold it.
 const TURN_AGAIN: Duration = Duration::from_secs(1);
 /// How often to log that the cluster is silent.
@@ -51,6 +51,10 @@ pub struct Follower<H> {
     /// The feed cursor.
     place: u64,
     credentials: BTreeMap<String, PendingWork>,
+    /// For each credential, the event that announced its newest version.
+    announcements: BTreeMap<String, Announcement>,
+    /// Whether the cluster has seen this instance's watch.
+    has_watched: bool,
     /// Events about nothing that is held here: the ends of break-glass grants.
     idle: BTreeSet<u64>,
     /// Events that a snapshot replaced.
@@ -65,15 +69,6 @@ pub struct Follower<H> {
     silence_told_at: Option<Instant>,
 }
 
-enum Outcome {
-    InUse,
-    Failed(String),
-    /// Needs another event from the cluster.
-    Waits,
-    /// Other instances switch first.
-    NotItsTurn,
-}
-
 impl<H: ValueSink> Follower<H> {
     pub fn new(holder: H, identity: Identity, place: u64, confirmed: Time) -> Self {
         let credentials = holder.credentials().into_iter().map(|name| (name, PendingWork::new())).collect();
@@ -82,6 +77,8 @@ impl<H: ValueSink> Follower<H> {
             identity,
             place,
             credentials,
+            announcements: BTreeMap::new(),
+            has_watched: false,
             idle: BTreeSet::new(),
             skipped: None,
             foreign: BTreeSet::new(),
@@ -93,7 +90,7 @@ impl<H: ValueSink> Follower<H> {
     }
 
     /// Runs until dropped. Calls `connect` again when the token or certificate is rejected, since it may have been replaced. Fails
-    /// if the cluster refuses while no value is in use.
+    /// if the cluster refuses while no application depends on this process.
     pub async fn run(
         &mut self,
         connect: impl Fn() -> Result<Client, CommandError>,
@@ -108,7 +105,7 @@ impl<H: ValueSink> Follower<H> {
             if self.has_adapted(&error) {
                 continue;
             }
-            if self.holds_nothing() {
+            if !self.holder.is_serving() {
                 return Err(explain(error, self.identity.consumer.as_deref()));
             }
             failures = if begun.elapsed() > RETRY_MAX { 0 } else { failures + 1 };
@@ -127,10 +124,13 @@ impl<H: ValueSink> Follower<H> {
             after: self.place,
             consumer: self.identity.consumer.clone(),
             all: self.reads_all,
-            patience: self.identity.patience.filter(|_| self.holds_nothing()),
+            patience: self.identity.patience.filter(|_| !self.holder.is_serving()),
             ..SubscribeOptions::default()
         };
-        let mut feed = client.subscribe(options);
+        self.check_token(&client).await?;
+        // An instance that never acknowledges must not be waited for.
+        let instance = if self.identity.acknowledges { self.identity.instance.as_str() } else { "" };
+        let mut feed = client.subscribe_as(instance, options);
         let (mut has_heard, mut early) = (false, Vec::new());
         loop {
             let wake_at = self.wake_at(has_heard);
@@ -202,6 +202,7 @@ impl<H: ValueSink> Follower<H> {
     }
 
     fn observe(&mut self, update: Update) {
+        self.has_watched = true;
         match update {
             // A node that is cut off from the others repeats an instant.
             Update::CaughtUp { at_ms, .. } if at_ms > self.confirmed.0 => {
@@ -222,6 +223,10 @@ impl<H: ValueSink> Follower<H> {
             return self.note_foreign(&event.credential);
         };
         due.observe(event);
+        if matches!(event.kind(), EventKind::CredentialRotated | EventKind::CredentialRestored) {
+            let announcement = Announcement::new(event.version, (event.revision, event.revision));
+            self.announcements.insert(event.credential.clone(), announcement);
+        }
     }
 
     fn observe_snapshot(&mut self, snapshot: &Snapshot) {
@@ -229,6 +234,9 @@ impl<H: ValueSink> Follower<H> {
         self.skipped = (first <= snapshot.revision).then_some((first, snapshot.revision));
         for (name, due) in &mut self.credentials {
             due.observe_snapshot(name, snapshot, self.holder.held(name).map(|held| held.version));
+            if let Some((version, revisions)) = due.current.zip(self.skipped) {
+                self.announcements.insert(name.clone(), Announcement::new(version, revisions));
+            }
         }
         let all: BTreeSet<&String> = snapshot.versions.iter().map(|row| &row.credential).collect();
         let foreign: Vec<String> =
@@ -244,25 +252,31 @@ impl<H: ValueSink> Follower<H> {
         if self.identity.acknowledges && self.foreign.insert(credential.to_owned()) {
             tracing::warn!(
                 credential,
-                "the consumer subscribes to this credential, but this instance does not acknowledge it"
+                "the consumer subscribes to this credential, but this instance does not acknowledge it, so its rotations \
+                 will wait; add the credential here, or give this application a consumer of its own"
             );
         }
     }
 
     /// Does the pending work and acknowledges it. Cancel safe.
     async fn settle(&mut self, client: &Client) -> Result<(), CommandError> {
-        let mut waiting: Vec<(String, PendingWork)> = self
+        let waiting = self
             .credentials
             .iter()
             .filter(|(_, due)| !due.is_waiting())
-            .map(|(name, due)| (name.clone(), due.clone()))
-            .collect();
+            .map(|(name, due)| (name.clone(), due.clone()));
         // A revoked value goes first: what takes long must not hold it up.
-        waiting.sort_by_key(|(name, due)| {
-            !self.holder.held(name).is_some_and(|held| due.gone.contains(&held.version))
+        let (revoked, mut others): (Vec<_>, Vec<_>) = waiting.partition(|(name, due)| {
+            let is_revoked = self.holder.held(name).is_some_and(|held| due.gone.contains(&held.version));
+            is_revoked && !self.holder.is_missing(name)
         });
-        for (name, mut due) in waiting {
-            self.settle_one(client, &name, &mut due).await?;
+        for (name, mut due) in revoked {
+            self.settle_one(client, &name, &mut due, None).await?;
+            self.credentials.insert(name, due);
+        }
+        let mut fetched = self.stage_missing(client, &mut others).await?;
+        for (name, mut due) in others {
+            self.settle_one(client, &name, &mut due, fetched.remove(&name)).await?;
             self.credentials.insert(name, due);
         }
         let idle = ranges(&self.idle);
@@ -283,9 +297,10 @@ impl<H: ValueSink> Follower<H> {
         client: &Client,
         name: &str,
         due: &mut PendingWork,
+        fetched: Option<FetchResult>,
     ) -> Result<(), CommandError> {
         due.is_new = false;
-        let outcome = self.bring_up(client, name, due).await?;
+        let outcome = self.bring_up(client, name, due, fetched).await?;
         due.has_grace = false;
         let (stage, detail) = match outcome {
             Outcome::Waits => {
@@ -319,6 +334,9 @@ impl<H: ValueSink> Follower<H> {
                 let version = self.holder.held(name).map(|held| held.version);
                 tracing::info!(credential = name, version, "acknowledged");
             }
+            if let Some(announcement) = self.announcements.get_mut(name) {
+                announcement.acknowledged_at.get_or_insert_with(Instant::now);
+            }
             // A value can appear without an event, so poll for it.
             let ask_at = self.holder.held(name).is_none().then(|| Instant::now() + RETRY_MAX);
             *due = PendingWork { retry_at: ask_at, ..PendingWork::default() };
@@ -331,73 +349,11 @@ impl<H: ValueSink> Follower<H> {
         Ok(())
     }
 
-    /// Installs the newest valid version, or withdraws the value if there is none.
-    async fn bring_up(
-        &mut self,
-        client: &Client,
-        name: &str,
-        due: &mut PendingWork,
-    ) -> Result<Outcome, CommandError> {
-        let held = self.holder.held(name);
-        let is_gone = held.is_some_and(|held| due.gone.contains(&held.version));
-        let is_newest = held
-            .is_some_and(|held| held.is_in_use && due.current.is_none_or(|current| held.version == current));
-        if is_newest && !is_gone && !due.is_unsure {
-            return Ok(Outcome::InUse);
-        }
-        let fetched = match due.value.take() {
-            Some(value) => FetchResult::Value(value),
-            None => fetch(client, name, if is_gone { GONE_WITHIN } else { Duration::MAX }).await,
-        };
-        match fetched {
-            FetchResult::Value(value)
-                if held.is_some() && !is_gone && !self.may_move(client, name, due).await =>
-            {
-                due.value = Some(value);
-                Ok(Outcome::NotItsTurn)
-            }
-            FetchResult::Value(value) => {
-                due.left = held.map(|held| held.version).filter(|left| *left != value.version).or(due.left);
-                match self.holder.take(&value).await {
-                    Ok(()) => Ok(Outcome::InUse),
-                    Err(why) => {
-                        let why = value.hide_in(&why);
-                        due.value = Some(value);
-                        Ok(Outcome::Failed(why))
-                    }
-                }
-            }
-            FetchResult::None => {
-                tracing::warn!(credential = name, "the cluster has no newer valid value; waiting for one");
-                if held.is_some() && !is_gone {
-                    return Ok(Outcome::Waits);
-                }
-                Ok(self.holder.lose(name).await.map_or_else(Outcome::Failed, |()| Outcome::InUse))
-            }
-            FetchResult::Away(error) => {
-                if is_gone && let Err(why) = self.holder.lose(name).await {
-                    tracing::error!(credential = name, "the value is revoked: {why}");
-                }
-                // Another token or certificate may help, and a person who has just started this wants to know.
-                let is_of_access = matches!(error, Error::Unauthenticated(_) | Error::Certificate { .. });
-                if is_of_access || (!error.is_transient() && self.holds_nothing()) {
-                    return Err(error.into());
-                }
-                tracing::warn!(credential = name, %error, "the newest value cannot be read yet");
-                Ok(Outcome::Waits)
-            }
-        }
-    }
-
     /// The revision up to which nothing is owed.
     fn settled_up_to(&self) -> u64 {
         let owed = self.credentials.values().filter_map(|due| due.revisions.first());
         let owed = owed.chain(self.idle.first()).chain(self.skipped.as_ref().map(|(first, _)| first));
         owed.min().map_or(self.place, |first| first - 1)
-    }
-
-    fn holds_nothing(&self) -> bool {
-        self.credentials.keys().all(|name| self.holder.held(name).is_none())
     }
 
     fn wake_at(&self, has_heard: bool) -> Instant {
@@ -428,13 +384,14 @@ impl<H: ValueSink> Follower<H> {
         let refused = match error {
             CommandError::Client(Error::Refused(refused)) => refused,
             // The first value has come, and after it there is no hurry.
-            CommandError::Client(error) => return error.is_transient() && !self.holds_nothing(),
+            CommandError::Client(error) => return error.is_transient() && self.holder.is_serving(),
             CommandError::Said { .. } | CommandError::Output(_) | CommandError::Other(_) => return false,
         };
         match refused.code.as_str() {
             "unknown_revision" if self.place > 0 => {
                 tracing::warn!("the cluster was restored or replaced: checking all values again");
                 self.place = 0;
+                self.announcements.clear();
                 for due in self.credentials.values_mut() {
                     *due = PendingWork { is_unsure: true, ..PendingWork::new() };
                 }

@@ -7,16 +7,16 @@ use model::time::Time;
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{
-    config::{Credential, Target, Tell, UnitAction},
+    config::{Credential, GRACE, PAGE, Target, Tell, UnitAction},
     notify::tell,
-    program,
-    render::render,
+    program::{self, hook_env},
+    render::{Format, render},
     state::{CredentialState, Folder, Print, State, Step},
     value::Value,
     value_sink::{InstalledValue, ValueSink},
     write,
 };
-use crate::app;
+use crate::{app, exit::CommandError, systemd};
 
 const TELL_WITHIN: Duration = Duration::from_secs(60);
 /// How often to save the last heartbeat when nothing else has changed.
@@ -29,6 +29,9 @@ pub struct FileInstaller {
     kept_ms: u64,
     /// Credentials whose files are not as they were written, or not as the configuration wants them now.
     changed: BTreeSet<String>,
+    /// Credentials whose files were all gone at the start, as after a reboot.
+    vanished: BTreeSet<String>,
+    is_ready: bool,
 }
 
 impl FileInstaller {
@@ -50,7 +53,24 @@ impl FileInstaller {
         };
         let changed =
             credentials.iter().filter(has_changed).map(|credential| credential.name.clone()).collect();
-        Self { credentials, folder, state, kept_ms: 0, changed }
+        let has_vanished = |credential: &&Credential| {
+            !credential.files.is_empty() && credential.files.iter().all(|file| !file.path.exists())
+        };
+        let vanished =
+            credentials.iter().filter(has_vanished).map(|credential| credential.name.clone()).collect();
+        Self { credentials, folder, state, kept_ms: 0, changed, vanished, is_ready: false }
+    }
+
+    /// Tells systemd once every file exists. Hooks and checks come later, because they may need the application, which systemd
+    /// starts only now.
+    pub fn report_readiness(&mut self) {
+        let is_written = |credential: &Credential| {
+            !self.is_missing(&credential.name) && credential.files.iter().all(|file| file.path.exists())
+        };
+        if !self.is_ready && self.credentials.iter().all(is_written) {
+            self.is_ready = true;
+            systemd::ready("the files are written");
+        }
     }
 
     /// The feed cursor, and when the cluster last confirmed it.
@@ -77,6 +97,12 @@ impl FileInstaller {
     }
 
     async fn put_in_use(&mut self, value: &Value) -> Result<()> {
+        self.write_and_signal(value).await?;
+        self.tell_and_check(&self.credential(&value.credential)?, &value.version.to_string()).await
+    }
+
+    /// The steps that never wait for the application.
+    async fn write_and_signal(&mut self, value: &Value) -> Result<()> {
         let name = value.credential.as_str();
         let credential = self.credential(name)?;
         let version = Some(value.version);
@@ -106,25 +132,44 @@ impl FileInstaller {
             remove_unless(&held, &credential.files);
             self.changed.remove(name);
         }
-        self.tell_and_check(&credential, &value.version.to_string()).await
+        let had_vanished = self.vanished.remove(name);
+        // A signal after the report could kill an application that is starting and has no handler yet.
+        let signalled = if matches!(credential.tell, Tell::Signal { .. }) {
+            self.notify(&credential, &value.version.to_string(), had_vanished).await
+        } else {
+            Ok(())
+        };
+        self.report_readiness();
+        signalled
+    }
+
+    fn step(&self, name: &str) -> Step {
+        self.state.credentials.get(name).map_or(Step::Done, |held| held.step)
+    }
+
+    async fn notify(&mut self, credential: &Credential, version: &str, had_vanished: bool) -> Result<()> {
+        let name = credential.name.as_str();
+        let is_first = self.state.credentials.get(name).is_some_and(|held| held.is_first);
+        if self.step(name) == Step::Tell {
+            let hook_env = hook_env(name, version);
+            let told = tell(&credential.tell, is_first || had_vanished, &hook_env, TELL_WITHIN).await;
+            told.map_err(anyhow::Error::msg)?;
+            // No grace period is needed for the first value, or when a check proves the switch.
+            let has_grace = !is_first && !version.is_empty() && credential.check.is_empty();
+            let grace_ms = u64::try_from(credential.grace.unwrap_or(GRACE).as_millis()).unwrap_or(u64::MAX);
+            let moved_ms = if has_grace { app::now().0.saturating_add(grace_ms) } else { 0 };
+            self.note(name, |held| (held.step, held.moved_ms) = (Step::Check, moved_ms))?;
+        }
+        Ok(())
     }
 
     async fn tell_and_check(&mut self, credential: &Credential, version: &str) -> Result<()> {
         let name = credential.name.as_str();
-        let hook_env = [("REVOLVE_CREDENTIAL", name.to_owned()), ("REVOLVE_VERSION", version.to_owned())];
-        let step = |keeper: &Self| keeper.state.credentials.get(name).map_or(Step::Done, |held| held.step);
-        let is_first = self.state.credentials.get(name).is_some_and(|held| held.is_first);
-        if step(self) == Step::Tell {
-            tell(&credential.tell, is_first, &hook_env, TELL_WITHIN).await.map_err(anyhow::Error::msg)?;
-            // No grace period is needed for the first value, or when a check proves the switch.
-            let has_grace = !is_first && !version.is_empty() && credential.check.is_empty();
-            let grace_ms = u64::try_from(credential.grace.as_millis()).unwrap_or(u64::MAX);
-            let moved_ms = if has_grace { app::now().0.saturating_add(grace_ms) } else { 0 };
-            self.note(name, |held| (held.step, held.moved_ms) = (Step::Check, moved_ms))?;
-        }
-        if step(self) == Step::Check {
+        self.notify(credential, version, false).await?;
+        if self.step(name) == Step::Check {
             // Without a value there is nothing to check.
             if !credential.check.is_empty() && !version.is_empty() {
+                let hook_env = hook_env(name, version);
                 let checked = program::check(&credential.check, &hook_env, credential.check_within).await;
                 if let Err(why) = checked {
                     // The application may have missed the notification while starting.
@@ -178,6 +223,29 @@ impl ValueSink for FileInstaller {
         Some(InstalledValue { version: held.version?, is_in_use })
     }
 
+    fn is_missing(&self, credential: &str) -> bool {
+        self.held(credential).is_none() || self.vanished.contains(credential)
+    }
+
+    fn is_serving(&self) -> bool {
+        self.credentials.iter().any(|credential| !self.is_missing(&credential.name))
+    }
+
+    async fn stage(&mut self, values: &[&Value]) -> Result<(), CommandError> {
+        if !self.is_serving() {
+            for value in values {
+                check_templates(&self.credential(&value.credential)?, value)?;
+            }
+        }
+        for value in values {
+            // `take` follows, repeats the step and reports its error.
+            if let Err(error) = self.write_and_signal(value).await {
+                tracing::debug!(credential = value.credential, "{}", value.hide_in(&format!("{error:#}")));
+            }
+        }
+        Ok(())
+    }
+
     async fn take(&mut self, value: &Value) -> Result<(), String> {
         let taken = self.put_in_use(value).await.map_err(|error| value.hide_in(&format!("{error:#}")));
         self.note_problem(&value.credential, taken.clone().err());
@@ -200,7 +268,9 @@ impl ValueSink for FileInstaller {
 
     fn grace(&self, credential: &str) -> Duration {
         let until = self.state.credentials.get(credential).map_or(0, |held| held.moved_ms);
-        let most = self.credential(credential).map_or(Duration::ZERO, |credential| credential.grace);
+        let most = self
+            .credential(credential)
+            .map_or(Duration::ZERO, |credential| credential.grace.unwrap_or(GRACE));
         // The clock may have been put back.
         Duration::from_millis(until.saturating_sub(app::now().0)).min(most)
     }
@@ -213,6 +283,14 @@ impl ValueSink for FileInstaller {
             tracing::error!("{error:#}");
         }
     }
+}
+
+fn check_templates(credential: &Credential, value: &Value) -> Result<(), CommandError> {
+    for file in credential.files.iter().filter(|file| file.format == Format::Template) {
+        render(file.format, &file.template, value)
+            .map_err(|error| CommandError::usage(format!("`{}`: {error}", file.path.display()), PAGE))?;
+    }
+    Ok(())
 }
 
 /// Removes obsolete files, unless another program has changed them.
@@ -233,7 +311,6 @@ mod tests {
 
     use super::{
         super::{
-            render::Format,
             value::tests::{value, version},
             write::Access,
         },
@@ -254,7 +331,7 @@ mod tests {
             tell: Tell::Program(["sh", "-c", &script].map(str::to_owned).into()),
             check: Vec::new(),
             check_within: Duration::ZERO,
-            grace: Duration::from_secs(60),
+            grace: Some(Duration::from_secs(60)),
         }
     }
 

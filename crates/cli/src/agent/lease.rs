@@ -1,16 +1,19 @@
 //! `revolve exec --task`: a program with logins of its own, which live as long as the program does.
 
-use std::{collections::BTreeMap, ffi::OsString, process::ExitCode, time::Duration};
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
-use client::v1::{EndLeasesRequest, EnterStepRequest, IssueLeaseResponse, RenewLeaseRequest};
+use client::v1::{
+    EndLeasesRequest, EnterStepRequest, GetSecretResponse, IssueLeaseResponse, RenewLeaseRequest,
+};
 use futures::future::join_all;
 use secrecy::SecretString;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    child::{Order, supervise},
+    child::{Order, Program, supervise},
+    mapping::Mapping,
     proof::Door,
-    value::variable,
+    value::{Value, variable},
 };
 use crate::{app, command::lease::LeaseOptions, exit::CommandError};
 
@@ -26,8 +29,8 @@ pub async fn run(
     task: String,
     login: Option<(String, String)>,
     options: LeaseOptions,
-    mappings: &[(String, String)],
-    program: &[OsString],
+    mappings: &[Mapping],
+    program: &Program,
 ) -> Result<ExitCode, CommandError> {
     let ttl_ms = options.ttl.unwrap_or_default().0;
     let issued = match login {
@@ -91,40 +94,65 @@ async fn renew(door: &Door<'_>, id: &str, ttl_ms: u64, mut expires: u64) {
 /// `LEASE_PASSWORD`; each of several has `pg-main/readonly.password`, in `LEASE_PG_MAIN_READONLY_PASSWORD`.
 fn environment(
     issued: &[IssueLeaseResponse],
-    mappings: &[(String, String)],
+    mappings: &[Mapping],
 ) -> Result<Vec<(String, SecretString)>, CommandError> {
-    let mut fields: BTreeMap<String, &String> = BTreeMap::new();
+    let mut variables: Vec<(String, SecretString)> = Vec::new();
+    let mut fields = BTreeMap::new();
     for login in issued {
         let prefix =
             if issued.len() == 1 { String::new() } else { format!("{}/{}.", login.target, login.role) };
-        let connection = login.connection.iter().map(|(name, text)| (name.as_str(), text));
-        let all = connection.chain([("username", &login.username), ("password", &login.password)]);
-        fields.extend(all.map(|(name, text)| (format!("{prefix}{name}"), text)));
+        let secret = GetSecretResponse {
+            username: login.username.clone(),
+            password: login.password.clone(),
+            connection: login.connection.clone(),
+            ..GetSecretResponse::default()
+        };
+        let value = Value::new(PREFIX, secret);
+        fields.extend(value.urls().into_iter().map(|(name, url)| (format!("{prefix}{name}"), url)));
+        for (name, text) in value.fields() {
+            let name = format!("{prefix}{name}");
+            variables.push((variable(PREFIX, &name), text.into()));
+            fields.insert(name, text.to_owned());
+        }
     }
-    let mut variables: Vec<(String, SecretString)> =
-        fields.iter().map(|(name, text)| (variable(PREFIX, name), text.as_str().into())).collect();
-    for (name, field) in mappings {
-        let text = fields.get(field).ok_or_else(|| {
-            if issued.is_empty() {
-                let message = format!("no login was handed out for the step, so there is no `{field}`");
-                return CommandError::usage(message, format!("leave out `--env`: {GATED}"));
-            }
-            let known = fields.keys().cloned().collect::<Vec<_>>().join(", ");
-            CommandError::usage(format!("a lease has no field `{field}`"), format!("it has {known}"))
-        })?;
-        variables.push((name.clone(), text.as_str().into()));
+    let (missing, next) = if issued.is_empty() {
+        ("no login was handed out for the step, so there is no", format!("leave out `--env`: {GATED}"))
+    } else {
+        ("a lease has no field", format!("it has {}", fields.keys().cloned().collect::<Vec<_>>().join(", ")))
+    };
+    for mapping in mappings {
+        let text =
+            mapping.resolve(|name| fields.get(name).cloned().ok_or_else(|| format!("{missing} `{name}`")));
+        variables
+            .push((mapping.variable.clone(), text.map_err(|message| CommandError::usage(message, &next))?));
     }
     Ok(variables)
 }
 
 #[cfg(test)]
 mod tests {
+    use secrecy::ExposeSecret as _;
+
     use super::*;
+
+    #[test]
+    fn a_lease_has_a_url_and_takes_templates() {
+        let connection = [("engine", "mysql"), ("host", "db")].map(|(name, text)| (name.into(), text.into()));
+        let login = IssueLeaseResponse {
+            username: "lease_1".into(),
+            password: "a/b".into(),
+            connection: connection.into(),
+            ..IssueLeaseResponse::default()
+        };
+        let variables = environment(&[login], &["DSN={{url}}/shop".parse().unwrap()]).unwrap();
+        let (name, text) = variables.last().unwrap();
+        assert_eq!((name.as_str(), text.expose_secret()), ("DSN", "mysql://lease_1:a%2Fb@db/shop"));
+    }
 
     #[test]
     fn a_step_without_logins_has_no_fields_and_points_to_the_gate() {
         assert!(environment(&[], &[]).unwrap().is_empty());
-        let failure = environment(&[], &[("X".into(), "password".into())]).unwrap_err();
+        let failure = environment(&[], &["X=password".parse().unwrap()]).unwrap_err();
         let CommandError::Said { message, next, .. } = failure else { panic!("{failure}") };
         assert!(message.starts_with("no login was handed out") && next.ends_with(GATED), "{message}; {next}");
     }

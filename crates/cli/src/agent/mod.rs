@@ -11,13 +11,16 @@ mod follow;
 mod installer;
 pub mod job;
 pub mod lease;
+mod mapping;
 mod notify;
 mod pending;
+mod process_group;
 mod program;
 pub mod proof;
 mod render;
 mod state;
 mod status;
+mod url;
 mod value;
 mod value_sink;
 pub mod write;
@@ -38,7 +41,7 @@ use clap::Subcommand;
 use model::time::{self, Time};
 use tokio::signal::unix::{SignalKind, signal};
 
-use config::Config;
+use config::{Config, GRACE, Tell};
 use follow::{Follower, Identity};
 use installer::FileInstaller;
 use state::Folder;
@@ -48,6 +51,7 @@ use crate::{
     exit::{CommandError, Exit, Outcome},
     output::{Output, when},
     settings::{Flags, Settings},
+    systemd,
 };
 
 /// Longest time between two checks of the token.
@@ -115,27 +119,38 @@ async fn serve(flags: &Flags, what: &flags::AgentFlags) -> Outcome {
     let mut next = read(flags, what)?;
     loop {
         let (config, app) = next;
-        let work = work(&config, &app);
-        tokio::pin!(work);
-        next = loop {
-            tokio::select! {
-                ended = &mut work => return ended,
-                _ = terminate.recv() => return Ok(end()),
-                _ = interrupt.recv() => return Ok(end()),
-                _ = hangup.recv() => match read(flags, what) {
-                    Ok(next) => break next,
-                    Err(error) => tracing::error!("keeping the previous configuration: {error}"),
-                },
+        let mut follower = start(&config)?;
+        // The next configuration, or none at a shutdown signal.
+        let reload_or_shutdown = async {
+            loop {
+                tokio::select! {
+                    _ = terminate.recv() => return None,
+                    _ = interrupt.recv() => return None,
+                    _ = hangup.recv() => match read(flags, what) {
+                        Ok(next) => return Some(next),
+                        Err(error) => tracing::error!("keeping the previous configuration: {error}"),
+                    },
+                }
             }
         };
+        let reloaded = tokio::select! {
+            Err(error) = follower.run(|| app.client()) => Err(error),
+            () = keep_access(&app, &config.state) => Ok(None),
+            next = reload_or_shutdown => Ok(next),
+        };
+        let keeps_instance = matches!(&reloaded, Ok(Some((next, _))) if next.instance == config.instance);
+        if !keeps_instance {
+            follower.leave(|| app.client()).await;
+        }
+        let Some(reloaded) = reloaded? else {
+            // Unfinished work is saved and resumes at the next start.
+            tracing::info!("ending; the files stay");
+            systemd::stopping();
+            return Ok(Exit::Done);
+        };
+        next = reloaded;
         tracing::info!("the configuration was read again");
     }
-}
-
-/// Unfinished work is saved and resumes at the next start.
-fn end() -> Exit {
-    tracing::info!("ending; the files stay");
-    Exit::Done
 }
 
 fn read(flags: &Flags, what: &flags::AgentFlags) -> Result<(Config, App), CommandError> {
@@ -146,20 +161,31 @@ fn read(flags: &Flags, what: &flags::AgentFlags) -> Result<(Config, App), Comman
     Ok((config, App { output: Output::new(settings.format, app::now()), settings }))
 }
 
-async fn work(config: &Config, app: &App) -> Outcome {
+fn start(config: &Config) -> Result<Follower<FileInstaller>, CommandError> {
+    for credential in &config.credentials {
+        if matches!(credential.tell, Tell::Nobody)
+            && credential.check.is_empty()
+            && credential.grace.is_none()
+        {
+            warn_unnotified(&credential.name, "add a signal, a hook or a check");
+        }
+    }
     let (folder, state) = Folder::open(&config.state)?;
-    let keeper = FileInstaller::new(config.credentials.clone(), folder, state);
-    let (place, confirmed) = keeper.place();
+    let mut installer = FileInstaller::new(config.credentials.clone(), folder, state);
+    installer.report_readiness();
+    let (place, confirmed) = installer.place();
     let identity = Identity { instance: config.instance.clone(), acknowledges: true, ..Identity::default() };
     tracing::info!(instance = config.instance, place, "the agent follows the feed");
-    let mut follower = Follower::new(keeper, identity, place, confirmed);
-    tokio::select! {
-        ended = follower.run(|| app.client()) => match ended {
-            Err(error) => Err(error),
-            Ok(never) => match never {},
-        },
-        () = keep_access(app, &config.state) => Ok(Exit::Done),
-    }
+    Ok(Follower::new(installer, identity, place, confirmed))
+}
+
+/// Warns that an acknowledgement will prove only that a file was written. A configured grace period says that this is intended.
+fn warn_unnotified(credential: &str, fix: &str) {
+    tracing::warn!(
+        credential,
+        "the application is not told about new values, and its old login may end {GRACE:?} after its files change; \
+         {fix}, or set a grace period if it rereads the files by itself"
+    );
 }
 
 /// Renews the token and the client certificate, and follows the cluster's authorities. Runs until dropped.

@@ -13,17 +13,17 @@ use super::{
     program,
 };
 
-/// The application may not be running yet when the first value arrives.
+/// With `may_be_absent`, the application may not be running yet, because its files have only just appeared.
 pub async fn tell(
     whom: &Tell,
-    is_first: bool,
+    may_be_absent: bool,
     hook_env: &[(&str, String)],
     within: Duration,
 ) -> Result<(), String> {
     match whom {
         Tell::Nobody => Ok(()),
         Tell::Signal { to, signal } => match send(to, *signal) {
-            Err(error) if is_first => {
+            Err(error) if may_be_absent => {
                 tracing::info!("cannot notify the application of the first value: {error:#}");
                 Ok(())
             }

@@ -19,8 +19,12 @@ pub struct PendingWork {
     pub current: Option<u32>,
     /// Versions that are not valid.
     pub gone: BTreeSet<u32>,
-    /// The version that was in use before.
+    /// The version that the rotation to `current` has replaced.
+    pub previous: Option<u32>,
+    /// The version that was in use before: here, or at the other instances if this one has just started.
     pub left: Option<u32>,
+    /// Whether this instance has started with a version that replaces no other.
+    pub replaces_nothing: bool,
     /// Whether nothing has been done since the last event.
     pub is_new: bool,
     /// Whether the version in use must be compared with that of the cluster.
@@ -47,7 +51,8 @@ impl PendingWork {
         match event.kind() {
             EventKind::CredentialRotated | EventKind::CredentialRestored => {
                 self.gone.remove(&version);
-                self.current = Some(version);
+                let is_rotation = event.kind() == EventKind::CredentialRotated;
+                self.previous = self.current.replace(version).filter(|_| is_rotation);
             }
             EventKind::CredentialRevoked => {
                 self.gone.insert(version);
@@ -63,6 +68,7 @@ impl PendingWork {
         self.renew();
         let own = || snapshot.versions.iter().filter(|row| row.credential == credential);
         self.current = own().filter(|row| row.state == "active").map(|row| row.version).next_back();
+        self.previous = own().filter(|row| row.state == "tainted").map(|row| row.version).next_back();
         // One that is not listed is not valid.
         let is_valid = |held: &u32| own().any(|row| row.version == *held && row.state != "held");
         self.gone = held.into_iter().filter(|held| !is_valid(held)).collect();
@@ -72,9 +78,17 @@ impl PendingWork {
         (self.is_new, self.value, self.failures, self.acknowledged_failure) = (true, None, 0, None);
     }
 
+    /// Records the switch from the `held` version to `version`.
+    pub fn note_switch(&mut self, held: Option<u32>, version: u32) {
+        if held != Some(version) {
+            self.left = held.or(self.previous);
+            self.replaces_nothing = self.left.is_none();
+        }
+    }
+
     /// Whether the version before has ended, so that nobody can still use it.
     pub fn has_ended_behind(&self) -> bool {
-        self.left.is_some_and(|left| self.gone.contains(&left))
+        self.replaces_nothing || self.left.is_some_and(|left| self.gone.contains(&left))
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -136,6 +150,17 @@ mod tests {
         assert!(due.has_ended_behind());
         let due = after(&[(Revoked, 2), (EventKind::HoldLifted, 2)]);
         assert!(due.gone.is_empty());
+    }
+
+    #[test]
+    fn a_new_instance_has_a_grace_period_only_while_two_versions_overlap() {
+        use EventKind::{CredentialRevoked as Revoked, CredentialRotated as Rotated};
+        let events = [(Rotated, 1), (Rotated, 2), (Revoked, 1)];
+        for (seen, version, overlaps) in [(1, 1, false), (2, 2, true), (3, 2, false)] {
+            let mut due = after(&events[..seen]);
+            due.note_switch(None, version);
+            assert_eq!(due.has_ended_behind(), !overlaps, "after {seen} events");
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::{
     io,
     os::fd::OwnedFd,
+    path::Path,
     process::Stdio,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -10,7 +11,7 @@ use std::{
 
 use nix::{
     sys::signal::{Signal, killpg},
-    unistd::Pid,
+    unistd::{AccessFlags, Pid, access},
 };
 use tokio::{
     io::AsyncReadExt as _,
@@ -45,6 +46,8 @@ pub async fn run(words: &[String], hook_env: &[(&str, String)], within: Duration
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).process_group(0);
     forget_access(&mut command);
+    // Only the application, or the agent itself, reports its state to systemd.
+    command.env_remove("NOTIFY_SOCKET");
     command.envs(hook_env.iter().map(|(name, text)| (*name, text)));
     let [stdout, stderr] = ends;
     let spawned = command.stdout(stdout).stderr(stderr).spawn();
@@ -82,6 +85,21 @@ pub async fn check(words: &[String], hook_env: &[(&str, String)], within: Durati
         }
         sleep(CHECK_AGAIN_AFTER).await;
     }
+}
+
+/// The variables of a hook or a check. The version is empty when the value was revoked.
+pub fn hook_env(credential: &str, version: &str) -> [(&'static str, String); 2] {
+    [("REVOLVE_CREDENTIAL", credential.to_owned()), ("REVOLVE_VERSION", version.to_owned())]
+}
+
+/// Whether `name` is an executable file, at that path or in a directory of `PATH`.
+pub fn is_executable(name: &str) -> bool {
+    let can_run = |path: &Path| path.is_file() && access(path, AccessFlags::X_OK).is_ok();
+    if name.contains('/') {
+        return can_run(Path::new(name));
+    }
+    let directories = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    std::env::split_paths(&directories).any(|directory| can_run(&directory.join(name)))
 }
 
 /// Removes the variables that give access to the cluster.

@@ -62,7 +62,7 @@ pub fn render(format: Format, template: &str, value: &Value) -> Result<SecretStr
         Format::Properties => value.fields().map(|(name, text)| property(name, text)).collect(),
         Format::Pgpass => pgpass(value)?,
         Format::PgService => pg_service(value)?,
-        Format::Template => fill(template, value)?,
+        Format::Template => placeholder::fill(template, |name| value.lookup(name)).map_err(Error::msg)?,
     };
     Ok(text.into())
 }
@@ -184,16 +184,6 @@ fn refuse(format: &str, name: &str, field: &str, characters: &[char]) -> Result<
     bail!("`{format}` cannot hold `{name}`, which has {what}")
 }
 
-/// Replaces `{{field}}`, `{{field|url}}` and `{{field|json}}`.
-fn fill(template: &str, value: &Value) -> Result<String> {
-    let field = |name: &str| match name {
-        "credential" => Ok(value.credential.clone()),
-        "version" => Ok(value.version.to_string()),
-        name => value.field(name).map(str::to_owned).map_err(|error| format!("{error:#}")),
-    };
-    placeholder::fill(template, field).map_err(Error::msg)
-}
-
 #[cfg(test)]
 mod tests {
     use std::process::Command;
@@ -291,7 +281,7 @@ mod tests {
         );
         assert_eq!(
             fault(Format::Template, "x\n{{passwort}}", "s3cret-word"),
-            "line 2 of the template: `orders-db` has no field `passwort`; it has engine, host, port, username, password"
+            "line 2 of the template: `orders-db` has no field `passwort`; it has engine, host, port, username, password, url, jdbc_url"
         );
         assert!(
             fault(Format::Template, "{{password", "x")

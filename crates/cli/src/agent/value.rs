@@ -1,7 +1,10 @@
 //! One version of a credential as an application reads it: fields with a name.
 
 use client::v1::GetSecretResponse;
+use model::placeholder::quoted_for_url;
 use secrecy::{ExposeSecret as _, SecretString};
+
+use super::url::connection_urls;
 
 /// Shorter ones turn up in any text by chance.
 const HIDDEN_BYTES: usize = 4;
@@ -51,16 +54,37 @@ impl Value {
         })
     }
 
+    /// The connection URLs, which are computed from the fields.
+    pub fn urls(&self) -> Vec<(&'static str, String)> {
+        connection_urls(|name| self.fields().find(|(known, _)| *known == name).map(|(_, text)| text))
+    }
+
+    /// What a name means in a template: a field, a connection URL, `credential` or `version`.
+    pub fn lookup(&self, name: &str) -> Result<String, String> {
+        match name {
+            "credential" => Ok(self.credential.clone()),
+            "version" => Ok(self.version.to_string()),
+            name => self.field(name).map(str::to_owned).or_else(|error| {
+                let urls = self.urls();
+                let url_names: String = urls.iter().flat_map(|(name, _)| [", ", *name]).collect();
+                let url = urls.into_iter().find(|(known, _)| *known == name);
+                url.map(|(_, url)| url).ok_or_else(|| format!("{error}{url_names}"))
+            }),
+        }
+    }
+
     /// Whether an application would notice no difference.
     pub fn is_same_as(&self, other: &Self) -> bool {
         self.fields().eq(other.fields())
     }
 
-    /// Redacts this value's secrets in a text.
+    /// Redacts this value's secrets in a text, also where they are part of a URL.
     pub fn hide_in(&self, text: &str) -> String {
         let secrets = self.fields.iter().filter(|field| field.is_secret);
         let secrets = secrets.map(|field| field.text.expose_secret()).filter(|it| it.len() >= HIDDEN_BYTES);
-        secrets.fold(text.to_owned(), |text, secret| text.replace(secret, "…"))
+        secrets.fold(text.to_owned(), |text, secret| {
+            text.replace(secret, "…").replace(&quoted_for_url(secret), "…")
+        })
     }
 }
 
@@ -105,5 +129,7 @@ pub mod tests {
         let value = value("s3cret-word");
         assert_eq!(value.hide_in("app_a: `s3cret-word` is refused"), "app_a: `…` is refused");
         assert!(!format!("{value:?}").contains("s3cret"));
+        let value = version(1, "s3cret/word");
+        assert_eq!(value.hide_in(&value.lookup("url").unwrap()), "postgresql://app_a:…@db.example:5432");
     }
 }

@@ -5,12 +5,23 @@ use std::time::Duration;
 use model::time::Time;
 
 use super::value::Value;
+use crate::exit::CommandError;
 
 pub trait ValueSink {
     fn credentials(&self) -> Vec<String>;
 
     /// What is held of a credential; none when there is no value.
     fn held(&self, credential: &str) -> Option<InstalledValue>;
+
+    /// Whether the application has no value of this credential to work with.
+    fn is_missing(&self, credential: &str) -> bool;
+
+    /// Whether an application depends on this process. Until then, an error that retrying cannot fix ends it.
+    fn is_serving(&self) -> bool;
+
+    /// Stores values that were missing, before any of them is taken, because an application starts only when it has them all.
+    /// Fails only if the configuration does not fit the values.
+    async fn stage(&mut self, values: &[&Value]) -> Result<(), CommandError>;
 
     /// Installs a value. A retry resumes at the failed step. The error goes into the acknowledgement.
     async fn take(&mut self, value: &Value) -> Result<(), String>;

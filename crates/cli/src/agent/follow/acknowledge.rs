@@ -1,14 +1,81 @@
-//! Sends acknowledgements. Timing matters: the old login may end once every instance has acknowledged the new one.
+//! Reports to the cluster: acknowledgements, failures and a clean shutdown. Timing matters: the old login may end once every
+//! instance has acknowledged the new one.
 
 use std::time::Duration;
 
-use client::{Client, Error, ReceiptStage};
-use model::caps::ACK_RANGES;
+use client::{Client, Error, ReceiptStage, SubscribeOptions};
+use model::caps::{ACK_RANGES, TEXT_BYTES};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Follower, ValueSink};
 use crate::{agent::pending::PendingWork, exit::CommandError};
 
+/// A crash within this time after the acknowledgement is still blamed on the new version.
+const PROBATION: Duration = Duration::from_secs(60);
+/// How long an exit waits for the cluster. A failure is worth waiting for an election.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
+const FAILURE_RETRY: Duration = Duration::from_millis(250);
+
+/// The event that made a version the current one.
+pub(super) struct Announcement {
+    pub version: u32,
+    /// The event's revision, or the range that a snapshot has replaced.
+    pub revisions: (u64, u64),
+    pub acknowledged_at: Option<Instant>,
+}
+
+impl Announcement {
+    pub(super) const fn new(version: u32, revisions: (u64, u64)) -> Self {
+        Self { version, revisions, acknowledged_at: None }
+    }
+}
+
 impl<H: ValueSink> Follower<H> {
+    /// Reports a clean shutdown, after `run` was dropped. An instance that has reported a failure stays, so that the rollout
+    /// remains halted.
+    pub async fn leave(&self, connect: impl Fn() -> Result<Client, CommandError>) {
+        let has_failed = |due: &PendingWork| due.acknowledged_failure.is_some() && !due.revisions.is_empty();
+        let is_counted = self.identity.acknowledges && self.has_watched && !self.identity.instance.is_empty();
+        if !is_counted || self.credentials.values().any(has_failed) {
+            return;
+        }
+        let request = async { Ok(connect()?.leave_as(&self.identity.instance).await?) };
+        send_before_exit("the shutdown", LEAVE_TIMEOUT, request).await;
+    }
+
+    /// Reports that the application has crashed, if it had only just switched to a new version. This halts the rollout.
+    pub async fn report_crash(&self, connect: impl Fn() -> Result<Client, CommandError>, detail: &str) {
+        let suspects = self.announcements.iter().filter(|(name, announcement)| {
+            self.holder.held(name).is_some_and(|held| held.version == announcement.version)
+                && announcement.acknowledged_at.is_none_or(|at| at.elapsed() < PROBATION)
+        });
+        let request = async {
+            let client = connect()?;
+            for (name, Announcement { version, revisions, .. }) in suspects {
+                let detail = format!("with version {version} of `{name}`, {detail}");
+                while !self.acknowledge(&client, ReceiptStage::Failed, &[*revisions], &detail).await? {
+                    sleep(FAILURE_RETRY).await;
+                }
+            }
+            Ok(())
+        };
+        send_before_exit("the failure", FAILURE_TIMEOUT, request).await;
+    }
+
+    /// Fails before the application starts if the token cannot acknowledge. An admin's token may watch any consumer's feed, so
+    /// the watch does not show that.
+    pub(super) async fn check_token(&self, client: &Client) -> Result<(), Error> {
+        if self.identity.consumer.is_none() || self.has_watched {
+            return Ok(());
+        }
+        match client.subscribe(SubscribeOptions::default()).checkpoint().await {
+            Err(Error::Refused(refused)) if refused.code == "invalid_request" => Err(Error::Refused(refused)),
+            // The watch meets any other error too, and retries where that helps.
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
     /// Returns true if the cluster accepted it or there was nothing to send.
     pub(super) async fn acknowledge(
         &self,
@@ -20,9 +87,10 @@ impl<H: ValueSink> Follower<H> {
         if !self.identity.acknowledges {
             return Ok(true);
         }
+        let detail = printable(detail);
         for ranges in revisions.chunks(ACK_RANGES) {
             let ranges = ranges.iter().map(|(first, last)| *first..=*last);
-            match client.acknowledge_as(&self.identity.instance, stage, ranges, detail).await {
+            match client.acknowledge_as(&self.identity.instance, stage, ranges, &detail).await {
                 Ok(_) => {}
                 Err(error) if error.is_transient() => {
                     tracing::warn!(%error, "the acknowledgement was not accepted yet");
@@ -38,23 +106,6 @@ impl<H: ValueSink> Follower<H> {
         Ok(true)
     }
 
-    /// Whether it is this instance's turn to restart. Instances take turns while the old login works.
-    pub(super) async fn may_move(&self, client: &Client, name: &str, due: &PendingWork) -> bool {
-        let Some(news) = due.revisions.last() else { return true };
-        if !self.identity.acknowledges || !self.holder.interrupts(name) {
-            return true;
-        }
-        match client.take_turn(&self.identity.instance, *news).await {
-            Ok(may_move) => may_move,
-            // Nor can the cluster end the old login then.
-            Err(error) if error.is_transient() => false,
-            Err(error) => {
-                tracing::debug!(%error, "the cluster gives no turns");
-                true
-            }
-        }
-    }
-
     /// How long the acknowledgement waits, because the old login may end with it. One that is revoked has ended anyway.
     pub(super) fn grace(&self, name: &str, due: &PendingWork) -> Duration {
         let is_owed = !due.revisions.is_empty() || self.skipped.is_some();
@@ -63,5 +114,37 @@ impl<H: ValueSink> Follower<H> {
         } else {
             Duration::ZERO
         }
+    }
+}
+
+async fn send_before_exit(
+    what: &str,
+    within: Duration,
+    request: impl Future<Output = Result<(), CommandError>>,
+) {
+    match timeout(within, request).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!("failed to report {what} to the cluster: {}", error.chain()),
+        Err(_) => tracing::warn!("failed to report {what} to the cluster: no response within {within:?}"),
+    }
+}
+
+/// The cluster refuses a detail that is too long or has control characters, such as the colours in a hook's output.
+fn printable(detail: &str) -> String {
+    let mut text = detail.replace(char::is_control, " ");
+    while text.len() > TEXT_BYTES {
+        text.pop();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_detail_is_cleaned_so_that_the_cluster_accepts_it() {
+        assert_eq!(printable("\u{1b}[31mrefused\r"), " [31mrefused ");
+        assert_eq!(printable(&"é".repeat(TEXT_BYTES)).len(), TEXT_BYTES);
     }
 }

@@ -1,0 +1,126 @@
+//! Finds, signals and reaps the processes that belong to the program of `revolve exec`.
+
+use std::fs;
+
+use nix::{
+    errno::Errno,
+    sys::{
+        signal::{Signal, kill, killpg},
+        wait::{WaitPidFlag, WaitStatus, waitpid},
+    },
+    unistd::{Pid, getpgrp, getpid, getsid},
+};
+
+/// A process that moves to another group, as a daemon does, no longer belongs to the program.
+pub enum ProcessGroup {
+    /// A group that the program leads.
+    Own(Pid),
+    /// The program shares our group, and with it the terminal, Ctrl-C and job control. The group may also hold the shell and the
+    /// rest of a pipeline, so only our descendants count.
+    Shared {
+        /// The children that we had before, such as the `tee` of `> >(tee log)`.
+        unrelated: Vec<Pid>,
+    },
+}
+
+impl ProcessGroup {
+    /// Call this before the program is started.
+    pub fn shared() -> Self {
+        let children = processes().into_iter().filter(|process| process.parent == getpid());
+        Self::Shared { unrelated: children.map(|process| process.id).collect() }
+    }
+
+    /// `child` is the program's first process, unless it has been reaped.
+    pub fn signal(&self, signal: Signal, child: Option<Pid>) {
+        let results = match self {
+            // An id is not reused while the child is not reaped, or while its group has a process.
+            Self::Own(group) => vec![killpg(*group, signal)],
+            // An interactive shell moves itself to another group.
+            Self::Shared { unrelated } => {
+                let others = descendants(unrelated).into_iter().filter(|id| Some(*id) != child);
+                child.into_iter().chain(others).map(|id| kill(id, signal)).collect()
+            }
+        };
+        if let Some(error) = results.into_iter().filter_map(Result::err).find(|error| *error != Errno::ESRCH)
+        {
+            tracing::warn!(%error, "failed to send {signal} to the program");
+        }
+    }
+
+    /// Whether a process is left. Call this only after the first process has been reaped.
+    pub fn has_processes(&self) -> bool {
+        match self {
+            Self::Own(group) => {
+                let reap = || waitpid(Pid::from_raw(-group.as_raw()), Some(WaitPidFlag::WNOHANG));
+                while reap().is_ok_and(|status| status != WaitStatus::StillAlive) {}
+                killpg(*group, None) != Err(Errno::ESRCH)
+            }
+            Self::Shared { unrelated } => !descendants(unrelated).is_empty(),
+        }
+    }
+}
+
+/// Makes this process the parent of the program's orphans, so that a server stays our descendant when its start script exits.
+pub fn adopt_orphans() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = nix::sys::prctl::set_child_subreaper(true) {
+        tracing::warn!(%error, "cannot track the processes that the program leaves behind");
+    }
+}
+
+/// Reaps the adopted processes that have exited. Tokio reaps `child` and the checks, which lead groups in our session.
+pub fn reap_orphans(child: Option<Pid>) {
+    for process in processes() {
+        let is_check = process.id == process.group && getsid(None) == Ok(process.session);
+        if process.is_zombie && process.parent == getpid() && Some(process.id) != child && !is_check {
+            // It may have been reaped with its group meanwhile.
+            let _ = waitpid(process.id, Some(WaitPidFlag::WNOHANG));
+        }
+    }
+}
+
+struct Process {
+    id: Pid,
+    parent: Pid,
+    group: Pid,
+    session: Pid,
+    is_zombie: bool,
+}
+
+/// Our running descendants in our own process group, parents first.
+fn descendants(unrelated: &[Pid]) -> Vec<Pid> {
+    let mut candidates = processes();
+    candidates.retain(|process| !process.is_zombie && !unrelated.contains(&process.id));
+    let (mut parents, mut found) = (vec![getpid()], Vec::new());
+    while let Some(parent) = parents.pop() {
+        for process in candidates.extract_if(.., |process| process.parent == parent) {
+            parents.push(process.id);
+            if process.group == getpgrp() {
+                found.push(process.id);
+            }
+        }
+    }
+    found
+}
+
+/// Every process in `/proc`, except those that exit while it is read.
+fn processes() -> Vec<Process> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| read_process(entry.file_name().to_str()?.parse().ok()?)).collect()
+}
+
+fn read_process(id: i32) -> Option<Process> {
+    let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    // The name stands in parentheses, and may contain some itself.
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+    let is_zombie = fields.next()? == "Z";
+    let mut next_id = || fields.next()?.parse().ok().map(Pid::from_raw);
+    Some(Process {
+        id: Pid::from_raw(id),
+        parent: next_id()?,
+        group: next_id()?,
+        session: next_id()?,
+        is_zombie,
+    })
+}
