@@ -168,8 +168,8 @@ impl<H: ValueSink> Follower<H> {
         Ok(())
     }
 
-    /// Stops settling when a current or pending value is revoked: a revocation must not wait for a slow check. Returns the updates
-    /// received meanwhile.
+    /// Stops settling when a current or pending value is revoked, or a rotation is aborted: neither must wait for a slow check.
+    /// Returns the updates received meanwhile.
     async fn settle_until_revoked(
         &mut self,
         client: &Client,
@@ -189,6 +189,9 @@ impl<H: ValueSink> Follower<H> {
             let is_urgent = match &update {
                 Update::CaughtUp { .. } => false,
                 Update::Snapshot(_) => true,
+                Update::Event(event) if event.kind() == EventKind::CredentialRestored => {
+                    held.contains_key(&event.credential)
+                }
                 Update::Event(event) => {
                     event.kind() == EventKind::CredentialRevoked
                         && held.get(&event.credential).is_some_and(|held| event.version >= *held)

@@ -19,7 +19,7 @@ pub struct PendingWork {
     pub current: Option<u32>,
     /// Versions that are not valid.
     pub gone: BTreeSet<u32>,
-    /// The version that the rotation to `current` has replaced.
+    /// The version that `current` has replaced.
     pub previous: Option<u32>,
     /// The version that was in use before: here, or at the other instances if this one has just started.
     pub left: Option<u32>,
@@ -51,8 +51,7 @@ impl PendingWork {
         match event.kind() {
             EventKind::CredentialRotated | EventKind::CredentialRestored => {
                 self.gone.remove(&version);
-                let is_rotation = event.kind() == EventKind::CredentialRotated;
-                self.previous = self.current.replace(version).filter(|_| is_rotation);
+                self.previous = self.current.replace(version);
             }
             EventKind::CredentialRevoked => {
                 self.gone.insert(version);

@@ -60,13 +60,15 @@ impl<H: ValueSink> Follower<H> {
         let held = self.holder.held(name);
         let is_gone = held.is_some_and(|held| due.gone.contains(&held.version));
         let is_behind = held.zip(due.current).is_some_and(|(held, current)| held.version != current);
-        if held.is_some_and(|held| held.is_in_use) && !is_behind && !is_gone && !due.is_unsure {
+        // An application that has failed on its value has nothing to lose by a restart, and needs no turn.
+        let is_working = held.is_some_and(|held| held.is_in_use) && !is_gone;
+        if is_working && !is_behind && !due.is_unsure {
             return Ok(Outcome::InUse);
         }
         // The value is fetched after the turn: an abort also ends the wait, and may do so before its events arrive.
         if fetched.is_none()
+            && is_working
             && is_behind
-            && !is_gone
             && let Some(waiting) = self.wait_for_turn(client, name).await?
         {
             return Ok(waiting);
