@@ -5,6 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
@@ -24,7 +25,7 @@ const LOOKUP: &str = "CREATE ROLE pooler LOGIN PASSWORD 'pooler'; CREATE SCHEMA 
 pub struct PgBouncer {
     // Dropped first: it ends before its folder goes.
     server: Child,
-    _folder: TempDir,
+    folder: TempDir,
     port: u16,
 }
 
@@ -36,14 +37,24 @@ impl PgBouncer {
     /// When PgBouncer is missing or does not start; so with the other.
     pub async fn start(server: &Postgres) -> Self {
         server.admin().await.batch_execute(LOOKUP).await.expect("the superuser may do anything");
+        Self::before_standby(server).await
+    }
+
+    /// The same for a standby, which has replicated what [`PgBouncer::start`] creates at its primary.
+    pub async fn before_standby(server: &Postgres) -> Self {
         let lines = "auth_user = pooler\nauth_query = SELECT * FROM pooler.lookup($1)\n";
         Self::begin(server, "\"pooler\" \"pooler\"\n", lines).await
     }
 
     /// Starts one that has a list of passwords, and takes no others.
     pub async fn with_list(server: &Postgres, logins: &[(&str, &str)]) -> Self {
-        let list = logins.iter().map(|(user, password)| format!("\"{user}\" \"{password}\"\n"));
-        Self::begin(server, &list.collect::<String>(), "").await
+        Self::begin(server, &auth_file(logins), "").await
+    }
+
+    /// Replaces the list of passwords, and tells the pooler to read it.
+    pub fn set_list(&mut self, logins: &[(&str, &str)]) {
+        std::fs::write(self.folder.path().join("users"), auth_file(logins)).expect("our folder");
+        self.server.signal(Signal::SIGHUP);
     }
 
     /// The port, on the loopback address.
@@ -88,6 +99,10 @@ impl PgBouncer {
             TcpStream::connect(port::loopback(port)).await
         })
         .await;
-        Self { server, _folder: folder, port }
+        Self { server, folder, port }
     }
+}
+
+fn auth_file(logins: &[(&str, &str)]) -> String {
+    logins.iter().map(|(user, password)| format!("\"{user}\" \"{password}\"\n")).collect()
 }

@@ -105,6 +105,26 @@ impl Postgres {
         self.copy(address, way, SUPERUSER, &self.password).await
     }
 
+    /// Makes this standby a primary.
+    pub async fn promote(&self) {
+        let promoted = self.admin().await.query_one("SELECT pg_promote()", &[]).await;
+        assert!(promoted.expect("the server is a standby").get::<_, bool>(0), "the promotion timed out");
+    }
+
+    /// Starts this stopped server as a standby of `primary`, which had all its changes when it was promoted.
+    pub async fn rejoin(&mut self, primary: &Self) {
+        let (host, port, password) = (primary.address.ip(), primary.port(), &primary.password);
+        let setting =
+            format!("primary_conninfo = 'host={host} port={port} user={SUPERUSER} password={password}'");
+        let settings = File::options().append(true).open(self.data().join("postgresql.auto.conf"));
+        writeln!(settings.expect("initdb has created it"), "{setting}")
+            .expect("the data directory is writable");
+        let signal = self.data().join("standby.signal");
+        File::create(&signal).expect("the data directory is writable");
+        self.give_away(&signal);
+        self.start_again().await;
+    }
+
     async fn copy(&self, address: SocketAddr, way: SocketAddr, user: &str, password: &str) -> Self {
         let (own, account, programs) = (self.password.clone(), self.account.clone(), self.programs.clone());
         let mut standby = Self { server: None, folder: folder(), address, password: own, account, programs };

@@ -1,8 +1,12 @@
 //! The PostgreSQL provider at a real server: what each step does to roles, sessions and logins, and what it makes of
 //! a lost reply, a missing grant, and a server that does not look at passwords.
 
+mod admin;
+mod failover;
 mod places;
+mod second_user;
 mod stage;
+mod store_proxy;
 mod versions;
 
 use std::path::Path;
@@ -139,11 +143,11 @@ async fn what_the_administrator_lacks_is_named_before_anything_is_changed() {
         ),
         ("ALTER ROLE revolve NOCREATEROLE", "CREATEROLE", "ALTER ROLE revolve CREATEROLE"),
         ("REVOKE orders FROM app_b", "GRANT \"orders\" TO \"app_b\"", "GRANT orders TO app_b"),
-        ("ALTER ROLE app_b CREATEDB", "alike", "ALTER ROLE app_b NOCREATEDB"),
+        ("ALTER ROLE app_b CREATEDB", "ALTER ROLE \"app_a\" CREATEDB", "ALTER ROLE app_b NOCREATEDB"),
         ("ALTER ROLE app_b CONNECTION LIMIT 3", "CONNECTION LIMIT", "ALTER ROLE app_b CONNECTION LIMIT -1"),
         (
             "ALTER ROLE app_a SET search_path = shop, public",
-            "ALTER ROLE \"app_b\" SET search_path = shop, public",
+            "ALTER ROLE \"app_b\" SET search_path = 'shop', 'public'",
             "ALTER ROLE app_a RESET search_path",
         ),
         (
@@ -329,16 +333,16 @@ async fn the_haste_of_a_step_does_not_pass_to_the_next() {
 
 #[tokio::test]
 async fn a_login_is_dead_when_every_server_of_its_target_refuses_it() {
-    let (stage, standby) = (Stage::new().await, Stage::new().await);
+    let stage = Stage::new().await;
     let run = stage.single();
     let held = stage.introduced(&run, None, 1).await;
-    let there = Rotation { candidate: Some(held.clone()), ..run.clone() };
-    note(&standby.perform(Step::Install, &there).await);
-    let session = standby.session(&held).await;
+    let standby = stage.postgres.follow().await;
+    let session = standby.client("app", held.login.password(), "postgres").await.unwrap();
+    standby.admin().await.batch_execute("SELECT pg_wal_replay_pause()").await.unwrap();
     let ending = Rotation { retiring: vec![held], ..run };
     let both = |step| {
         let mut task = stage.task(step, Subject::Rotation(ending.clone()));
-        let place = format!("127.0.0.1:{}", standby.postgres.port());
+        let place = standby.address().to_string();
         task.target.params.insert("standbys".to_owned(), place);
         task
     };
@@ -347,9 +351,12 @@ async fn a_login_is_dead_when_every_server_of_its_target_refuses_it() {
     assert!(matches!(live, StepOutcome::StillLive { .. }), "as long as a server lags behind: {live:?}");
     assert_eq!(note(&perform(&both(Step::Sever)).await), "1 session cut");
     assert!(!alive(&session).await);
-    note(&standby.perform(Step::Retire, &ending).await);
-    let told = note(&perform(&both(Step::ProveRefused)).await).to_owned();
-    assert!(told.contains(&format!("127.0.0.1:{}", standby.postgres.port())), "{told}");
+    standby.admin().await.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
+    eventually("the standby to refuse it too", SOON, async || {
+        let outcome = perform(&both(Step::ProveRefused)).await;
+        matches!(outcome, StepOutcome::Seen { note, .. } if note.contains(&standby.address().to_string()))
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ mod former_server;
 mod grant;
 mod inherited;
 mod places;
+mod proxy;
 mod publish;
 mod rollback;
 mod rotation;
@@ -116,7 +117,8 @@ pub async fn step(task: &Task, tools: &dyn Tools) -> StepOutcome {
     let outcome = match &task.subject {
         Subject::Rotation(rotation) => {
             crash_point!("{}.before", task.step.as_str());
-            let outcome = rotation::step(task, rotation, tools).await;
+            let direct = proxy::bypass(task, rotation);
+            let outcome = rotation::step(direct.as_ref().unwrap_or(task), rotation, tools).await;
             crash_point!("{}.after", task.step.as_str());
             outcome
         }

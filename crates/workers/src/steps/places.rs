@@ -40,12 +40,25 @@ pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Resu
     let verified = provider.verify(&held.login).await?;
     let mut notes = vec![verified.note];
     let mut places = verified.places;
+    let lagging = places.iter().find(|(_, probe)| probe.is_lagging()).map(|(place, _)| place.clone());
+    // Applications may read at any replica. Waiting for it costs nothing while the login in use still works.
+    let has_overlap = rotation.current.as_ref().is_some_and(|it| it.login.principal != held.login.principal);
+    if let Some(replica) = lagging.as_ref().filter(|_| has_overlap) {
+        return Err(waiting_for(replica, held));
+    }
     if let Some((place, probe)) = probe_for_consumers(&held.login, provider).await {
         match &probe {
             Probe::Live | Probe::Admitted(_) => {
                 notes.push(format!("it logs in at {place}, where consumers connect"))
             }
-            Probe::Refused(why) => return Ok(refused_for_consumers(held, &place, why)),
+            Probe::Refused(why) => {
+                // A pooler may look passwords up at the replica.
+                return match lagging {
+                    Some(replica) => Err(waiting_for(&replica, held)),
+                    None => Ok(refused_for_consumers(held, &place, why)),
+                };
+            }
+            Probe::Unknown(_) if probe.is_lagging() => return Err(waiting_for(&place, held)),
             Probe::Unknown(fault) if place.is_empty() => return Err(fault.clone()),
             Probe::Unknown(fault) if rotation.has_worked_at(&place) => {
                 return Err(fault.clone().within(&format!("{place}, where consumers connect")));
@@ -58,13 +71,18 @@ pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Resu
                 notes.push(format!("{place}, where consumers connect, could not be tried: {why}"))
             }
         }
+        places.retain(|(known, _)| *known != place);
         places.push((place, probe));
     }
     let sights = places.into_iter().map(|(place, probe)| sight(held, place, probe)).collect();
     Ok(seen(joined(notes), sights))
 }
 
-async fn probe_for_consumers(login: &Login, provider: &dyn Provider) -> Option<(String, Probe)> {
+fn waiting_for(replica: &str, held: &OpenedVersion) -> Fault {
+    Fault::unreachable(format!("waiting for {replica} to replay the password of `{}`", held.login.principal))
+}
+
+pub(super) async fn probe_for_consumers(login: &Login, provider: &dyn Provider) -> Option<(String, Probe)> {
     let mut last = provider.probe_for_consumers(login).await?;
     for _ in 1..TRIES_FOR_CONSUMERS {
         if !matches!(last.1, Probe::Refused(_)) {

@@ -3,7 +3,7 @@
 use model::process::attempt::StepOutcome;
 
 use super::{
-    Tools, done,
+    Tools, done, proxy,
     rotation::{at_store, bundle, candidate},
 };
 use crate::{
@@ -17,7 +17,7 @@ pub(super) async fn publish(
     task: &Task,
     rotation: &Rotation,
     tools: &dyn Tools,
-    _provider: &dyn Provider,
+    provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let bundle = bundle(task, rotation, candidate(rotation)?)?;
     for placed in &rotation.placements {
@@ -28,9 +28,15 @@ pub(super) async fn publish(
         crash_point!("publish.staged");
         store.promote(&placed.path, &bundle).await.map_err(within)?;
     }
-    Ok(done(match rotation.placements.len() {
+    let flipped = match rotation.placements.len() {
         0 => "no stores beside `builtin`".to_owned(),
         1 => "1 store flipped".to_owned(),
         many => format!("{many} stores flipped"),
-    }))
+    };
+    if proxy::reads_store(task, rotation)
+        && let Some(at_proxy) = proxy::verify(task, rotation, provider).await?
+    {
+        return Ok(done(format!("{flipped}; {at_proxy}")));
+    }
+    Ok(done(flipped))
 }

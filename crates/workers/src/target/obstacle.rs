@@ -78,7 +78,8 @@ pub fn pass(obstacles: &[Obstacle]) -> Result<(), Fault> {
         return Ok(());
     }
     let what: Vec<&str> = blocking.iter().map(|one| one.what.as_str()).collect();
-    let mends: Vec<&str> = blocking.iter().filter_map(|one| one.mend.as_deref()).collect();
+    let mut mends: Vec<&str> = blocking.iter().filter_map(|one| one.mend.as_deref()).collect();
+    mends.dedup();
     let advice = if mends.is_empty() { String::new() } else { format!("; run: {}", mends.join("; ")) };
     Err(Fault::rejected(format!("{}{advice}", what.join("; "))))
 }

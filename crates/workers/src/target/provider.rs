@@ -25,6 +25,9 @@ const VERIFICATIONS: u32 = 2;
 /// How the names of temporary users begin; a user with another name is never removed.
 pub const TEMPORARY_PREFIX: &str = "revolve_bg_";
 
+/// How the message of [`Probe::lagging`] begins.
+const LAGGING: &str = "the change has not been replicated there yet";
+
 /// The result of a login attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Probe {
@@ -40,6 +43,18 @@ pub enum Probe {
 }
 
 impl Probe {
+    /// A replica refuses a login that it will accept once it has caught up. This is no variant of its own, because nodes and
+    /// workers of the last release could not read one.
+    #[must_use]
+    pub fn lagging(why: &str) -> Self {
+        Self::Unknown(Fault::unreachable(format!("{LAGGING}: {why}")))
+    }
+
+    #[must_use]
+    pub fn is_lagging(&self) -> bool {
+        matches!(self, Self::Unknown(fault) if fault.message.starts_with(LAGGING))
+    }
+
     #[must_use]
     pub const fn liveness(&self) -> Liveness {
         match self {
@@ -193,7 +208,8 @@ pub trait Provider: Send + Sync {
     /// Lists unmet requirements. Changes nothing.
     async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault>;
 
-    /// Refuses unless the administrative access may do what is wanted, and the users are as it needs them. Changes nothing.
+    /// Refuses unless the administrative access may do what is wanted, and the users are as it needs them. It runs at the start
+    /// of an install and changes no login. It may prepare an idle user, if the target is declared to allow that.
     async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault>;
 
     /// The places of this target, found by asking the target itself; those that cannot be reached are among them. `None` if

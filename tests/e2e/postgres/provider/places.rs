@@ -19,22 +19,11 @@ use tokio::{
 };
 use workers::{
     Material,
-    target::{self, NodeSettings, Provider, Requirements, Use, Weight},
+    target::{Requirements, Use, Weight},
     task::{OpenedVersion, Rotation, Subject},
 };
 
 use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note, perform};
-
-impl Stage {
-    fn provider(&self) -> Box<dyn Provider> {
-        let access = Material::from(SecretString::from(ADMIN_PASSWORD));
-        target::connect(&self.target, Some(&access), &NodeSettings::default()).unwrap()
-    }
-
-    fn declare(&mut self, name: &str, value: impl ToString) {
-        self.target.params.insert(name.to_owned(), value.to_string());
-    }
-}
 
 #[tokio::test]
 async fn what_a_pooler_refuses_is_not_published() {

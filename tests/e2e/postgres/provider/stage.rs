@@ -22,6 +22,7 @@ use secrecy::SecretString;
 use tokio_postgres::Client;
 use workers::{
     DataKey, Login, Material, RealTools, Task,
+    target::{self, NodeSettings, Obstacle, Provider, Requirements},
     task::{Grant, OpenedVersion, Rotation, Subject},
 };
 
@@ -66,8 +67,26 @@ impl Stage {
             break_glass_roles: vec!["orders".into()],
             network: None,
         };
-        workers::target::kind("postgres").unwrap().check(&target).unwrap();
+        target::kind("postgres").unwrap().check(&target).unwrap();
         Self { postgres, proxy, target, key: Arc::new(DataKey::generate(1)) }
+    }
+
+    pub fn provider(&self) -> Box<dyn Provider> {
+        let access = Material::from(SecretString::from(ADMIN_PASSWORD));
+        target::connect(&self.target, Some(&access), &NodeSettings::default()).unwrap()
+    }
+
+    pub fn declare(&mut self, name: &str, value: impl ToString) {
+        self.target.params.insert(name.to_owned(), value.to_string());
+    }
+
+    /// What `credential check` finds.
+    pub async fn check(&self, run: &Rotation, current: Option<&OpenedVersion>) -> Vec<Obstacle> {
+        let current = current.map(|held| &held.login);
+        self.provider()
+            .check(Requirements { current, ..Requirements::rotation(&run.strategy) })
+            .await
+            .unwrap()
     }
 
     pub fn single(&self) -> Rotation {
@@ -170,6 +189,18 @@ impl Stage {
 
     pub async fn perform(&self, step: Step, rotation: &Rotation) -> StepOutcome {
         perform(&self.task(step, Subject::Rotation(rotation.clone()))).await
+    }
+
+    /// The same with further parameters of the target.
+    pub async fn perform_with(
+        &self,
+        step: Step,
+        rotation: &Rotation,
+        params: &[(&str, String)],
+    ) -> StepOutcome {
+        let mut task = self.task(step, Subject::Rotation(rotation.clone()));
+        task.target.params.extend(params.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
+        perform(&task).await
     }
 
     pub async fn grant(&self, step: Step, grant: &Grant) -> StepOutcome {

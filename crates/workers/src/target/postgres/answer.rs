@@ -33,6 +33,7 @@ pub fn login_refused(error: &Error) -> Probe {
         SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
             Probe::Unknown(Fault::rejected(format!("{why} (the password was not looked at)")))
         }
+        _ if is_unknown_to_pooler(answer) => Probe::Unknown(Fault::rejected(why)),
         SqlState::TOO_MANY_CONNECTIONS if routine == SESSION_USER => Probe::Admitted(why),
         SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Probe::Admitted(why),
         _ if AFTER_LOGIN.contains(&routine) && answer.code() != &SqlState::CANNOT_CONNECT_NOW => {
@@ -65,6 +66,7 @@ pub fn admin_refused(error: &Error, username: &str) -> Fault {
             Fault::wrong_credential(format!("the administrative user `{username}` is refused: {why}"))
         }
         SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Fault::rejected(why),
+        _ if is_unknown_to_pooler(answer) => Fault::rejected(why),
         _ => Fault::unreachable(why),
     }
 }
@@ -141,8 +143,24 @@ pub fn is_from_server(error: &Error) -> bool {
     error.as_db_error().is_some() || is_untrusted(error)
 }
 
+/// Whether PostgreSQL itself sent the error. Poolers name no routine.
+pub fn is_from_postgres(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|answer| answer.routine().is_some())
+}
+
+/// Whether a login failed in a way that it may not in another database.
+pub fn may_differ_by_database(error: &Error) -> bool {
+    error.code() == Some(&SqlState::INVALID_CATALOG_NAME)
+        || (error.as_db_error().is_some() && matches!(login_refused(error), Probe::Unknown(_)))
+}
+
 pub fn is_unknown_role(error: &Error) -> bool {
     error.code() == Some(&SqlState::UNDEFINED_OBJECT)
+}
+
+/// PgBouncer serves only the databases that it is configured for.
+fn is_unknown_to_pooler(answer: &DbError) -> bool {
+    *answer.code() == SqlState::PROTOCOL_VIOLATION && answer.message().starts_with("no such database")
 }
 
 /// Classifies a connection failure without a server error.

@@ -7,14 +7,18 @@
 mod admin_session;
 mod answer;
 mod catalog;
+mod checks;
 mod counters;
 mod grants;
 mod label;
+mod logins;
 mod outlook;
 mod permissions;
 mod preflight;
 mod public;
+mod rds;
 mod roles;
+mod second_user;
 mod servers;
 mod session;
 mod session_cache;
@@ -23,6 +27,7 @@ pub(crate) mod statement;
 mod survey;
 mod temporary;
 mod tokens;
+mod topology;
 mod usage;
 mod used;
 mod verifier;
@@ -47,7 +52,7 @@ use super::{
     Address, Capabilities, ClosedSessions, InstallRequest, Kind, NodeSettings, Obstacle, Origin, Place,
     Probe, Provider, Requirements, RetireRequest, Rights, Temporary, Use, Verification,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
-    is_loopback, obstacle,
+    obstacle,
     provider::{self, refuses_any_password},
     refused,
     users::Users,
@@ -57,10 +62,12 @@ use crate::{
     params::{Description, ParamError},
     secret::{Login, Material, Password},
 };
-use admin_session::AdminSession;
 use settings::{DESCRIPTION, Settings};
 
+pub(crate) use rds::is_rds_proxy;
+use second_user::RepairMode;
 use session::Connector;
+use topology::{Sessions, Topology};
 
 pub struct Postgres;
 
@@ -112,7 +119,7 @@ impl Kind for Postgres {
         let connector = Connector::new(settings, ClientCertificate::of(&access)?.as_ref())?;
         let admin = Login::new(connector.settings().admin_user.clone(), access);
         let secrets = target.secrets.clone();
-        Ok(Box::new(Server { connector, admin, secrets, session: Mutex::default() }))
+        Ok(Box::new(Server { connector, admin, secrets, topology: Mutex::default() }))
     }
 }
 
@@ -148,120 +155,41 @@ fn check_role(name: &str) -> Result<(), String> {
     }
 }
 
-/// One PostgreSQL server, or what stands in front of it.
+/// A PostgreSQL primary with its standbys, or what stands in front of them.
 #[derive(Debug)]
 struct Server {
+    /// For `host`, which is not always the primary.
     connector: Connector,
     admin: Login,
     secrets: SecretPolicy,
-    /// The session that the verbs of one step share: a login costs more than what is done with it.
-    session: Mutex<Option<Arc<AdminSession>>>,
+    /// Holds the sessions that the operations of one step share: a login costs more than what is done with it.
+    topology: Mutex<Option<Arc<Topology>>>,
 }
 
 impl Server {
-    async fn administer(&self) -> Result<Arc<AdminSession>, Fault> {
-        let mut session = self.session.lock().await;
-        if let Some(open) = session.as_ref().filter(|open| !open.is_closed()) {
-            return Ok(Arc::clone(open));
+    /// Without its administrative role Revolve could not repair anything. Only a newer password ends one of that role.
+    fn spare_admin(&self, ending: &RetireRequest<'_>) -> Result<(), Fault> {
+        let name = &ending.login.principal;
+        if *name != self.admin.principal || ending.survivor.is_some_and(|it| it.principal == *name) {
+            return Ok(());
         }
-        let kept = session_cache::take(self.connector.settings(), &self.admin, &self.connector.setup()).await;
-        let opened = match kept {
-            Some(open) => open,
-            None => self.connector.administer(&self.admin, None).await?,
-        };
-        Ok(Arc::clone(session.insert(Arc::new(opened))))
-    }
-
-    /// Opens a fresh session, which proves that the admin login works.
-    async fn administer_anew(&self) -> Result<Arc<AdminSession>, Fault> {
-        let opened = Arc::new(self.connector.administer(&self.admin, None).await?);
-        Ok(Arc::clone(self.session.lock().await.insert(opened)))
-    }
-
-    /// Returns what blocks a strategy, and the roles that can log in now.
-    async fn survey(
-        &self,
-        client: &AdminSession,
-        strategy: &Strategy,
-        wanted: &Requirements<'_>,
-    ) -> Result<(Vec<Obstacle>, Vec<String>), Fault> {
-        supports(strategy).map_err(Fault::permanent)?;
-        let names = strategy.usernames();
-        let current = wanted.current.map(|login| login.principal.as_str());
-        if !wanted.is_own_login && names.contains(&self.admin.principal.as_str()) {
-            let message =
-                format!("`{}` is the administrative user and cannot end itself", self.admin.principal);
-            return Err(Fault::permanent(message));
-        }
-        let admin = preflight::admin(client).await?;
-        let mut found = preflight::of_server(&admin);
-        found.extend(outlook::followers_by(client, strategy, current).await?);
-        let mut roles = Vec::new();
-        for name in names {
-            let role = preflight::role(client, name).await?;
-            found.extend(preflight::of_role(&admin, name, role.as_ref()));
-            roles.extend(role);
-        }
-        if let [first, second] = &roles[..] {
-            found.extend(preflight::alike(first, second));
-        }
-        // One statement may fix several.
-        let mut seen = BTreeSet::new();
-        found.retain(|one| one.mend.as_ref().is_none_or(|mend| seen.insert(mend.clone())));
-        Ok((found, roles.into_iter().filter(|role| role.can_login).map(|role| role.name).collect()))
-    }
-
-    /// The same, with what could go wrong between now and the next rotations.
-    async fn look_ahead(
-        &self,
-        client: &AdminSession,
-        strategy: &Strategy,
-        wanted: &Requirements<'_>,
-    ) -> Result<Vec<Obstacle>, Fault> {
-        let current = wanted.current.map(|login| login.principal.as_str());
-        let (mut found, live) = self.survey(client, strategy, wanted).await?;
-        for name in live {
-            match refuses_any_password(self, &anyone(&name)).await {
-                Err(fault) if fault.class == FailureClass::Permanent => {
-                    found.push(Obstacle { mend: None, ..Obstacle::missing(fault.message, "") });
-                }
-                checked => checked?,
-            }
-        }
-        if obstacle::pass(&found).is_ok() {
-            for name in strategy.usernames() {
-                let login = Login::new(name, Password::generate(&self.secrets));
-                let form = self.connector.settings().password_form;
-                found.extend(outlook::refused_password(client, &login, form).await?);
-            }
-        }
-        if let Some(name) = current {
-            found.extend(outlook::lack_of_room(client, name).await?);
-            if let Some(lifetime) = wanted.lifetime {
-                found.extend(outlook::early_end(client, name, lifetime).await?);
-            }
-        }
-        Ok(found)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        if let Some(client) = self.session.get_mut().take().and_then(Arc::into_inner) {
-            session_cache::keep(self.connector.settings(), &self.admin, client);
-        }
+        Err(Fault::permanent(format!(
+            "`{name}` is the administrative user and cannot end itself: change its password, or give the target another `admin_user`"
+        )))
     }
 }
 
 #[async_trait]
 impl Provider for Server {
     async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
-        let client = self.administer_anew().await?;
+        let topology = self.topology(Sessions::Fresh).await;
+        let client = Arc::clone(&topology.primary()?.session);
         let admin = preflight::admin(&client).await?;
         let mut found = match wanted.strategy {
             None => preflight::of_server(&admin),
-            Some(strategy) => self.look_ahead(&client, strategy, &wanted).await?,
+            Some(strategy) => self.look_ahead(topology.primary()?, strategy, &wanted).await?,
         };
+        found.extend(self.topology_problems(&topology)?);
         found.extend(self.found().await?.unseen().map(Obstacle::notice));
         for role in wanted.break_glass_roles {
             found.extend(preflight::of_lent(&client, &admin, role).await?);
@@ -271,11 +199,15 @@ impl Provider for Server {
 
     async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
         let Some(strategy) = wanted.strategy else { return Ok(()) };
-        let client = self.administer_anew().await?;
-        let (found, live) = self.survey(&client, strategy, &wanted).await?;
+        let topology = self.topology(Sessions::Fresh).await;
+        // The replacement of a revoked login cannot wait for the end of a split brain. It is installed at every primary.
+        if wanted.current.is_some() {
+            topology.require_one_primary()?;
+        }
+        let (found, roles) = self.survey(topology.primary()?, strategy, &wanted, RepairMode::Commit).await?;
         obstacle::pass(&found)?;
-        for name in live {
-            refuses_any_password(self, &anyone(&name)).await?;
+        for role in roles.iter().filter(|role| role.can_login) {
+            refuses_any_password(self, &anyone(&role.name)).await?;
         }
         Ok(())
     }
@@ -325,7 +257,7 @@ impl Provider for Server {
     }
 
     async fn probe(&self, login: &Login) -> Probe {
-        self.connector.probe(login).await
+        self.probe_at_primary(login).await
     }
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
@@ -338,16 +270,7 @@ impl Provider for Server {
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        let (place, there) = self.connector.settings().for_consumers()?;
-        if is_loopback(&there.host) && !is_loopback(&self.connector.settings().host) {
-            return Some((place, Probe::Unasked("it is on the machine of each consumer".into())));
-        }
-        let own = ClientCertificate::of(&self.admin.material);
-        let probe = match own.and_then(|own| Connector::new(there, own.as_ref())) {
-            Ok(connector) => connector.probe_for_consumers(login).await,
-            Err(fault) => Probe::Unknown(fault),
-        };
-        Some((place, probe))
+        self.probe_consumer_address(login).await
     }
 
     async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
@@ -371,20 +294,24 @@ impl Provider for Server {
             let is_refused = is_shown && fault.class == FailureClass::Retryable;
             if is_refused { fault.advised(FOREIGN_CERTIFICATE) } else { fault }
         })?;
-        Ok(Verification { note, places: self.reach_standbys(login).await })
+        Ok(Verification { note, places: self.verify_at_standbys(login).await? })
     }
 
     async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
         let InstallRequest { login, needed_until, .. } = *installing;
         let form = self.connector.settings().password_form;
-        roles::install(
-            &*self.administer().await?,
-            login,
-            form,
-            needed_until,
-            login.principal == self.admin.principal,
-        )
-        .await
+        let is_own = login.principal == self.admin.principal;
+        let topology = self.topology(Sessions::Cached).await;
+        let mut notes = Vec::new();
+        for primary in topology.writable()? {
+            let installed = roles::install(&primary.session, login, form, needed_until, is_own).await;
+            let is_partial = !notes.is_empty();
+            notes.push(
+                installed.map_err(|fault| if is_partial { Fault::lost(fault.message) } else { fault })?,
+            );
+        }
+        notes.dedup();
+        Ok(notes.join("; "))
     }
 
     async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
@@ -392,14 +319,22 @@ impl Provider for Server {
     }
 
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        self.spare_admin(ending)?;
         let username = &ending.login.principal;
         if ending.survivor.is_some_and(|survivor| survivor.principal == *username) {
             return Ok(format!("`{username}` has one password, and it is a newer one"));
         }
-        roles::retire(&*self.administer().await?, username).await
+        let topology = self.topology(Sessions::Cached).await;
+        let mut notes = Vec::new();
+        for primary in topology.writable()? {
+            notes.push(roles::retire(&primary.session, username).await?);
+        }
+        notes.dedup();
+        Ok(notes.join("; "))
     }
 
     async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        self.spare_admin(ending)?;
         let name = ending.login.principal.as_str();
         let cut = self.everywhere(|client| async move { roles::sever(&client, name).await }).await?;
         let do_others_answer = cut[1..].iter().any(|(_, cut)| cut.is_ok());
@@ -417,6 +352,7 @@ impl Provider for Server {
     }
 
     async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
+        self.spare_admin(ending)?;
         let name = ending.login.principal.as_str();
         let is_meant = |place: &str| places.iter().any(|it| it == place);
         let cut = self.at_those(is_meant, |client| async move { roles::sever(&client, name).await }).await?;
@@ -424,10 +360,15 @@ impl Provider for Server {
     }
 
     async fn unseen(&self) -> Result<Option<String>, Fault> {
+        // Sessions are cut at the standbys even while the primary is down.
+        if self.topology(Sessions::Cached).await.primaries.is_empty() {
+            return Ok(Some("no primary was found, so undeclared standbys are not known".to_owned()));
+        }
         Ok(self.found().await?.unseen())
     }
 
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+        self.topology(Sessions::Cached).await.require_one_primary()?;
         match &temporary.may {
             Some(may) => self.install_with(temporary, may).await,
             None => self.install_member(temporary).await,

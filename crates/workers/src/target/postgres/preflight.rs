@@ -1,8 +1,6 @@
 //! Read-only checks of the admin's rights and of the roles to rotate or grant. Reports all problems at once.
 
-use std::collections::BTreeSet;
-
-use postgres_protocol::escape::{escape_identifier, escape_literal};
+use postgres_protocol::escape::escape_identifier;
 
 use super::{admin_session::AdminSession, answer};
 use crate::{fault::Fault, target::Obstacle};
@@ -14,20 +12,15 @@ const MACHINE_ROLES: [&str; 3] =
     ["pg_execute_server_program", "pg_read_server_files", "pg_write_server_files"];
 /// Roles that reach every table there is, the system's own too.
 const DATA_ROLES: [&str; 2] = ["pg_read_all_data", "pg_write_all_data"];
-/// Settings whose value is a list and is written as it was shown.
-const LISTS: [&str; 4] =
-    ["search_path", "temp_tablespaces", "session_preload_libraries", "local_preload_libraries"];
 
 /// The server, and what the administrative user may do everywhere.
 pub struct Admin {
     name: String,
-    database: String,
     superuser: bool,
     create_role: bool,
     signal: bool,
     stats: bool,
     server: i32,
-    standby: bool,
     /// Whether the server stores new passwords as md5.
     md5: bool,
 }
@@ -39,47 +32,46 @@ pub struct Role {
     superuser: bool,
     replication: bool,
     create_role: bool,
-    attributes: String,
     connection_limit: i32,
     administered: bool,
     usable: bool,
-    may_connect: bool,
-    settings: BTreeSet<(String, String)>,
-    memberships: BTreeSet<String>,
+    /// The databases that it may connect to.
+    databases: Vec<String>,
+}
+
+impl Admin {
+    /// What the administrative user needs to rotate a role that somebody else has created.
+    pub fn grant_for_new_role(&self, role: &str) -> Option<String> {
+        let (own, role) = (escape_identifier(&self.name), escape_identifier(role));
+        (!self.superuser && self.server >= ADMIN_OPTION_SINCE)
+            .then(|| format!("GRANT {role} TO {own} WITH ADMIN OPTION"))
+    }
 }
 
 pub async fn admin(client: &AdminSession) -> Result<Admin, Fault> {
-    const QUERY: &str = "SELECT rolname::text, current_database()::text, rolsuper, rolcreaterole, \
+    const QUERY: &str = "SELECT rolname::text, rolsuper, rolcreaterole, \
         pg_has_role(current_user, 'pg_signal_backend', 'USAGE'), \
         pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'), \
-        current_setting('server_version_num')::int, pg_is_in_recovery(), \
+        current_setting('server_version_num')::int, \
         current_setting('password_encryption') = 'md5' \
         FROM pg_roles WHERE rolname = current_user";
     let row = client.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
     Ok(Admin {
         name: row.get(0),
-        database: row.get(1),
-        superuser: row.get(2),
-        create_role: row.get(3),
-        signal: row.get(4),
-        stats: row.get(5),
-        server: row.get(6),
-        standby: row.get(7),
-        md5: row.get(8),
+        superuser: row.get(1),
+        create_role: row.get(2),
+        signal: row.get(3),
+        stats: row.get(4),
+        server: row.get(5),
+        md5: row.get(6),
     })
 }
 
 pub async fn role(client: &AdminSession, name: &str) -> Result<Option<Role>, Fault> {
     const QUERY: &str = "SELECT rolname::text, rolcanlogin, rolsuper, rolreplication, rolcreaterole, \
-        concat_ws(' ', CASE WHEN rolsuper THEN 'SUPERUSER' END, CASE WHEN rolinherit THEN 'INHERIT' END, \
-            CASE WHEN rolcreaterole THEN 'CREATEROLE' END, CASE WHEN rolcreatedb THEN 'CREATEDB' END, \
-            CASE WHEN rolreplication THEN 'REPLICATION' END, CASE WHEN rolbypassrls THEN 'BYPASSRLS' END), \
         rolconnlimit, pg_has_role(current_user, oid, 'MEMBER WITH ADMIN OPTION'), \
-        pg_has_role(current_user, oid, 'USAGE'), has_database_privilege(oid, current_database(), 'CONNECT'), \
-        ARRAY(SELECT coalesce((SELECT datname FROM pg_database WHERE oid = setdatabase), '')::text \
-            || E'\\n' || unnest(setconfig) FROM pg_db_role_setting WHERE setrole = pg_roles.oid), \
-        ARRAY(SELECT granted.rolname::text FROM pg_auth_members AS held \
-            JOIN pg_roles AS granted ON granted.oid = held.roleid WHERE held.member = pg_roles.oid) \
+        pg_has_role(current_user, oid, 'USAGE'), \
+        ARRAY(SELECT datname::text FROM pg_database AS db WHERE has_database_privilege(pg_roles.oid, db.oid, 'CONNECT')) \
         FROM pg_roles WHERE rolname = $1";
     let row = client.query_opt(QUERY, &[&name]).await.map_err(|error| answer::unsent(&error))?;
     Ok(row.map(|row| Role {
@@ -88,33 +80,24 @@ pub async fn role(client: &AdminSession, name: &str) -> Result<Option<Role>, Fau
         superuser: row.get(2),
         replication: row.get(3),
         create_role: row.get(4),
-        attributes: row.get(5),
-        connection_limit: row.get(6),
-        administered: row.get(7),
-        usable: row.get(8),
-        may_connect: row.get(9),
-        settings: row.get::<_, Vec<String>>(10).iter().filter_map(|text| setting(text)).collect(),
-        memberships: row.get::<_, Vec<String>>(11).into_iter().collect(),
+        connection_limit: row.get(5),
+        administered: row.get(6),
+        usable: row.get(7),
+        databases: row.get(8),
     }))
 }
 
-/// A database, or nothing for all of them, and `name=value`.
-fn setting(text: &str) -> Option<(String, String)> {
-    text.split_once('\n').map(|(database, setting)| (database.to_owned(), setting.to_owned()))
+/// The database in which logins are verified: that of the consumers, unless only a pooler knows it by that name.
+pub async fn login_database(client: &AdminSession, consumer_database: &str) -> Result<String, Fault> {
+    const QUERY: &str =
+        "SELECT coalesce((SELECT datname FROM pg_database WHERE datname = $1), current_database())::text";
+    let row = client.query_one(QUERY, &[&consumer_database]).await;
+    Ok(row.map_err(|error| answer::unsent(&error))?.get(0))
 }
 
-/// What keeps the server from being changed at all, and what is worth knowing of it.
+/// What is worth knowing of the server.
 pub fn of_server(admin: &Admin) -> Vec<Obstacle> {
     let mut found = Vec::new();
-    if admin.standby {
-        found.push(Obstacle {
-            mend: None,
-            ..Obstacle::missing(
-                "the server is a standby and takes no changes: name the primary as `host`",
-                "",
-            )
-        });
-    }
     if admin.md5 {
         found.push(Obstacle::notice(
             "the server is set to md5 passwords, and new ones are stored so: move its clients to SCRAM",
@@ -123,18 +106,15 @@ pub fn of_server(admin: &Admin) -> Vec<Obstacle> {
     found
 }
 
-/// What keeps the administrative user from changing a role and cutting its sessions.
-pub fn of_role(admin: &Admin, name: &str, role: Option<&Role>) -> Vec<Obstacle> {
-    let Some(role) = role else {
-        let what = format!("role `{name}` does not exist: create it with its grants first");
-        return vec![Obstacle::missing(what, format!("CREATE ROLE {} LOGIN", escape_identifier(name)))];
-    };
+/// What keeps the administrative user from changing a role and cutting its sessions, and the role from using `database`.
+pub fn of_rotated(admin: &Admin, name: &str, role: Option<&Role>, database: &str) -> Vec<Obstacle> {
+    let Some(role) = role else { return vec![missing_role(name)] };
     let mut found = may_change(admin, role);
     let quoted = escape_identifier(name);
-    if !role.may_connect {
+    if !role.databases.iter().any(|it| it == database) {
         found.push(Obstacle::missing(
-            format!("`{name}` may not connect to the database `{}` of this target", admin.database),
-            format!("GRANT CONNECT ON DATABASE {} TO {quoted}", escape_identifier(&admin.database)),
+            format!("`{name}` may not connect to the database `{database}` of this target"),
+            format!("GRANT CONNECT ON DATABASE {} TO {quoted}", escape_identifier(database)),
         ));
     }
     if role.connection_limit == 0 {
@@ -144,7 +124,12 @@ pub fn of_role(admin: &Admin, name: &str, role: Option<&Role>) -> Vec<Obstacle> 
     found
 }
 
-fn may_change(admin: &Admin, role: &Role) -> Vec<Obstacle> {
+fn missing_role(name: &str) -> Obstacle {
+    let what = format!("role `{name}` does not exist: create it with its grants first");
+    Obstacle::missing(what, format!("CREATE ROLE {} LOGIN", escape_identifier(name)))
+}
+
+pub fn may_change(admin: &Admin, role: &Role) -> Vec<Obstacle> {
     // Every role may change its own password.
     if admin.superuser || admin.name == role.name {
         return Vec::new();
@@ -176,54 +161,6 @@ fn may_change(admin: &Admin, role: &Role) -> Vec<Obstacle> {
     found
 }
 
-/// Checks that two alternating roles are interchangeable.
-pub fn alike(first: &Role, second: &Role) -> Vec<Obstacle> {
-    let mut found = Vec::new();
-    if first.attributes != second.attributes {
-        found.push(Obstacle::refused(format!(
-            "roles that take turns must be alike: `{}` has ({}), `{}` has ({})",
-            first.name, first.attributes, second.name, second.attributes
-        )));
-    }
-    if first.connection_limit != second.connection_limit {
-        found.push(Obstacle::refused(format!(
-            "roles that take turns must be alike: `{}` has CONNECTION LIMIT {}, `{}` has {}",
-            first.name, first.connection_limit, second.name, second.connection_limit
-        )));
-    }
-    for (has, lacks) in [(first, second), (second, first)] {
-        let other = escape_identifier(&lacks.name);
-        for missing in has.memberships.difference(&lacks.memberships).filter(|role| **role != lacks.name) {
-            let what = format!(
-                "roles that take turns must be members of the same roles: `{}` is in `{missing}`, `{}` is not",
-                has.name, lacks.name
-            );
-            let grant = format!("GRANT {} TO {other}", escape_identifier(missing));
-            found.push(Obstacle::refused(what).mended_by(grant));
-        }
-        for (database, setting) in has.settings.difference(&lacks.settings) {
-            let what = format!(
-                "roles that take turns must have the same settings: `{}` has {setting}, `{}` has not",
-                has.name, lacks.name
-            );
-            found.push(Obstacle::refused(what).mended_by(set(&other, database, setting)));
-        }
-    }
-    found
-}
-
-/// The statement that gives a role a setting.
-fn set(role: &str, database: &str, setting: &str) -> String {
-    let (name, value) = setting.split_once('=').unwrap_or((setting, ""));
-    let value = if LISTS.contains(&name) { value.to_owned() } else { escape_literal(value) };
-    let place = if database.is_empty() {
-        String::new()
-    } else {
-        format!(" IN DATABASE {}", escape_identifier(database))
-    };
-    format!("ALTER ROLE {role}{place} SET {name} = {value}")
-}
-
 /// Checks that a break-glass role exists, can be granted and is not too privileged.
 pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result<Vec<Obstacle>, Fault> {
     const POWERS: &str = "SELECT powerful.rolname::text FROM pg_roles AS powerful, pg_roles AS lent \
@@ -231,7 +168,7 @@ pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result
             AND (powerful.rolname = current_user OR powerful.rolname = ANY($2) \
                 OR powerful.rolsuper OR powerful.rolcreaterole)";
     let Some(role) = role(client, name).await? else {
-        return Ok(of_role(admin, name, None));
+        return Ok(vec![missing_role(name)]);
     };
     // A superuser is a member of every role.
     if role.superuser || role.create_role {
@@ -300,18 +237,6 @@ fn too_much(lent: &str, power: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_setting_is_written_as_postgresql_reads_it() {
-        assert_eq!(
-            set("\"a\"", "", "search_path=shop, public"),
-            "ALTER ROLE \"a\" SET search_path = shop, public"
-        );
-        assert_eq!(
-            set("\"a\"", "orders", "work_mem=64MB"),
-            "ALTER ROLE \"a\" IN DATABASE \"orders\" SET work_mem = '64MB'"
-        );
-    }
 
     #[test]
     fn what_gives_revolve_or_the_machine_away_is_not_lent() {

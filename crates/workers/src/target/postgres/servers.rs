@@ -3,20 +3,18 @@
 //! Revolve logs in at an undeclared standby only if its certificate is verified. Anyone who may replicate controls the
 //! reported address, and would otherwise receive the admin login.
 
-use std::{collections::BTreeSet, future::Future, iter, net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::Future, net::IpAddr, sync::Arc};
 
 use futures::future::join_all;
-use tokio::{
-    net::lookup_host,
-    time::{Instant, sleep, timeout},
-};
+use tokio::{net::lookup_host, time::timeout};
 
 use super::{
     Server,
     admin_session::AdminSession,
-    answer,
+    answer, rds,
     session::Connector,
-    settings::{Settings, Tls},
+    settings::Settings,
+    topology::{Sessions, Topology},
 };
 use crate::{
     fault::Fault,
@@ -27,11 +25,6 @@ use crate::{
     },
 };
 
-/// How the host names of Amazon RDS and Aurora end, in China as well.
-const RDS: [&str; 2] = [".rds.amazonaws.com", ".rds.amazonaws.com.cn"];
-/// How far a standby is waited for that does not know of a change yet.
-const LAG: Duration = Duration::from_secs(2);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
 const UNDECLARED: &str = "it follows, and is not named in `standbys`";
 
 /// Standbys that the target does not declare.
@@ -65,14 +58,15 @@ impl DiscoveredStandbys {
 }
 
 impl Server {
-    /// Those that follow the server and are not declared.
+    /// Those that follow the primary and are not declared.
     pub async fn found(&self) -> Result<DiscoveredStandbys, Fault> {
-        let followers = followers(&*self.administer().await?).await?;
-        Ok(self.undeclared(followers).await)
+        let topology = self.topology(Sessions::Cached).await;
+        let followers = followers(&topology.primary()?.session).await?;
+        Ok(undeclared(&topology, followers).await)
     }
 
     /// Acts at each server with a session of the administrative user, at all of them at the same time: one that is down
-    /// holds up no other. The first is the one that takes changes.
+    /// holds up no other. The first is the primary or, if none was found, a server that failed to respond.
     pub async fn everywhere<T, F>(
         &self,
         act: impl Fn(Arc<AdminSession>) -> F + Sync,
@@ -94,44 +88,47 @@ impl Server {
         T: Send,
         F: Future<Output = Result<T, Fault>> + Send,
     {
-        let (act, meant) = (&act, &meant);
-        let there = |servers: Vec<Connector>| {
-            let servers = servers.into_iter().filter(|server| meant(&server.place()));
-            join_all(servers.map(|server| async move {
-                let outcome = match server.administer(&self.admin, None).await {
-                    Ok(client) => act(Arc::new(client)).await,
-                    Err(fault) => Err(fault),
-                };
-                (server.place(), outcome)
-            }))
-        };
-        let place = self.connector.place();
-        let here = async {
-            if !meant(&place) {
-                return None;
+        let topology = self.topology(Sessions::Cached).await;
+        let mut servers: Vec<(Connector, Option<Result<Arc<AdminSession>, Fault>>)> = Vec::new();
+        for primary in &topology.primaries {
+            servers.push((primary.connector.clone(), Some(Ok(Arc::clone(&primary.session)))));
+        }
+        for (server, fault) in &topology.others {
+            servers.push((server.clone(), fault.clone().map(Err)));
+        }
+        if !topology.primaries.is_empty() {
+            for server in self.found().await?.open {
+                servers.push((server, None));
             }
-            Some(match self.administer().await {
-                Ok(client) => act(client).await,
+        }
+        servers.retain(|(server, _)| meant(&server.place()));
+        let act = &act;
+        let acts = servers.into_iter().map(|(server, session)| async move {
+            let session = match session {
+                Some(session) => session,
+                None => self.open_session(&server, Sessions::Cached).await.map(Arc::new),
+            };
+            let outcome = match session {
+                Ok(session) => act(session).await,
                 Err(fault) => Err(fault),
-            })
-        };
-        let (here, declared) = tokio::join!(here, there(self.standbys()));
-        let is_away = matches!(here, Some(Err(_)));
-        let found = if is_away { Vec::new() } else { self.found().await?.open };
-        let mut all: Vec<_> = here.map(|outcome| (place, outcome)).into_iter().collect();
-        all.extend(declared);
-        all.extend(there(found).await);
-        Ok(all)
+            };
+            (server.place(), outcome)
+        });
+        Ok(join_all(acts).await)
     }
 
     /// Tries the login at each server. Waits for an unreachable standby only if it is declared.
     pub async fn probe_each(&self, login: &Login) -> Vec<(String, Probe)> {
-        let standbys = self.standbys();
-        let declared = iter::once(&self.connector).chain(&standbys);
-        let probes = declared.map(|server| async move { (server.place(), server.probe(login).await) });
-        let mut seen = join_all(probes).await;
-        if matches!(seen[0].1, Probe::Unknown(_)) {
+        let declared = self.declared().into_iter();
+        let mut seen =
+            join_all(declared.map(|server| async move { (server.place(), server.probe(login).await) })).await;
+        if seen.iter().all(|(_, probe)| matches!(probe, Probe::Unknown(_))) {
             return seen;
+        }
+        for server in self.topology(Sessions::Cached).await.servers() {
+            if !seen.iter().any(|(place, _)| *place == server.place()) {
+                seen.push((server.place(), server.probe(login).await));
+            }
         }
         let found = match self.found().await {
             Ok(found) => found,
@@ -152,26 +149,6 @@ impl Server {
         seen
     }
 
-    /// Checks a new login at each server, if there are several. Waits only briefly for standbys, since some are delayed by
-    /// hours on purpose.
-    pub async fn reach_standbys(&self, login: &Login) -> Vec<(String, Probe)> {
-        let standbys = self.standbys();
-        if standbys.is_empty() {
-            return Vec::new();
-        }
-        let reached = standbys.iter().map(|standby| async move {
-            let begun = Instant::now();
-            loop {
-                let probe = standby.probe(login).await;
-                if !matches!(probe, Probe::Refused(_)) || begun.elapsed() > LAG {
-                    return (standby.place(), probe);
-                }
-                sleep(LOOK_AGAIN).await;
-            }
-        });
-        iter::once((self.connector.place(), Probe::Live)).chain(join_all(reached).await).collect()
-    }
-
     /// Each server and the address for consumers, with what is in the way there. Those that follow a standby are found as well.
     pub async fn list_places(&self) -> Result<Vec<Place>, Fault> {
         let server = |name, hindrance| Place { name, kind: PlaceKind::Server, hindrance };
@@ -188,7 +165,8 @@ impl Server {
             };
             places.push(server(name, hindrance));
         }
-        let DiscoveredStandbys { open, mut closed } = self.undeclared(followers).await;
+        let topology = self.topology(Sessions::Cached).await;
+        let DiscoveredStandbys { open, mut closed } = undeclared(&topology, followers).await;
         closed.extend(open.iter().map(Connector::place));
         closed.retain(|name| !places.iter().any(|place| place.name == *name));
         places.extend(closed.into_iter().map(|name| server(name, Some(UNDECLARED.to_owned()))));
@@ -198,62 +176,58 @@ impl Server {
         }
         Ok(if places.len() > 1 { places } else { Vec::new() })
     }
+}
 
-    fn standbys(&self) -> Vec<Connector> {
-        self.connector.settings().standbys.iter().map(|standby| self.connector.at(standby)).collect()
-    }
-
-    async fn undeclared(&self, followers: Followers) -> DiscoveredStandbys {
-        let settings = self.connector.settings();
-        let mut found = DiscoveredStandbys::default();
-        let mut add = |host: Option<String>, known_as| match host.filter(|_| settings.tls == Tls::Verify) {
-            Some(host) => found.open.push(self.connector.at(&Endpoint { host, port: settings.port })),
-            None => drop(found.closed.insert(known_as)),
-        };
-        for reader in followers.readers {
-            let host = aurora_reader(&settings.host, &reader);
-            if !settings.standbys.iter().any(|it| host.as_ref() == Some(&it.host)) {
-                add(host, reader);
-            }
+async fn undeclared(topology: &Topology, followers: Followers) -> DiscoveredStandbys {
+    let servers = topology.servers();
+    let primary = &servers[0];
+    let settings = primary.settings();
+    let known: Vec<Endpoint> = servers.iter().map(|server| server.settings().endpoint()).collect();
+    let mut found = DiscoveredStandbys::default();
+    let mut add = |host: Option<String>, known_as| match host.filter(|_| settings.verifies_host()) {
+        Some(host) => found.open.push(primary.at(&Endpoint { host, port: settings.port })),
+        None => drop(found.closed.insert(known_as)),
+    };
+    for reader in followers.readers {
+        let host = known.iter().find_map(|server| rds::instance_host(&server.host, &reader));
+        if !known.iter().any(|server| host.as_ref() == Some(&server.host)) {
+            add(host, reader);
         }
-        let strangers = strangers(settings, followers.addresses).await;
-        // A standby on the same host must use another port.
-        let own =
-            if strangers.is_empty() { Vec::new() } else { addresses(&settings.endpoint(), settings).await };
-        for address in strangers {
-            let known_as = address.map_or("an address that is not shown".to_owned(), |it| it.to_string());
-            add(address.filter(|it| !own.contains(it)).map(|it| it.to_string()), known_as);
-        }
-        found
     }
+    let strangers = strangers(settings, &known[1..], followers.addresses).await;
+    // A standby on the same host must use another port.
+    let own = if strangers.is_empty() { Vec::new() } else { addresses(&known[0], settings).await };
+    for address in strangers {
+        let known_as = address.map_or("an address that is not shown".to_owned(), |it| it.to_string());
+        add(address.filter(|it| !own.contains(it)).map(|it| it.to_string()), known_as);
+    }
+    found
 }
 
 async fn followers(client: &AdminSession) -> Result<Followers, Fault> {
     // What receives a backup, the log alone or single tables is no server where these roles log in.
     const QUERY: &str = "SELECT ARRAY(SELECT host(client_addr) FROM pg_stat_replication AS follower \
             WHERE (state IS NULL OR (state <> 'backup' AND replay_lsn IS NOT NULL)) AND NOT EXISTS \
-                (SELECT FROM pg_replication_slots WHERE active_pid = follower.pid AND slot_type = 'logical')), \
-        to_regproc('aurora_replica_status') IS NOT NULL";
-    const READERS: &str =
-        "SELECT server_id::text FROM aurora_replica_status() WHERE session_id <> 'MASTER_SESSION_ID'";
+                (SELECT FROM pg_replication_slots WHERE active_pid = follower.pid AND slot_type = 'logical'))";
     let row = client.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
     let addresses = row.get::<_, Vec<Option<String>>>(0);
     let addresses = addresses.iter().map(|text| text.as_deref()?.parse().ok()).collect();
-    let readers = match row.get(1) {
-        true => client.query(READERS, &[]).await.map_err(|error| answer::unsent(&error))?,
-        false => Vec::new(),
-    };
-    Ok(Followers { addresses, readers: readers.iter().map(|row| row.get(0)).collect() })
+    let readers = rds::aurora_instances(client).await?.map(|it| it.readers).unwrap_or_default();
+    Ok(Followers { addresses, readers })
 }
 
 /// The addresses that match no declared server. NAT may rewrite addresses, so as many as are declared are assumed to be
 /// those.
-async fn strangers(settings: &Settings, mut following: Vec<Option<IpAddr>>) -> Vec<Option<IpAddr>> {
-    if following.len() <= settings.standbys.len() {
+async fn strangers(
+    settings: &Settings,
+    standbys: &[Endpoint],
+    mut following: Vec<Option<IpAddr>>,
+) -> Vec<Option<IpAddr>> {
+    if following.len() <= standbys.len() {
         return Vec::new();
     }
     let mut unmatched = 0;
-    for standby in &settings.standbys {
+    for standby in standbys {
         let declared = addresses(standby, settings).await;
         match following.iter().position(|one| one.is_some_and(|one| declared.contains(&one))) {
             Some(at) => drop(following.swap_remove(at)),
@@ -272,30 +246,9 @@ async fn addresses(server: &Endpoint, settings: &Settings) -> Vec<IpAddr> {
     }
 }
 
-/// The host name of a reader of Amazon Aurora, from that of its cluster or of another instance.
-fn aurora_reader(host: &str, reader: &str) -> Option<String> {
-    let is_rds = RDS.iter().any(|end| host.ends_with(end));
-    let (_, place) = host.split_once('.').filter(|_| is_rds)?;
-    let place = ["cluster-ro-", "cluster-custom-", "cluster-"]
-        .iter()
-        .find_map(|mark| place.strip_prefix(mark))
-        .unwrap_or(place);
-    Some(format!("{reader}.{place}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_reader_of_aurora_is_found_beside_its_cluster() {
-        let reader = |host: &str| aurora_reader(host, "orders-2");
-        let expected = Some("orders-2.c1x2y3.eu-west-1.rds.amazonaws.com".to_owned());
-        for host in ["orders.cluster-c1x2y3", "orders.cluster-ro-c1x2y3", "orders-1.c1x2y3"] {
-            assert_eq!(reader(&format!("{host}.eu-west-1.rds.amazonaws.com")), expected, "{host}");
-        }
-        assert_eq!(reader("db.example.com"), None);
-    }
 
     #[tokio::test]
     async fn only_a_server_that_nobody_has_declared_is_a_stranger() {
@@ -311,7 +264,11 @@ mod tests {
             (vec![address(2), address(9)], vec![]),
             (vec![address(2), address(3), None], vec![None]),
         ] {
-            assert_eq!(strangers(&settings, following.clone()).await, strange, "{following:?}");
+            assert_eq!(
+                strangers(&settings, &settings.standbys, following.clone()).await,
+                strange,
+                "{following:?}"
+            );
         }
     }
 }

@@ -24,13 +24,16 @@ use super::{
 use crate::{
     fault::Fault,
     secret::Login,
-    target::{Probe, certificate::ClientCertificate, client_config_as, network::Endpoint, trusted},
+    target::{
+        Probe, TEMPORARY_PREFIX, certificate::ClientCertificate, client_config_as, network::Endpoint, trusted,
+    },
 };
 
 /// How sessions show in `pg_stat_activity`.
 pub const APPLICATION: &str = "revolve";
 
 /// Opens sessions at one server.
+#[derive(Clone)]
 pub struct Connector {
     settings: Settings,
     tls: Option<MakeRustlsConnect>,
@@ -94,18 +97,38 @@ impl Connector {
         Ok(AdminSession::new(client))
     }
 
+    /// Tries a login in the consumers' database. The target's own is the fallback, because the consumers' may be an alias at
+    /// a pooler, or closed to this node.
     pub async fn probe(&self, login: &Login) -> Probe {
-        self.judge(login, answer::login_refused).await
+        let Settings { database, consumer_database, .. } = &self.settings;
+        if consumer_database != database && !login.principal.starts_with(TEMPORARY_PREFIX) {
+            match self.open(login, Some(consumer_database)).await {
+                Err(NoSession::Error(error)) if answer::may_differ_by_database(&error) => {}
+                opened => return self.judge(opened, answer::login_refused).await,
+            }
+        }
+        self.probe_in(login, database).await
     }
 
-    /// The same where consumers connect: a pooler says in words of its own that it refuses a login.
-    pub async fn probe_for_consumers(&self, login: &Login) -> Probe {
-        self.judge(login, answer::pooler_refused).await
+    pub async fn probe_in(&self, login: &Login, database: &str) -> Probe {
+        self.judge(self.open(login, Some(database)).await, answer::login_refused).await
     }
 
-    /// Logs in and runs a query: a proxy may accept a login that the server refuses.
-    async fn judge(&self, login: &Login, refused: fn(&tokio_postgres::Error) -> Probe) -> Probe {
-        match self.open(login, None).await {
+    /// The same where consumers connect: a pooler says in words of its own that it refuses a login. Also returns whether
+    /// PostgreSQL itself has refused it.
+    pub async fn probe_for_consumers(&self, login: &Login) -> (Probe, bool) {
+        let opened = self.open(login, None).await;
+        let is_postgres = matches!(&opened, Err(NoSession::Error(error)) if answer::is_from_postgres(error));
+        (self.judge(opened, answer::pooler_refused).await, is_postgres)
+    }
+
+    /// Runs a query in a new session: a proxy may accept a login that the server refuses.
+    async fn judge(
+        &self,
+        opened: Result<Client, NoSession>,
+        refused: fn(&tokio_postgres::Error) -> Probe,
+    ) -> Probe {
+        match opened {
             Ok(client) => {
                 let row = timeout(self.settings.connect_timeout, client.simple_query("SELECT 1")).await;
                 match row {

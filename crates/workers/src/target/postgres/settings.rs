@@ -18,7 +18,7 @@ pub(super) static DESCRIPTION: Description = Description {
         Param::required(
             "host",
             Form::Text,
-            "host name or address of the primary; Revolve tries each of its addresses. Unix sockets are refused, because they cannot prove a password",
+            "host name or address of the primary, or of a server that is usually the primary; Revolve tries each of its addresses. Unix sockets are refused, because they cannot prove a password",
         ),
         Param::default("port", Form::Port, "5432", "TCP port"),
         Param::default(
@@ -49,7 +49,7 @@ pub(super) static DESCRIPTION: Description = Description {
         Param::optional(
             "standbys",
             Form::Text,
-            "standbys, as comma-separated `host` or `host:port`; Revolve checks logins and closes sessions there too. `revolve target check` lists missing ones",
+            "the other servers, as comma-separated `host` or `host:port`; Revolve checks logins and closes sessions there too, and finds the primary among them after a switchover. `revolve target check` lists missing ones",
         ),
         Param::optional(
             "consumer_host",
@@ -57,11 +57,26 @@ pub(super) static DESCRIPTION: Description = Description {
             "host for consumers, such as a pooler; defaults to `host`",
         ),
         Param::optional("consumer_port", Form::Port, "port for consumers; defaults to `port`"),
-        Param::optional("consumer_database", Form::Text, "database for consumers; defaults to `database`"),
+        Param::optional(
+            "consumer_database",
+            Form::Text,
+            "database for consumers, in which logins are verified; defaults to `database`",
+        ),
+        Param::optional(
+            "consumer_auth",
+            Form::OneOf(&["target", "store"]),
+            "where a proxy at `consumer_host` reads passwords; with `store`, a new login is tested there after the stores have it. Defaults to `store` for RDS Proxy, otherwise `target`",
+        ),
         Param::optional(
             "consumer_tls",
             Form::OneOf(&["disable", "require", "verify"]),
             "TLS mode for testing a new login at the consumers' address; defaults to `tls`",
+        ),
+        Param::default(
+            "manage_second_user",
+            Form::OneOf(&["true", "false"]),
+            "false",
+            "whether Revolve creates the second of two alternating users, and keeps it equal to the first",
         ),
         // Enough to keep a server busy, and few enough to leave its other clients their connections.
         Param::default(
@@ -128,6 +143,7 @@ pub struct Settings {
     pub consumer_tls: Tls,
     pub max_connections: usize,
     pub password_form: PasswordForm,
+    pub manages_second_user: bool,
 }
 
 impl Settings {
@@ -163,6 +179,8 @@ impl Settings {
         if let Some(host) = &consumer_host {
             check_host("consumer_host", host)?;
         }
+        // The steps read it, for every kind of target.
+        params.word("consumer_auth")?;
         let consumer_tls = params.word("consumer_tls")?.map(Tls::of).or(declared);
         let consumer_tls = consumer_tls.unwrap_or_else(|| usual(consumer_host.as_deref().unwrap_or(host)));
         Ok(Self {
@@ -175,6 +193,7 @@ impl Settings {
             consumer_tls,
             max_connections: params.count("max_connections")?,
             password_form,
+            manages_second_user: params.word("manage_second_user")? == Some("true"),
             database,
             admin_user: admin_user.to_owned(),
             tls,
@@ -213,6 +232,17 @@ impl Settings {
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
         Endpoint { host: self.host.clone(), port: self.port }
+    }
+
+    #[must_use]
+    pub fn consumer_endpoint(&self) -> Endpoint {
+        Endpoint { host: self.consumer_host.as_ref().unwrap_or(&self.host).clone(), port: self.consumer_port }
+    }
+
+    /// Whether a server must prove its host name. Only then does Revolve log in at undeclared servers.
+    #[must_use]
+    pub fn verifies_host(&self) -> bool {
+        self.tls == Tls::Verify
     }
 
     #[must_use]
@@ -306,6 +336,7 @@ mod tests {
             ("consumer_host", "/run"),
             ("max_connections", "0"),
             ("password_form", "md5"),
+            ("consumer_auth", "list"),
         ] {
             let mut pairs = vec![("host", "localhost"), ("admin_user", "revolve")];
             pairs.retain(|(known, _)| *known != name);

@@ -1,5 +1,7 @@
 //! Makes and drops temporary roles: members of a lent role, or roles with grants of their own.
 
+use std::sync::Arc;
+
 use model::resource::permissions::Permissions;
 use postgres_protocol::escape::escape_literal;
 use zeroize::Zeroizing;
@@ -12,6 +14,7 @@ use super::{
     permissions::Plan,
     preflight,
     roles::{role, stored},
+    topology::{Primary, Sessions},
 };
 use crate::{
     fault::Fault,
@@ -92,8 +95,19 @@ impl Server {
     /// Drops a temporary role and reports what it left. Its objects in every database go to `heir`, the lent role, so they keep
     /// working for that role's members and never run with admin rights. A role with `may` has no heir, and its objects go with it.
     pub async fn remove_temporary(&self, name: &str, heir: &str) -> Result<String, Fault> {
+        temporary_role(name)?;
+        let topology = self.topology(Sessions::Cached).await;
+        let mut notes = Vec::new();
+        for primary in topology.writable()? {
+            notes.push(self.remove_at(primary, name, heir).await?);
+        }
+        notes.dedup();
+        Ok(notes.join("; "))
+    }
+
+    async fn remove_at(&self, primary: &Primary, name: &str, heir: &str) -> Result<String, Fault> {
         let user = temporary_role(name)?;
-        let client = self.administer().await?;
+        let client = Arc::clone(&primary.session);
         if !exists(&client, name).await? {
             return Ok(format!("there is no role `{name}`"));
         }
@@ -114,7 +128,7 @@ impl Server {
         let mut left = Vec::new();
         for database in databases {
             let within = |fault: Fault| fault.within(&format!("database `{database}`"));
-            let there = self.connector.administer(&self.admin, Some(&database)).await?;
+            let there = primary.connector.administer(&self.admin, Some(&database)).await?;
             let made = owned(&there, name).await.map_err(within)?;
             if !has_may && !has_heir && !made.is_empty() {
                 let made = listed(made);

@@ -1,0 +1,64 @@
+//! Proxies that read passwords from a store instead of the target, as RDS Proxy does. They learn a new login only when it is
+//! published, so it is tried there after the stores have been flipped.
+
+use model::process::attempt::{FailureClass, Step};
+
+use super::{places::probe_for_consumers, rotation::candidate};
+use crate::{
+    fault::Fault,
+    target::{Probe, Provider, postgres::is_rds_proxy},
+    task::{Rotation, Task},
+};
+
+/// Failed attempts after which a proxy is no longer expected to accept the login. The waits between them add up to about five
+/// minutes.
+const PATIENT_ATTEMPTS: u32 = 24;
+const PROXY_PARAMS: [&str; 3] = ["consumer_host", "consumer_port", "consumer_tls"];
+
+/// Whether consumers connect to a proxy that reads one of the credential's stores.
+pub(super) fn reads_store(task: &Task, rotation: &Rotation) -> bool {
+    let param = |name: &str| task.target.params.get(name).map(|value| value.trim());
+    let declared = param("consumer_auth").map(|source| source == "store");
+    !rotation.placements.is_empty()
+        && declared.unwrap_or_else(|| param("consumer_host").is_some_and(is_rds_proxy))
+}
+
+/// The task to verify a candidate with, if it has to bypass such a proxy.
+pub(super) fn bypass(task: &Task, rotation: &Rotation) -> Option<Task> {
+    (task.step == Step::Verify && reads_store(task, rotation)).then(|| {
+        let mut direct = task.clone();
+        direct.target.params.retain(|name, _| !PROXY_PARAMS.contains(&name.as_str()));
+        direct
+    })
+}
+
+/// Proves that the proxy accepts the published candidate. Returns a note, unless the target cannot try logins there.
+pub(super) async fn verify(
+    task: &Task,
+    rotation: &Rotation,
+    provider: &dyn Provider,
+) -> Result<Option<String>, Fault> {
+    let login = &candidate(rotation)?.login;
+    let Some((place, probe)) = probe_for_consumers(login, provider).await else { return Ok(None) };
+    let is_lagging = probe.is_lagging();
+    let why = match probe {
+        Probe::Live | Probe::Admitted(_) => {
+            return Ok(Some(format!("it logs in at {place}, where consumers connect")));
+        }
+        Probe::Refused(why) => why,
+        Probe::Unknown(fault) if is_lagging || fault.class == FailureClass::RejectedByTarget => fault.message,
+        Probe::Unknown(fault) if place.is_empty() => return Err(fault),
+        // Consumers may be able to reach an address that this node cannot.
+        Probe::Unknown(Fault { message: why, .. }) | Probe::Unasked(why) => {
+            return Ok(Some(format!("{place}, where consumers connect, could not be tried: {why}")));
+        }
+    };
+    let refused = format!("`{}` is refused at {place}, where consumers connect: {why}", login.principal);
+    if task.failures >= PATIENT_ATTEMPTS {
+        return Err(Fault::rejected(refused)
+            .advised("check that the proxy reads this credential's secret in the store"));
+    }
+    // `Unreachable` would delay an abort until the attempt's deadline. But `Retryable` soon quarantines a first rotation.
+    let class = if rotation.current.is_some() { FailureClass::Retryable } else { FailureClass::Unreachable };
+    Err(Fault::new(class, refused).advised("waiting for the proxy to read the store"))
+}

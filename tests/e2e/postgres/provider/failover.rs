@@ -1,0 +1,163 @@
+//! Steps follow the primary after a switchover, and wait for standbys that lag.
+
+use harness::{PgBouncer, Postgres, Proxy, eventually};
+use model::{
+    name::GrantId,
+    process::attempt::{FailureClass, PlaceStatus, Step, StepOutcome},
+    time::Time,
+};
+use secrecy::SecretString;
+use workers::{
+    Login,
+    task::{Grant, OpenedVersion, Rotation},
+};
+
+use super::stage::{SOON, Stage, alive, class, note};
+
+async fn logs_in(server: &Postgres, held: &OpenedVersion) -> bool {
+    server.try_login(&held.login.principal, held.login.password()).await.is_ok()
+}
+
+fn lease() -> Grant {
+    Grant {
+        id: GrantId(7),
+        role: "orders".into(),
+        may: None,
+        is_confined: false,
+        login: Some(Login::new("revolve_bg_7_test", SecretString::from("of-the-temporary-user"))),
+        valid_until: Time(4_000_000_000_000),
+    }
+}
+
+#[tokio::test]
+async fn every_step_uses_the_new_primary_while_the_old_one_is_down_and_when_it_is_a_standby() {
+    let mut stage = Stage::new().await;
+    let run = stage.alternating();
+    let first = stage.introduced(&run, None, 1).await;
+    let standby = stage.postgres.follow().await;
+    stage.declare("port", stage.postgres.port());
+    stage.declare("standbys", standby.address());
+    stage.postgres.stop().await;
+    let candidate = Some(stage.prepared(&run, Some(&first), 2).await);
+    let install = Rotation { candidate, current: Some(first.clone()), ..run.clone() };
+    assert_eq!(class(&stage.perform(Step::Install, &install).await), FailureClass::Unreachable);
+
+    standby.promote().await;
+    let second = stage.introduced(&run, Some(&first), 2).await;
+    assert!(logs_in(&standby, &second).await);
+    let session = standby.client("app_a", first.login.password(), "postgres").await.unwrap();
+    let ending = Rotation { retiring: vec![first.clone()], survivor: Some(second.clone()), ..run.clone() };
+    note(&stage.perform(Step::Retire, &ending).await);
+    note(&stage.perform(Step::Sever, &ending).await);
+    assert!(!alive(&session).await && !logs_in(&standby, &first).await);
+    let StepOutcome::Seen { places, .. } = stage.perform(Step::ProveRefused, &ending).await else { panic!() };
+    let found: Vec<_> = places.iter().map(|sight| sight.at.found).collect();
+    assert_eq!(found, [PlaceStatus::NotReached, PlaceStatus::Refused], "the old primary is still owed");
+
+    stage.postgres.rejoin(&standby).await;
+    eventually("the old primary to catch up", SOON, async || !logs_in(&stage.postgres, &first).await).await;
+    let third = stage.introduced(&run, Some(&second), 3).await;
+    assert!(logs_in(&stage.postgres, &third).await, "consumers are still sent there");
+    let found = stage.check(&run, Some(&third)).await;
+    assert!(matches!(&found[..], [only] if only.what.contains("consumers are still sent to")), "{found:?}");
+    for step in [Step::Install, Step::Retire, Step::Sever, Step::Remove] {
+        note(&stage.grant(step, &lease()).await);
+    }
+}
+
+#[tokio::test]
+async fn with_two_primaries_a_rotation_waits_and_a_revocation_acts_at_both() {
+    let mut stage = Stage::new().await;
+    let run = stage.alternating();
+    let rival = stage.postgres.follow().await;
+    // `host` is another name of the first server here, which is no split brain.
+    stage.declare("standbys", format!("{},{}", stage.postgres.address(), rival.address()));
+    let first = stage.introduced(&run, None, 1).await;
+    let second = stage.introduced(&run, Some(&first), 2).await;
+
+    rival.promote().await;
+    let candidate = Some(stage.prepared(&run, Some(&second), 3).await);
+    let install = Rotation { candidate, current: Some(second.clone()), ..run.clone() };
+    for waiting in [stage.perform(Step::Install, &install).await, stage.grant(Step::Install, &lease()).await]
+    {
+        assert_eq!(class(&waiting), FailureClass::Unreachable);
+        assert!(waiting.to_string().contains("claim to be the primary"), "{waiting}");
+    }
+    note(&stage.perform(Step::Retire, &Rotation { retiring: vec![second.clone()], ..run.clone() }).await);
+    let replacement = stage.introduced(&run, None, 4).await;
+    for server in [&stage.postgres, &rival] {
+        assert!(!logs_in(server, &second).await && logs_in(server, &replacement).await);
+    }
+}
+
+#[tokio::test]
+async fn an_undeclared_primary_is_used_only_if_it_proves_its_host_name() {
+    let mut stage = Stage::new().await;
+    let certificate = stage.speak_tls("127.0.0.1").await;
+    let standby = stage.postgres.follow().await;
+    stage.declare("port", standby.port());
+    let run = stage.single();
+    let install = Rotation { candidate: Some(stage.prepared(&run, None, 1).await), ..run.clone() };
+    let advice = format!("{} may be the primary: add it to `standbys`", stage.postgres.address());
+    eventually("the standby to name its primary", SOON, async || {
+        stage.perform(Step::Install, &install).await.to_string().contains(&advice)
+    })
+    .await;
+    stage.declare("ca_file", certificate.display());
+    assert!(logs_in(&standby, &stage.introduced(&run, None, 1).await).await);
+}
+
+#[tokio::test]
+async fn verification_waits_until_a_standby_has_replayed_the_password() {
+    let mut stage = Stage::new().await;
+    // Creates what the pooler needs on the standby.
+    drop(PgBouncer::start(&stage.postgres).await);
+    let first = stage.introduced(&stage.alternating(), None, 1).await;
+    let standby = stage.postgres.follow().await;
+    let (pooler, balancer) =
+        tokio::join!(PgBouncer::before_standby(&standby), Proxy::start(standby.address()));
+    let control = standby.admin().await;
+    control.batch_execute("SELECT pg_wal_replay_pause()").await.unwrap();
+    let candidate = Some(stage.prepared(&stage.alternating(), Some(&first), 2).await);
+    let planned = Rotation { candidate, current: Some(first), ..stage.alternating() };
+    let urgent = Rotation { current: None, ..planned.clone() };
+    note(&stage.perform(Step::Install, &planned).await);
+
+    let declared = ("standbys", standby.address().to_string());
+    let consumers = |port: u16| ("consumer_port", port.to_string());
+    let waiting = [
+        (&planned, vec![declared.clone()]),
+        (&urgent, vec![declared.clone(), consumers(standby.port())]),
+        (&urgent, vec![declared.clone(), consumers(pooler.port())]),
+        (&urgent, vec![consumers(balancer.port())]),
+    ];
+    let verify_all = async || {
+        let all = waiting.iter().map(|(run, params)| stage.perform_with(Step::Verify, run, params));
+        futures::future::join_all(all).await
+    };
+    let only_declared = [declared];
+    let (outcomes, unhindered) =
+        tokio::join!(verify_all(), stage.perform_with(Step::Verify, &urgent, &only_declared));
+    for outcome in outcomes {
+        assert_eq!(class(&outcome), FailureClass::Unreachable, "{outcome}");
+        assert!(outcome.to_string().contains("to replay the password"), "{outcome}");
+    }
+    note(&unhindered);
+
+    control.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
+    eventually("every verification to pass", SOON, async || {
+        verify_all().await.iter().all(|outcome| matches!(outcome, StepOutcome::Seen { .. }))
+    })
+    .await;
+
+    // A standby that is kept behind on purpose holds nothing up.
+    for statement in [
+        "ALTER SYSTEM SET recovery_min_apply_delay = '1h'",
+        "SELECT pg_reload_conf()",
+        "SELECT pg_wal_replay_pause()",
+    ] {
+        control.batch_execute(statement).await.unwrap();
+    }
+    stage.declare("standbys", standby.address());
+    stage.introduced(&stage.alternating(), planned.candidate.as_ref(), 3).await;
+}

@@ -1,0 +1,89 @@
+//! A proxy that takes its passwords from a store, as RDS Proxy does. PgBouncer stands in for it.
+
+use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc};
+
+use harness::{PgBouncer, eventually, port, postgres::connect};
+use model::{
+    process::attempt::{FailureClass, Step, StepOutcome},
+    resource::store::Store,
+};
+use workers::{
+    RealTools,
+    store::Claims,
+    target::NodeSettings,
+    task::{Rotation, StorePlacement, Subject},
+};
+
+use super::stage::{SOON, Stage, WITHIN, class, note};
+
+/// An `exec` store that keeps the last request that changed it.
+fn store(folder: &Path) -> StorePlacement {
+    let programs = folder.join("files");
+    fs::create_dir(&programs).unwrap();
+    fs::set_permissions(&programs, fs::Permissions::from_mode(0o755)).unwrap();
+    for (verb, file) in [("stage", "staged"), ("promote", "current"), ("restore", "current")] {
+        fs::write(programs.join(verb), format!("#!/bin/sh\ncat > {file}\necho '{{}}'\n")).unwrap();
+        fs::set_permissions(programs.join(verb), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let params = [("programs".to_owned(), "files".to_owned())].into();
+    let store = Store { name: "files".parse().unwrap(), kind: "exec".into(), params, access: None };
+    StorePlacement {
+        store,
+        access: None,
+        path: "orders".into(),
+        keys: BTreeMap::new(),
+        claims: Claims::default(),
+    }
+}
+
+fn follow_store(pooler: &mut PgBouncer, folder: &Path) {
+    let request: serde_json::Value =
+        serde_json::from_slice(&fs::read(folder.join("files/current")).unwrap()).unwrap();
+    let bundle = request.get("current").unwrap_or(&request["bundle"]);
+    pooler.set_list(&[(bundle["username"].as_str().unwrap(), bundle["password"].as_str().unwrap())]);
+}
+
+#[tokio::test]
+async fn a_proxy_that_reads_a_store_is_tried_after_publication_and_an_abort_goes_back() {
+    let mut stage = Stage::new().await;
+    let first = stage.introduced(&stage.single(), None, 1).await;
+    let mut pooler = PgBouncer::with_list(&stage.postgres, &[("app", first.login.password())]).await;
+    stage.declare("consumer_port", pooler.port());
+    stage.declare("consumer_auth", "store");
+    let folder = tempfile::tempdir().unwrap();
+    let run = Rotation {
+        candidate: Some(stage.prepared(&stage.single(), Some(&first), 2).await),
+        current: Some(first.clone()),
+        placements: vec![store(folder.path())],
+        ..stage.single()
+    };
+    let perform = async |step, failures| {
+        let node = NodeSettings { exec_folder: Some(folder.path().to_owned()), ..NodeSettings::default() };
+        let mut task = stage.task(step, Subject::Rotation(run.clone()));
+        task.failures = failures;
+        workers::perform(task, Arc::new(RealTools { node }), WITHIN).await
+    };
+    note(&perform(Step::Install, 0).await);
+    note(&perform(Step::Verify, 0).await);
+    assert_eq!(
+        class(&perform(Step::Publish, 0).await),
+        FailureClass::Retryable,
+        "it has not read the store yet"
+    );
+    assert_eq!(class(&perform(Step::Publish, 100).await), FailureClass::RejectedByTarget, "it never does");
+
+    follow_store(&mut pooler, folder.path());
+    eventually("the proxy to accept the new login", SOON, async || {
+        matches!(perform(Step::Publish, 1).await, StepOutcome::Done { note } if note.contains("it logs in at"))
+    })
+    .await;
+
+    note(&perform(Step::Rollback, 0).await);
+    follow_store(&mut pooler, folder.path());
+    eventually("the old login to work through the proxy", SOON, async || {
+        let client =
+            connect(port::loopback(pooler.port()), "app", first.login.password(), "postgres").await?;
+        client.batch_execute("SELECT 1").await
+    })
+    .await;
+}
