@@ -7,6 +7,7 @@ mod places;
 mod second_user;
 mod stage;
 mod store_proxy;
+mod tls;
 mod versions;
 
 use std::path::Path;

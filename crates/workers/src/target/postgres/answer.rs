@@ -9,7 +9,10 @@ use tokio_postgres::{
     error::{DbError, Severity, SqlState},
 };
 
-use crate::{fault::Fault, target::Probe};
+use crate::{
+    fault::Fault,
+    target::{Probe, tls::with_certificate_advice},
+};
 
 /// The routine that reports a role as missing, unable to log in or over its connection limit. It runs after the password
 /// check.
@@ -166,7 +169,7 @@ fn is_unknown_to_pooler(answer: &DbError) -> bool {
 /// Classifies a connection failure without a server error.
 fn not_connected(error: &Error) -> Fault {
     let class = if is_untrusted(error) { FailureClass::Permanent } else { FailureClass::Unreachable };
-    Fault::new(class, chain(error))
+    with_certificate_advice(Fault::new(class, chain(error)))
 }
 
 /// Whether TLS itself, and not the network under it, ended the handshake; or the server shunned channel binding.

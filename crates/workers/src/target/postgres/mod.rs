@@ -52,7 +52,7 @@ use super::{
     Address, Capabilities, ClosedSessions, InstallRequest, Kind, NodeSettings, Obstacle, Origin, Place,
     Probe, Provider, Requirements, RetireRequest, Rights, Temporary, Use, Verification,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
-    obstacle,
+    obstacle, protect_admin,
     provider::{self, refuses_any_password},
     refused,
     users::Users,
@@ -169,13 +169,7 @@ struct Server {
 impl Server {
     /// Without its administrative role Revolve could not repair anything. Only a newer password ends one of that role.
     fn spare_admin(&self, ending: &RetireRequest<'_>) -> Result<(), Fault> {
-        let name = &ending.login.principal;
-        if *name != self.admin.principal || ending.survivor.is_some_and(|it| it.principal == *name) {
-            return Ok(());
-        }
-        Err(Fault::permanent(format!(
-            "`{name}` is the administrative user and cannot end itself: change its password, or give the target another `admin_user`"
-        )))
+        protect_admin(ending, |name| name == self.admin.principal)
     }
 }
 

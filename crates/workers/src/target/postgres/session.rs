@@ -1,13 +1,7 @@
 //! Opens PostgreSQL connections for administration and login probes.
 
-use std::{fmt, io, net::IpAddr, sync::Arc};
+use std::{fmt, io, net::IpAddr};
 
-use rustls::{
-    ClientConfig, DigitallySignedStruct, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature},
-};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::{net::lookup_host, time::timeout};
 use tokio_postgres::{
     Client, Config, NoTls, Socket,
@@ -16,17 +10,11 @@ use tokio_postgres::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::{
-    admin_session::AdminSession,
-    answer,
-    settings::{Settings, Tls},
-};
+use super::{admin_session::AdminSession, answer, settings::Settings};
 use crate::{
     fault::Fault,
     secret::Login,
-    target::{
-        Probe, TEMPORARY_PREFIX, certificate::ClientCertificate, client_config_as, network::Endpoint, trusted,
-    },
+    target::{Probe, TEMPORARY_PREFIX, certificate::ClientCertificate, network::Endpoint, tls::TlsMode},
 };
 
 /// How sessions show in `pg_stat_activity`.
@@ -51,18 +39,7 @@ enum NoSession {
 impl Connector {
     /// A connector to the server that `settings` describe, which is shown `own` where it asks for a certificate.
     pub fn new(settings: Settings, own: Option<&ClientCertificate<'_>>) -> Result<Self, Fault> {
-        let config = match settings.tls {
-            Tls::Disable if own.is_some() => {
-                let message = "a client certificate is shown under TLS alone: declare `tls`, or remove `client_certificate`";
-                return Err(Fault::permanent(message));
-            }
-            Tls::Disable => None,
-            Tls::Require => Some(unread_certificate(own)?),
-            Tls::Verify => {
-                let own = own.map(ClientCertificate::chain_and_key).transpose()?;
-                Some(client_config_as(trusted(settings.ca_file.as_deref())?, own)?)
-            }
-        };
+        let config = settings.tls.client_config(own)?;
         Ok(Self { settings, tls: config.map(MakeRustlsConnect::new) })
     }
 
@@ -181,7 +158,8 @@ impl Connector {
             .application_name(APPLICATION)
             .connect_timeout(settings.connect_timeout)
             .ssl_mode(if self.tls.is_some() { SslMode::Require } else { SslMode::Disable });
-        if settings.tls == Tls::Require {
+        // The certificate is not verified, so SCRAM channel binding (RFC 5929) has to show that the server holds its key.
+        if settings.tls.mode == TlsMode::Require {
             config.channel_binding(ChannelBinding::Require);
         }
         let opened = match &self.tls {
@@ -231,58 +209,4 @@ where
     // It ends with its client; its error reaches the client's pending call as well.
     tokio::spawn(async { drop(connection.await) });
     Ok(client)
-}
-
-fn unread_certificate(own: Option<&ClientCertificate<'_>>) -> Result<ClientConfig, Fault> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .expect("the provider serves TLS 1.2 and 1.3")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)));
-    let Some(own) = own else { return Ok(config.with_no_client_auth()) };
-    let (chain, key) = own.chain_and_key()?;
-    config
-        .with_client_auth_cert(chain, key)
-        .map_err(|error| Fault::permanent(format!("the client certificate cannot be used: {error}")))
-}
-
-/// Takes any certificate, as libpq's `sslmode=require` does. Who holds its key is shown by channel binding instead:
-/// the SCRAM exchange covers the certificate's hash.
-#[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _certificate: &CertificateDer<'_>,
-        _chain: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
 }

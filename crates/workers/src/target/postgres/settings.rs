@@ -1,13 +1,14 @@
 //! The parameters of a PostgreSQL target.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     params::{Description, Form, Param, ParamError, Params},
     target::{
         Address,
         certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
-        network::{Endpoint, PASSWORD, check_host, endpoints, is_loopback},
+        network::{Endpoint, MANAGE_SECOND_USER, PASSWORD, check_host, endpoints, is_loopback},
+        tls::{CA_CERT, CA_FILE, TLS, TLS_MODES, Tls, TlsMode},
     },
 };
 
@@ -29,16 +30,9 @@ pub(super) static DESCRIPTION: Description = Description {
         )
         .harmless(),
         Param::required("admin_user", Form::Text, "the user that changes other users").harmless(),
-        Param::optional(
-            "tls",
-            Form::OneOf(&["disable", "require", "verify"]),
-            "TLS mode; defaults to `disable` for a loopback host, otherwise `verify`",
-        ),
-        Param::optional(
-            "ca_file",
-            Form::File,
-            "PEM file of trusted CA certificates, on every node; defaults to the system's",
-        ),
+        TLS,
+        CA_FILE,
+        CA_CERT,
         Param::default(
             "connect_timeout",
             Form::Duration,
@@ -69,15 +63,10 @@ pub(super) static DESCRIPTION: Description = Description {
         ),
         Param::optional(
             "consumer_tls",
-            Form::OneOf(&["disable", "require", "verify"]),
+            TLS_MODES,
             "TLS mode for testing a new login at the consumers' address; defaults to `tls`",
         ),
-        Param::default(
-            "manage_second_user",
-            Form::OneOf(&["true", "false"]),
-            "false",
-            "whether Revolve creates the second of two alternating users, and keeps it equal to the first",
-        ),
+        MANAGE_SECOND_USER,
         // Enough to keep a server busy, and few enough to leave its other clients their connections.
         Param::default(
             "max_connections",
@@ -97,26 +86,6 @@ pub(super) static DESCRIPTION: Description = Description {
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tls {
-    Disable,
-    /// Encrypted, the certificate unread; channel binding (RFC 5929) must show that who decrypts also knows the
-    /// password's verifier, so only SCRAM logins are possible.
-    Require,
-    /// Encrypted, with a certificate of a trusted authority for this very host.
-    Verify,
-}
-
-impl Tls {
-    fn of(word: &str) -> Self {
-        match word {
-            "disable" => Self::Disable,
-            "require" => Self::Require,
-            _ => Self::Verify,
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PasswordForm {
     /// As a verifier, computed here: from it one cannot log in.
     Hashed,
@@ -131,7 +100,6 @@ pub struct Settings {
     pub database: String,
     pub admin_user: String,
     pub tls: Tls,
-    pub ca_file: Option<PathBuf>,
     pub connect_timeout: Duration,
     pub statement_timeout: Duration,
     /// Servers that follow this one, on which logins have to be refused and sessions cut as well.
@@ -140,7 +108,7 @@ pub struct Settings {
     pub consumer_host: Option<String>,
     pub consumer_port: u16,
     pub consumer_database: String,
-    pub consumer_tls: Tls,
+    pub consumer_tls: TlsMode,
     pub max_connections: usize,
     pub password_form: PasswordForm,
     pub manages_second_user: bool,
@@ -153,18 +121,9 @@ impl Settings {
         check_host("host", host)?;
         let admin_user = params.required("admin_user")?;
         super::check_role(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
-        let ca_file = params.text("ca_file")?.map(PathBuf::from);
-        let usual = |host: &str| match ca_file.is_none() && is_loopback(host) {
-            true => Tls::Disable,
-            false => Tls::Verify,
-        };
-        let declared = params.word("tls")?.map(Tls::of);
-        let tls = declared.unwrap_or_else(|| usual(host));
-        if ca_file.is_some() && tls != Tls::Verify {
-            return Err(ParamError::invalid("ca_file", "it is read with `tls` = `verify` alone"));
-        }
+        let tls = Tls::read(params, host)?;
         let password_form = match params.word("password_form")? {
-            Some("plain") if tls == Tls::Disable && !is_loopback(host) => {
+            Some("plain") if !tls.is_enabled() && !is_loopback(host) => {
                 return Err(ParamError::invalid(
                     "password_form",
                     "`plain` needs `tls`: anyone could read it",
@@ -181,8 +140,15 @@ impl Settings {
         }
         // The steps read it, for every kind of target.
         params.word("consumer_auth")?;
-        let consumer_tls = params.word("consumer_tls")?.map(Tls::of).or(declared);
-        let consumer_tls = consumer_tls.unwrap_or_else(|| usual(consumer_host.as_deref().unwrap_or(host)));
+        let consumer_tls = TlsMode::read(params, "consumer_tls")?.or(TlsMode::read(params, TLS.name)?);
+        let consumer_tls =
+            consumer_tls.unwrap_or_else(|| tls.ca.default_mode(consumer_host.as_deref().unwrap_or(host)));
+        if consumer_tls == TlsMode::VerifyCa && !tls.ca.is_declared() {
+            return Err(ParamError::invalid(
+                "consumer_tls",
+                "`verify-ca` needs the CA as `ca_cert` or `ca_file`",
+            ));
+        }
         Ok(Self {
             host: host.to_owned(),
             port,
@@ -193,11 +159,10 @@ impl Settings {
             consumer_tls,
             max_connections: params.count("max_connections")?,
             password_form,
-            manages_second_user: params.word("manage_second_user")? == Some("true"),
+            manages_second_user: params.flag(MANAGE_SECOND_USER.name)?,
             database,
             admin_user: admin_user.to_owned(),
             tls,
-            ca_file,
             connect_timeout: params.duration("connect_timeout")?,
             statement_timeout: params.duration("statement_timeout")?,
         })
@@ -217,7 +182,7 @@ impl Settings {
             host: self.consumer_host.as_ref().unwrap_or(&self.host).clone(),
             port: self.consumer_port,
             database: self.consumer_database.clone(),
-            tls: self.consumer_tls,
+            tls: Tls { mode: self.consumer_tls, ca: self.tls.ca.clone() },
             standbys: Vec::new(),
             ..self.clone()
         };
@@ -242,7 +207,7 @@ impl Settings {
     /// Whether a server must prove its host name. Only then does Revolve log in at undeclared servers.
     #[must_use]
     pub fn verifies_host(&self) -> bool {
-        self.tls == Tls::Verify
+        self.tls.mode == TlsMode::VerifyFull
     }
 
     #[must_use]
@@ -268,19 +233,19 @@ mod tests {
     #[test]
     fn only_a_loopback_host_is_spoken_to_in_the_clear_unasked() {
         for (host, tls) in [
-            ("localhost", Tls::Disable),
-            ("127.0.0.1", Tls::Disable),
-            ("::1", Tls::Disable),
-            ("10.0.0.5", Tls::Verify),
-            ("db.example.com", Tls::Verify),
-            ("localhost.example.com", Tls::Verify),
+            ("localhost", TlsMode::Disable),
+            ("127.0.0.1", TlsMode::Disable),
+            ("::1", TlsMode::Disable),
+            ("10.0.0.5", TlsMode::VerifyFull),
+            ("db.example.com", TlsMode::VerifyFull),
+            ("localhost.example.com", TlsMode::VerifyFull),
         ] {
-            assert_eq!(parse(&[("host", host), ("admin_user", "r")]).unwrap().tls, tls, "{host}");
+            assert_eq!(parse(&[("host", host), ("admin_user", "r")]).unwrap().tls.mode, tls, "{host}");
         }
         let asked = parse(&[("host", "db"), ("admin_user", "r"), ("tls", "disable")]).unwrap();
-        assert_eq!(asked.tls, Tls::Disable);
+        assert_eq!(asked.tls.mode, TlsMode::Disable);
         let own = parse(&[("host", "localhost"), ("admin_user", "r"), ("ca_file", "/ca.pem")]).unwrap();
-        assert_eq!(own.tls, Tls::Verify);
+        assert_eq!(own.tls.mode, TlsMode::VerifyFull);
     }
 
     #[test]
@@ -305,16 +270,16 @@ mod tests {
         let tried = |pairs: &[_]| {
             let given =
                 [("host", "db"), ("admin_user", "r")].iter().chain(pairs).copied().collect::<Vec<_>>();
-            parse(&given).unwrap().for_consumers().map(|(name, there)| (name, there.tls))
+            parse(&given).unwrap().for_consumers().map(|(name, there)| (name, there.tls.mode))
         };
         assert_eq!(tried(&[]), None);
         assert_eq!(tried(&[("consumer_host", "db"), ("consumer_port", "5432")]), None);
         let at = |place: &str, tls| Some((place.to_owned(), tls));
-        assert_eq!(tried(&[("consumer_host", "pool")]), at("pool:5432", Tls::Verify));
-        assert_eq!(tried(&[("consumer_port", "6432"), ("tls", "require")]), at("db:6432", Tls::Require));
+        assert_eq!(tried(&[("consumer_host", "pool")]), at("pool:5432", TlsMode::VerifyFull));
+        assert_eq!(tried(&[("consumer_port", "6432"), ("tls", "require")]), at("db:6432", TlsMode::Require));
         let in_the_clear = [("consumer_host", "pool"), ("consumer_tls", "disable")];
-        assert_eq!(tried(&in_the_clear), at("pool:5432", Tls::Disable));
-        assert_eq!(tried(&[("consumer_database", "orders")]), at("db:5432/orders", Tls::Verify));
+        assert_eq!(tried(&in_the_clear), at("pool:5432", TlsMode::Disable));
+        assert_eq!(tried(&[("consumer_database", "orders")]), at("db:5432/orders", TlsMode::VerifyFull));
     }
 
     #[test]
@@ -327,6 +292,7 @@ mod tests {
             ("host", "[::1]"),
             ("port", "70000"),
             ("tls", "prefer"),
+            ("consumer_tls", "verify-ca"),
             ("connect_timeout", "soon"),
             ("password", "hunter2"),
             ("sslmode", "require"),

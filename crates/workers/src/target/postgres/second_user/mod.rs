@@ -12,13 +12,12 @@ mod roles;
 use super::{Server, admin_session::AdminSession, preflight, topology::Primary};
 use crate::{
     fault::Fault,
-    target::{Obstacle, Weight},
+    target::{Obstacle, Weight, network::MANAGE_SECOND_USER_HINT},
 };
 use profile::Profile;
 
 /// How many databases are inspected, each with a few logins.
 const MAX_DATABASES: usize = 32;
-const OFFER: &str = "with `manage_second_user: true` in the target's parameters, Revolve does this itself";
 
 /// Whether a managed second user is repaired, or the repair is only tried and rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +99,7 @@ impl Alternation<'_> {
         let mut statements = repair::statements(first, second, None);
         statements.extend(self.admin.grant_for_new_role(second));
         let what = format!("role `{second}` does not exist: create it with the rights of `{}`", first.name);
-        let what = if self.is_managed() { what } else { format!("{what} ({OFFER})") };
+        let what = if self.is_managed() { what } else { format!("{what} ({MANAGE_SECOND_USER_HINT})") };
         Obstacle::missing(what, statements.join("; "))
     }
 
@@ -152,7 +151,7 @@ impl Alternation<'_> {
         }
         let repairable = !self.is_managed() && !is_second_in_use;
         if let Some(blocking) = found.iter_mut().find(|it| repairable && it.weight > Weight::Notice) {
-            blocking.what = format!("{} ({OFFER})", blocking.what);
+            blocking.what = format!("{} ({MANAGE_SECOND_USER_HINT})", blocking.what);
         }
         let rejected = hba::check(self, next, &databases).await?;
         if self.current.is_some() {
