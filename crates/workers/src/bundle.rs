@@ -1,5 +1,7 @@
 //! The bundle: everything a consumer needs for one login, replaced atomically.
 
+mod address;
+
 use std::collections::BTreeMap;
 
 use model::{name::CredentialName, placeholder, resource::target::Target};
@@ -7,6 +9,8 @@ use secrecy::{ExposeSecret, SecretString};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::{Map, Value};
 
+pub use self::address::AddressSource;
+use self::address::KEPT_KEYS;
 use crate::{
     params::ParamError,
     secret::{Login, Material},
@@ -14,8 +18,8 @@ use crate::{
 };
 
 /// The keys of a bundle in JSON.
-pub(crate) const KEYS: [&str; 8] =
-    ["engine", "host", "port", "dbname", "username", "password", "credential", "version"];
+pub(crate) const KEYS: [&str; 9] =
+    ["engine", "host", "port", "dbname", "username", "password", "credential", "version", KEPT_KEYS];
 
 /// One version of a credential, as stores hold it and consumers read it.
 #[derive(Clone, Debug)]
@@ -27,6 +31,10 @@ pub struct Bundle {
     pub login: Login,
     /// The same under further keys that were declared, such as `DB_PASSWORD`.
     pub named: Material,
+    /// The declarations from which `named` was filled.
+    pub templates: BTreeMap<String, String>,
+    /// The address keys that do not simply follow the target.
+    pub address_sources: BTreeMap<&'static str, AddressSource>,
 }
 
 impl Bundle {
@@ -38,17 +46,37 @@ impl Bundle {
         login: &Login,
     ) -> Result<Self, ParamError> {
         let address = target::kind(&target.provider)?.address(target)?;
-        let named = Material::default();
-        Ok(Self { credential: credential.clone(), version, address, login: login.clone(), named })
+        Ok(Self {
+            credential: credential.clone(),
+            version,
+            address,
+            login: login.clone(),
+            named: Material::default(),
+            templates: BTreeMap::new(),
+            address_sources: address::declared_in(target),
+        })
     }
 
-    /// The same with further keys: each is the name of a field, or a template with fields in it.
+    /// The same with further keys: each is the name of a field, or a template with fields in it. An address field that the target
+    /// lacks is no error yet, because the secret may have it; stores fill the keys again when they have read the secret.
     pub fn with_keys(&self, keys: &BTreeMap<String, String>) -> Result<Self, String> {
+        self.fill_keys(keys, &self.target_address().map(|(key, _)| key))
+    }
+
+    fn fill_keys(&self, keys: &BTreeMap<String, String>, may_lack: &[&str]) -> Result<Self, String> {
         let plain = Self { named: Material::default(), ..self.clone() };
-        let fields = fields(Some(&plain.to_json()));
+        let mut fields = fields(Some(&plain.to_json()));
+        fields.retain(|key, value| key != KEPT_KEYS && !value.is_null());
+        // A template can use the target's value for a key that an existing secret lacks.
+        for (key, value) in self.target_address() {
+            if let Some(value) = value {
+                fields.entry(key).or_insert(value);
+            }
+        }
         let text = |name: &str| match fields.get(name) {
             Some(Value::String(text)) => Ok(text.clone()),
             Some(other) => Ok(other.to_string()),
+            None if may_lack.contains(&name) => Ok(String::new()),
             // The target has yet to issue them.
             None if self.login.material.is_empty() => Ok(String::new()),
             None => Err(format!(
@@ -64,7 +92,7 @@ impl Bundle {
             filled.map(|text| (key.clone(), text.into())).map_err(|error| format!("key `{key}`: {error}"))
         });
         let named = Material::new(filled.collect::<Result<Vec<_>, _>>()?);
-        Ok(Self { named, ..plain })
+        Ok(Self { named, templates: keys.clone(), ..plain })
     }
 
     /// The bundle as JSON, with the keys AWS uses for database secrets (`engine`, `host`, `port`, `dbname`,
@@ -98,8 +126,9 @@ impl Bundle {
     #[must_use]
     pub fn to_json_without(&self, now: &SecretString, before: Option<&SecretString>) -> SecretString {
         let (mut left, mut before) = (fields(Some(now)), fields(before));
-        left.retain(|key, _| !self.is_ours(key));
-        before.retain(|key, _| self.is_ours(key));
+        let is_written = |key: &str| self.is_ours(key) && !self.kept_keys().any(|kept| kept == key);
+        left.retain(|key, _| !is_written(key));
+        before.retain(|key, _| is_written(key));
         left.extend(before);
         serde_json::to_string(&left).expect("what was read as JSON can be written").into()
     }
@@ -130,18 +159,20 @@ pub(crate) fn fields(json: Option<&SecretString>) -> Map<String, Value> {
 
 impl Serialize for Bundle {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Address { engine, host, port, database } = &self.address;
         let mut map = serializer.serialize_map(None)?;
-        map.serialize_entry("engine", engine)?;
-        host.iter().try_for_each(|host| map.serialize_entry("host", host))?;
-        port.iter().try_for_each(|port| map.serialize_entry("port", port))?;
-        database.iter().try_for_each(|name| map.serialize_entry("dbname", name))?;
+        for (key, value) in self.written_address() {
+            value.iter().try_for_each(|value| map.serialize_entry(key, value))?;
+        }
         map.serialize_entry("username", &self.login.principal)?;
         for (name, secret) in self.secrets() {
             map.serialize_entry(name, secret.expose_secret())?;
         }
         map.serialize_entry("credential", self.credential.as_str())?;
         map.serialize_entry("version", &self.version)?;
+        let kept: Vec<&str> = self.kept_keys().collect();
+        if !kept.is_empty() {
+            map.serialize_entry(KEPT_KEYS, &kept.join(","))?;
+        }
         map.end()
     }
 }

@@ -106,6 +106,8 @@ pub async fn examine(place: &dyn Place) {
     what_others_wrote_is_seen_and_replaced_only_as_it_was_seen(place, &*store).await;
     a_secret_belongs_to_one_credential(place).await;
     further_keys_are_written_with_the_others(place).await;
+    an_existing_secret_keeps_its_address(place).await;
+    a_created_secret_follows_the_target(place, &*store).await;
 }
 
 async fn versions_follow_each_other(place: &dyn Place, store: &dyn Store) {
@@ -250,6 +252,41 @@ async fn further_keys_are_written_with_the_others(place: &dyn Place) {
     }
     store.restore(path, &bundle(2), Some(&bundle(1))).await.unwrap();
     assert_eq!(place.read(path).await["DB_PASSWORD"], "password\"-1");
+}
+
+async fn an_existing_secret_keeps_its_address(place: &dyn Place) {
+    let path = &place.path("taken-over");
+    let theirs = [("host", "pooler"), ("dbname", "shop")];
+    for (key, value) in theirs {
+        place.write(path, key, value).await;
+    }
+    let store = placed(place, path, &[("URL", "{{password}}@{{host}}/{{dbname}}")]).await;
+    store.promote(path, &bundle(1)).await.unwrap();
+    store.restore(path, &bundle(1), None).await.unwrap();
+    assert_eq!(place.read(path).await, theirs.map(|(key, value)| (key.into(), value.into())).into());
+
+    let assert_holds = async |version: u32, host: &str| {
+        let now = place.read(path).await;
+        assert_eq!([&now["host"], &now["dbname"]], [host, "shop"]);
+        assert_eq!(now["URL"], format!("password\"-{version}@{host}/shop"));
+        assert!(!now.contains_key("port"), "the target's port is not the pooler's");
+    };
+    for version in 1..3 {
+        store.stage(path, &bundle(version)).await.unwrap();
+        store.promote(path, &bundle(version)).await.unwrap();
+        assert_holds(version, "pooler").await;
+    }
+    place.write(path, "host", "new-pooler").await;
+    store.restore(path, &bundle(2), Some(&bundle(1))).await.unwrap();
+    assert_holds(1, "new-pooler").await;
+}
+
+async fn a_created_secret_follows_the_target(place: &dyn Place, store: &dyn Store) {
+    let (path, mut moved) = (&place.path("created"), bundle(2));
+    moved.address.host = Some("new.internal".into());
+    store.promote(path, &bundle(1)).await.unwrap();
+    store.promote(path, &moved).await.unwrap();
+    assert_eq!(place.read(path).await, held(2, &[("host", "new.internal")]));
 }
 
 /// Repeats a verb as the cluster does, while the failure may pass.

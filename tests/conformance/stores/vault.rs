@@ -4,7 +4,7 @@ use std::fs;
 
 use async_trait::async_trait;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use harness::{Openbao, openbao::ROOT_TOKEN};
+use harness::{Openbao, openbao::ROOT_TOKEN, tls_front::TlsFront};
 use model::process::attempt::FailureClass;
 use rcgen::{KeyPair, PKCS_ED25519, SigningKey as _};
 use serde_json::{Value, json};
@@ -59,8 +59,12 @@ impl Place for Vault {
     }
 
     async fn write(&self, path: &str, key: &str, value: &str) {
-        // It names the version that it has read, and reads again when that is an old one.
         let pair = format!("{key}={value}");
+        if self.read(path).await.is_empty() {
+            self.server.run(&["kv", "put", "-mount=secret", path, &pair], "").await.unwrap();
+            return;
+        }
+        // It names the version that it has read, and reads again when that is an old one.
         while let Err(error) = self.server.run(&["kv", "patch", "-mount=secret", path, &pair], "").await {
             assert!(error.contains("check-and-set"), "{error}");
         }
@@ -120,6 +124,21 @@ async fn what_is_missing_is_named_with_the_line_that_adds_it() {
         assert!(fault.class == class && fault.message.contains(said), "{fault:?}");
     }
     assert_eq!(vault.read("prod/a").await, Held::new());
+}
+
+#[tokio::test]
+async fn a_private_ca_is_given_inline() {
+    let (vault, mut front) = (Vault::start().await, TlsFront::default());
+    let (_, url) = front.url(&vault.server.url()).await;
+    let promote = async |trusted: &TlsFront| {
+        let ca = fs::read_to_string(trusted.ca_file()).unwrap();
+        let opened = Opened::new("vault-kv", &[("url", &url), ("ca_cert", &ca)]).with("token", &vault.token);
+        opened.connect().await.unwrap().promote("prod/a", &bundle(1)).await
+    };
+    let fault = promote(&TlsFront::default()).await.unwrap_err();
+    assert!(fault.message.contains("invalid peer certificate"), "{fault}");
+    promote(&front).await.unwrap();
+    assert_eq!(vault.read("prod/a").await, held(1, &[]));
 }
 
 #[tokio::test]

@@ -118,13 +118,7 @@ async fn a_value_that_somebody_else_made_current_is_seen_and_replaced_with_what_
     store.promote(PATH, &two).await.unwrap();
     let before = store.read(PATH).await.unwrap().unwrap();
     let theirs = json!({ "username": "app", "password": "password-1", "sslmode": "on" }).to_string();
-    // moto forgets to take the label from a version that had it by a move, so theirs is moved too.
-    let put = json!({ "SecretId": PATH, "SecretString": theirs, "VersionStages": ["THEIRS"] });
-    let made = stage.moto.call("put_secret_value", put).await.unwrap();
-    let moved = json!({
-        "SecretId": PATH, "VersionStage": "AWSCURRENT", "RemoveFromVersionId": before.mark, "MoveToVersionId": made["VersionId"],
-    });
-    stage.moto.call("update_secret_version_stage", moved).await.unwrap();
+    stage.write_current(&theirs).await;
     store.replace(PATH, &before, &two).await.unwrap_err();
     assert_eq!(stage.labels().await["AWSCURRENT"], theirs, "it was read before they wrote");
     let seen = store.read(PATH).await.unwrap().unwrap();
@@ -136,6 +130,36 @@ async fn a_value_that_somebody_else_made_current_is_seen_and_replaced_with_what_
     store.stage(PATH, &stage.bundle(3)).await.unwrap();
     store.promote(PATH, &stage.bundle(3)).await.unwrap();
     assert_eq!(stage.current().await, (3, "password-3".to_owned()));
+}
+
+#[tokio::test]
+async fn an_existing_secret_keeps_its_address_through_rotations_and_a_rollback() {
+    let stage = Stage::new().await;
+    let store = stage.store().await;
+    let theirs = json!({ "engine": "aurora", "host": "proxy", "port": 6432, "dbname": "shop" });
+    stage
+        .moto
+        .call("create_secret", json!({ "Name": PATH, "SecretString": theirs.to_string() }))
+        .await
+        .unwrap();
+    let rotate = async |version: u32| {
+        store.stage(PATH, &stage.bundle(version)).await.unwrap();
+        store.promote(PATH, &stage.bundle(version)).await.unwrap();
+    };
+    let current = async || serde_json::from_str::<Value>(&stage.labels().await["AWSCURRENT"]).unwrap();
+    for version in 1..3 {
+        rotate(version).await;
+        let now = current().await;
+        assert_eq!(now["password"], format!("password-{version}"));
+        assert!(theirs.as_object().unwrap().iter().all(|(key, value)| now[key] == *value), "{now}");
+    }
+    let mut edited = current().await;
+    edited["host"] = "new-proxy".into();
+    stage.write_current(&edited.to_string()).await;
+    rotate(3).await;
+    assert_eq!(current().await["host"], "new-proxy");
+    store.restore(PATH, &stage.bundle(3), Some(&stage.bundle(2))).await.unwrap();
+    assert_eq!(current().await, edited);
 }
 
 /// As a secret of another account has to be named.
@@ -267,6 +291,18 @@ impl Stage {
     fn bundle(&self, version: u32) -> Bundle {
         let login = Login::new("app", SecretString::from(format!("password-{version}")));
         Bundle::new(&"orders-db".parse().unwrap(), version, &target("5432"), &login).unwrap()
+    }
+
+    /// Another writer replaces the current value.
+    async fn write_current(&self, value: &str) {
+        let before = self.store().await.read(PATH).await.unwrap().unwrap().mark;
+        // moto forgets to take the label from a version that had it by a move, so theirs is moved too.
+        let put = json!({ "SecretId": PATH, "SecretString": value, "VersionStages": ["THEIRS"] });
+        let made = self.moto.call("put_secret_value", put).await.unwrap();
+        let moved = json!({
+            "SecretId": PATH, "VersionStage": "AWSCURRENT", "RemoveFromVersionId": before, "MoveToVersionId": made["VersionId"],
+        });
+        self.moto.call("update_secret_version_stage", moved).await.unwrap();
     }
 
     /// The value on each label, as the independent client reads it.

@@ -23,17 +23,22 @@ const TELLING_BYTES: usize = 6;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreLook {
-    /// Remaining problems, each with its store and secret.
+    /// Remaining problems and notices, each with its store and secret.
     pub wrong: Vec<Obstacle>,
     /// Problems that were repaired.
     pub mended: Vec<String>,
 }
 
 impl StoreLook {
-    /// What is wrong, in one line.
+    /// What is wrong, in one line. Notices are left out.
     #[must_use]
     pub fn in_words(&self) -> String {
-        let wrong: Vec<&str> = self.wrong.iter().map(|one| one.what.as_str()).collect();
+        let wrong: Vec<&str> = self
+            .wrong
+            .iter()
+            .filter(|one| one.weight != Weight::Notice)
+            .map(|one| one.what.as_str())
+            .collect();
         wrong.join("; ")
     }
 }
@@ -58,7 +63,8 @@ pub async fn look_at_stores(
     let look = thread_pool::run(secrets, async move {
         let mut look = StoreLook::default();
         for placed in &published.stores {
-            let seen = timeout(each, examine(&published, placed, &*tools, mend)).await;
+            let mut notices = Vec::new();
+            let seen = timeout(each, examine(&published, placed, &*tools, mend, &mut notices)).await;
             let silent = |_| Fault::unreachable(format!("no answer within {} ms", each.as_millis()));
             let place = format!("store `{}`, secret `{}`", placed.store.name, placed.path);
             match seen.map_err(silent).flatten() {
@@ -69,6 +75,7 @@ pub async fn look_at_stores(
                 }
                 Err(fault) => look.wrong.push(missing(fault.within(&place).message)),
             }
+            look.wrong.extend(notices.iter().map(|notice| Obstacle::notice(format!("{place}: {notice}"))));
         }
         look
     });
@@ -90,6 +97,7 @@ async fn examine(
     placed: &StorePlacement,
     tools: &dyn Tools,
     mend: RepairMode,
+    notices: &mut Vec<String>,
 ) -> Result<StoreStatus, Fault> {
     let (store, path) = (tools.store(placed).await?, placed.path.as_str());
     let bundle = published.bundle(placed)?;
@@ -99,6 +107,9 @@ async fn examine(
     {
         return Ok(StoreStatus::Wrong(Obstacle::refused(fault.message)));
     }
+    let data = held.as_ref().and_then(|held| held.data.as_ref());
+    notices.extend(bundle.address_notices(data));
+    let expected = bundle.keeping_address_of(data)?;
     store.check(path, &bundle).await?;
     if let Some(ending) = store.renew_access().await? {
         return Ok(StoreStatus::Wrong(missing(ending)));
@@ -117,7 +128,7 @@ async fn examine(
             "`{key}` still holds the password before, which ends: declare it under the store's `keys`, or remove it"
         ))));
     }
-    let Some(difference) = difference(published, &bundle, &now) else { return Ok(StoreStatus::Right) };
+    let Some(difference) = difference(published, &expected, &now) else { return Ok(StoreStatus::Right) };
     let provider = tools.provider(&published.target, published.access.as_ref())?;
     if !difference.may_be_replaced(published, provider.as_ref()).await {
         let what = difference.what;
@@ -403,6 +414,23 @@ mod tests {
         let found = look(&published, &memory, RepairMode::WhereSafe).await;
         assert!(
             found.wrong[0].weight == Weight::Refused && found.wrong[0].what.contains("`another`"),
+            "{found:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_kept_address_is_a_notice_and_not_outdated() {
+        let (_service, mut published) = published().await;
+        published.stores[0].keys.insert("URL".into(), "x://{{host}}".into());
+        let memory = Memory::default();
+        memory.put(json!({
+            "username": "app", "password": "second-one", "host": "pool", "URL": "x://pool",
+            "credential": "orders-db", "version": 2, "revolve_keeps": "host",
+        }));
+        let found = look(&published, &memory, RepairMode::WhereSafe).await;
+        assert!(found.in_words().is_empty() && found.mended.is_empty(), "{found:?}");
+        assert!(
+            found.wrong[0].what.contains("keep its `host` `pool` (the target has `127.0.0.1`)"),
             "{found:?}"
         );
     }

@@ -233,6 +233,7 @@ impl Store for SecretsManager {
             Some(current) => Some(self.value(path, current).await?),
             None => None,
         };
+        let bundle = bundle.keeping_address_of(current.as_ref())?;
         self.put(path, &token, &bundle.to_json_beside(current.as_ref())).await
     }
 
@@ -256,6 +257,7 @@ impl Store for SecretsManager {
             return Err(Fault::retryable("somebody else has moved the label since: it is read again"));
         }
         if !stages.knows(&token) {
+            let bundle = bundle.keeping_address_of(held.data.as_ref())?;
             self.put(path, &token, &bundle.to_json_beside(held.data.as_ref())).await?;
         }
         self.label(path, CURRENT, Some(&held.mark), Some(&token)).await?;
@@ -284,9 +286,15 @@ impl Store for SecretsManager {
         let candidate = token(candidate);
         let Some(stages) = self.describe(path).await? else { return Ok(()) };
         if stages.on(CURRENT)? == Some(candidate.as_str()) {
-            let known = current.map(token).filter(|token| stages.knows(token));
-            // The version before ours may be one that somebody else wrote.
-            let back = known.as_deref().or(stages.on(PREVIOUS)?);
+            let mut known = current.map(token).filter(|token| stages.knows(token));
+            // The version before ours may be one that somebody else wrote, such as the same login with a new host.
+            let previous = stages.on(PREVIOUS)?;
+            if let (Some(current), Some(previous)) = (current, previous)
+                && current.same_login(&self.value(path, previous).await?)
+            {
+                known = None;
+            }
+            let back = known.as_deref().or(previous);
             if let Some(back) = back.filter(|back| *back != candidate) {
                 self.label(path, CURRENT, Some(&candidate), Some(back)).await?;
             }
@@ -393,6 +401,8 @@ mod tests {
             },
             login: Login::new("app", SecretString::from(password)),
             named: Material::default(),
+            templates: [].into(),
+            address_sources: [].into(),
         }
     }
 

@@ -76,6 +76,13 @@ impl Kind for Exec {
 
 struct Place(Programs);
 
+impl Place {
+    /// What the secret holds, as far as a `read` program tells. Without one, its address cannot be kept.
+    async fn held(&self, path: &str) -> Result<Option<SecretString>, Fault> {
+        Ok(self.read(path).await?.and_then(|held| held.data))
+    }
+}
+
 /// Beside a failure there is nothing that Revolve has to know.
 #[derive(Deserialize)]
 struct Done {}
@@ -102,6 +109,7 @@ impl Store for Place {
         for verb in ["promote", "restore"] {
             self.0.required(verb)?;
         }
+        let bundle = &bundle.keeping_address_of(self.held(path).await?.as_ref())?;
         let Done {} = self.0.required("stage")?.ask(json!({ "path": path }), &[("bundle", bundle)]).await?;
         Ok(())
     }
@@ -114,12 +122,19 @@ impl Store for Place {
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
+        let bundle = &bundle.keeping_address_of(self.held(path).await?.as_ref())?;
         let Done {} = self.0.required("promote")?.ask(json!({ "path": path }), &[("bundle", bundle)]).await?;
         Ok(())
     }
 
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
-        let current = current.map(|current| ("current", current as &dyn SecretInput));
+        let held = self.held(path).await?;
+        let current = current.map(|current| current.keeping_address_of(held.as_ref())).transpose()?;
+        let candidate = &match (candidate.keeping_address_of(held.as_ref())?, &current) {
+            (candidate, Some(_)) => candidate,
+            (candidate, None) => candidate.without_kept_values(),
+        };
+        let current = current.as_ref().map(|current| ("current", current as &dyn SecretInput));
         let secrets: Vec<_> =
             [("candidate", candidate as &dyn SecretInput)].into_iter().chain(current).collect();
         let Done {} = self.0.required("restore")?.ask(json!({ "path": path }), &secrets).await?;

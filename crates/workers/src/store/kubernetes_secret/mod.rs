@@ -104,7 +104,8 @@ impl Cluster {
     async fn put(&self, path: &str, bundle: &Bundle, mode: Mode) -> Result<(), Fault> {
         let place = Place::parse(path).map_err(Fault::permanent)?;
         let now = self.0.read(&place).await?;
-        self.0.apply(&place, Some(bundle), now.as_ref().map(|now| now.version.as_str()), mode).await
+        let bundle = bundle.keeping_address_of(now.as_ref().map(|now| &now.data))?;
+        self.0.apply(&place, Some(&bundle), now.as_ref().map(|now| now.version.as_str()), mode).await
     }
 }
 
@@ -130,7 +131,8 @@ impl Store for Cluster {
     async fn replace(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
         let place = Place::parse(path).map_err(Fault::permanent)?;
         let version = held.data.as_ref().map(|_| held.mark.as_str());
-        self.0.apply(&place, Some(bundle), version, Mode::Make).await
+        let bundle = bundle.keeping_address_of(held.data.as_ref())?;
+        self.0.apply(&place, Some(&bundle), version, Mode::Make).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
@@ -142,7 +144,8 @@ impl Store for Cluster {
         let now = self.0.read(&place).await?;
         // Anything else was never replaced by the candidate, or has replaced it.
         let Some(now) = now.filter(|now| candidate.same_login(&now.data)) else { return Ok(()) };
-        self.0.apply(&place, current, Some(&now.version), Mode::Make).await
+        let current = current.map(|current| current.keeping_address_of(Some(&now.data))).transpose()?;
+        self.0.apply(&place, current.as_ref(), Some(&now.version), Mode::Make).await
     }
 }
 

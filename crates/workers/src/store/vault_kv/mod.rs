@@ -76,8 +76,10 @@ struct Engine(Api);
 
 #[async_trait]
 impl Store for Engine {
-    async fn stage(&self, path: &str, _: &Bundle) -> Result<(), Fault> {
+    async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         let now = self.0.read(path).await?;
+        // A key that cannot be filled must fail here, before the target changes.
+        bundle.keeping_address_of(now.data.as_ref())?;
         self.0.check_write(path, &now).await
     }
 
@@ -96,12 +98,13 @@ impl Store for Engine {
 
     async fn replace(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
         let version = held.mark.parse().map_err(|_| Fault::permanent("no version was read"))?;
+        let bundle = bundle.keeping_address_of(held.data.as_ref())?;
         self.0.write(path, version, &bundle.to_json_beside(held.data.as_ref())).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         let now = self.0.read(path).await?;
-        let wanted = bundle.to_json_beside(now.data.as_ref());
+        let wanted = bundle.keeping_address_of(now.data.as_ref())?.to_json_beside(now.data.as_ref());
         if now.data.is_some_and(|data| is_same(&data, &wanted)) {
             return Ok(());
         }
@@ -113,10 +116,10 @@ impl Store for Engine {
         // Anything else was never replaced by the candidate, or has replaced it.
         let Some(data) = now.data.filter(|data| candidate.same_login(data)) else { return Ok(()) };
         let back = match current {
-            Some(current) => current.to_json_beside(Some(&data)),
+            Some(current) => current.keeping_address_of(Some(&data))?.to_json_beside(Some(&data)),
             None => {
                 let before = self.before(path, now.version, candidate).await?;
-                candidate.to_json_without(&data, before.as_ref())
+                candidate.keeping_address_of(Some(&data))?.to_json_without(&data, before.as_ref())
             }
         };
         self.0.write(path, now.version, &back).await

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
+use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use secrecy::SecretString;
 
 use crate::{
@@ -41,6 +42,7 @@ pub(super) static DESCRIPTION: Description = Description {
             Form::File,
             "PEM file of trusted CA certificates, on every node; defaults to the system's",
         ),
+        Param::optional("ca_cert", Form::Text, "trusted CA certificates as PEM text, instead of `ca_file`"),
         Param::default("timeout", Form::Duration, "15s", "timeout for one request"),
     ],
     access: &[
@@ -58,6 +60,7 @@ pub struct Settings {
     pub namespace: Option<String>,
     pub auth: Auth,
     pub ca_file: Option<PathBuf>,
+    pub ca_cert: Option<Vec<CertificateDer<'static>>>,
     pub timeout: Duration,
 }
 
@@ -95,9 +98,22 @@ impl Settings {
                 _ => Auth::Token,
             },
             ca_file: params.text("ca_file")?.map(PathBuf::from),
+            ca_cert: inline_ca(params)?,
             timeout: params.duration("timeout")?,
         })
     }
+}
+
+/// Reads `ca_cert`. Errors never quote the text, which could be a secret pasted by mistake.
+fn inline_ca(params: Params<'_>) -> Result<Option<Vec<CertificateDer<'static>>>, ParamError> {
+    let Some(pem) = params.text("ca_cert")? else { return Ok(None) };
+    let reason = match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        _ if params.text("ca_file")?.is_some() => "give either `ca_cert` or `ca_file`, not both",
+        _ if pem.contains("PRIVATE KEY") => "it contains a private key: give only the CA's certificate",
+        Ok(certificates) if !certificates.is_empty() => return Ok(Some(certificates)),
+        Ok(_) | Err(_) => "give PEM text with its line breaks, or a path as `ca_file`",
+    };
+    Err(ParamError::invalid("ca_cert", reason))
 }
 
 /// A mount or a namespace, without the slashes around it.
@@ -164,6 +180,16 @@ mod tests {
         assert!(matches!(by_pod, Auth::Kubernetes { mount, .. } if mount == "kubernetes"));
         let approle = parse(&[("auth", "approle"), ("auth_mount", "machines")]).unwrap().auth;
         assert_eq!(approle, Auth::AppRole { mount: "machines".into() });
+    }
+
+    #[test]
+    fn an_inline_ca_that_is_no_certificate_is_refused_without_being_shown() {
+        for (pem, reason) in
+            [("hunter2", "give PEM text"), ("-----BEGIN PRIVATE KEY-----\nhunter2", "private key")]
+        {
+            let error = parse(&[("ca_cert", pem)]).unwrap_err().to_string();
+            assert!(error.contains(reason) && !error.contains("hunter2"), "{error}");
+        }
     }
 
     #[test]
