@@ -3,10 +3,11 @@
 use std::{
     error::Error as StdError,
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
+use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use rustls::{ClientConfig, pki_types::ServerName};
@@ -23,7 +24,7 @@ use tonic::{
 };
 use tower::{Service as _, service_fn};
 
-use crate::error::lacks_cause;
+use crate::{Options, error::lacks_cause};
 
 /// Interval of the HTTP/2 pings, and how long their answer may take.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -42,6 +43,20 @@ const TLS_ALERT: u8 = 21;
 
 type BoxError = Box<dyn StdError + Send + Sync>;
 type Stream = TokioIo<Either<TcpStream, TlsStream<TcpStream>>>;
+
+type Tunnel = BoxFuture<'static, io::Result<TcpStream>>;
+type OpenTunnel = dyn Fn(&str, u16, Duration) -> Option<Tunnel> + Send + Sync;
+
+static PROXY: OnceLock<Box<OpenTunnel>> = OnceLock::new();
+
+impl Options {
+    /// Sets the proxy of every client in this process; only the first call has an effect. `open` gets the host and port of an
+    /// `https` address and a time limit. It returns a tunnel, over which the client does its own TLS, or `None` to connect directly.
+    #[doc(hidden)]
+    pub fn install_proxy(open: impl Fn(&str, u16, Duration) -> Option<Tunnel> + Send + Sync + 'static) {
+        PROXY.get_or_init(|| Box::new(open));
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
@@ -116,13 +131,24 @@ impl Connector {
     }
 
     async fn open(&self) -> Result<Stream, BoxError> {
-        let stream = self.tcp.clone().call(self.address.uri.clone()).await?.into_inner();
+        let stream = match self.tunnel() {
+            Some(tunnel) => tunnel.await?,
+            None => self.tcp.clone().call(self.address.uri.clone()).await?.into_inner(),
+        };
         let Some((name, config)) = &self.address.tls else { return Ok(TokioIo::new(Either::Left(stream))) };
         let stream = TlsConnector::from(Arc::clone(config)).connect(name.clone(), stream).await?;
         if stream.get_ref().1.alpn_protocol() != Some(ALPN) {
             return Err("the server does not speak HTTP/2".into());
         }
         Ok(TokioIo::new(Either::Right(stream)))
+    }
+
+    /// Plain text never goes through the proxy, which could read the token.
+    fn tunnel(&self) -> Option<Tunnel> {
+        let Address { uri, tls, connect_timeout } = &self.address;
+        let open = PROXY.get().filter(|_| tls.is_some())?;
+        // The tunnel gives up before the connection does, so that the error names the proxy.
+        open(uri.host()?, uri.port_u16().unwrap_or(443), *connect_timeout * 3 / 4)
     }
 
     /// Opens a connection to see whether the server accepts it and speaks HTTP/2.

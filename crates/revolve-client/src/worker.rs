@@ -15,7 +15,7 @@ use crate::{
 const QUEUE: usize = 16;
 
 impl Client {
-    /// Issues a token with which one remote worker can enroll.
+    /// Issues a token with which one remote worker can enroll, or many if it is reusable.
     ///
     /// # Errors
     /// [`Error`] says whether it was refused, never sent, or may have been carried out.

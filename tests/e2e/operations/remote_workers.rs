@@ -1,5 +1,7 @@
 //! A target that no node can reach is served by the workers of its network, and by nobody else.
 
+mod enrollment;
+
 use std::{
     path::PathBuf,
     time::{Duration, Instant},

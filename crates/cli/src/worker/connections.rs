@@ -34,8 +34,8 @@ struct Connections<'a> {
     connected: RefCell<BTreeSet<u64>>,
 }
 
-/// Returns when the worker's token has ended.
-pub(super) async fn keep(app: &App, tools: Arc<dyn Tools>) -> CommandError {
+/// Returns when the cluster refuses the worker's token, because it has expired or was revoked or replaced.
+pub(super) async fn keep(app: &App, tools: Arc<dyn Tools>) -> client::Refused {
     let connections = Connections { app, tools, nodes: RefCell::default(), connected: RefCell::default() };
     let (mut dialled, mut failures) = (FuturesUnordered::new(), BTreeMap::new());
     let (mut next, mut pause) = (Instant::now(), FIRST_PAUSE);
@@ -56,8 +56,8 @@ pub(super) async fn keep(app: &App, tools: Arc<dyn Tools>) -> CommandError {
             }
             Some((ended, address)) = dialled.next() => {
                 let Err(error) = ended else { continue };
-                if is_final(&error) {
-                    return error;
+                if let CommandError::Client(client::Error::Unauthenticated(refusal)) = error {
+                    return refusal;
                 }
                 let why = error.to_string();
                 if failures.insert(address.clone(), why.clone()).as_ref() != Some(&why) {
@@ -66,10 +66,6 @@ pub(super) async fn keep(app: &App, tools: Arc<dyn Tools>) -> CommandError {
             }
         }
     }
-}
-
-fn is_final(error: &CommandError) -> bool {
-    matches!(error, CommandError::Client(client::Error::Unauthenticated(refused)) if refused.code == "token_dead")
 }
 
 impl Connections<'_> {

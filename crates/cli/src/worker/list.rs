@@ -14,15 +14,22 @@ use crate::{
 struct Worker {
     name: String,
     network: String,
-    /// `invited`, `connected` or `away`.
+    /// `invited`, `reusable`, `connected` or `away`.
     state: &'static str,
     nodes: Vec<String>,
     expires: Timestamp,
+    /// The reusable invitation that it enrolled with.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    invitation: String,
+    /// The limit of a reusable invitation.
+    #[serde(rename = "maxWorkers", skip_serializing_if = "Option::is_none")]
+    max_workers: Option<u32>,
 }
 
 pub(super) async fn run(app: &App) -> Outcome {
     let workers = app.client()?.workers().await?.into_iter().map(|wire| Worker {
         state: match (wire.enrolled, wire.nodes.is_empty()) {
+            (false, _) if wire.max_workers > 0 => "reusable",
             (false, _) => "invited",
             (true, false) => "connected",
             (true, true) => "away",
@@ -31,6 +38,8 @@ pub(super) async fn run(app: &App) -> Outcome {
         network: wire.network,
         nodes: wire.nodes.into_iter().map(|node| NodeId(node).to_string()).collect(),
         expires: Timestamp(wire.expires_ms),
+        invitation: wire.invitation,
+        max_workers: Some(wire.max_workers).filter(|max| *max > 0),
     });
     app.output.list(&workers.collect::<Vec<_>>())?;
     Ok(Exit::Done)
@@ -44,10 +53,11 @@ impl Show for Worker {
     }
 
     fn cells(&self, now: Time) -> Vec<Cell> {
+        let is_missing = self.nodes.is_empty() && self.max_workers.is_none();
         vec![
             self.name.clone().into(),
             self.network.clone().into(),
-            Cell::toned(self.state, if self.nodes.is_empty() { Tone::Warn } else { Tone::Good }),
+            Cell::toned(self.state, if is_missing { Tone::Warn } else { Tone::Good }),
             self.nodes.join(", ").into(),
             when::cell(self.expires.0, now).into(),
         ]

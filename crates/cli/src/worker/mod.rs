@@ -1,16 +1,26 @@
 //! `revolve worker`: makes the cluster's calls to targets in a private network. It listens nowhere, and keeps no secret of a target.
 
 mod connections;
+mod enrollment;
 mod invitation;
 mod list;
+mod proxy;
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use clap::Subcommand;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{Instant, sleep_until},
+};
 use workers::{RealTools, target::NodeSettings};
 
+use self::{enrollment::Enrollment, invitation::Invitation};
 use crate::{
     agent::certificates,
     app::{self, App},
@@ -19,6 +29,9 @@ use crate::{
     settings::{Flags, Settings},
     systemd,
 };
+
+/// Least time between two enrollments of one process, in case the cluster keeps refusing its new tokens.
+const ENROLLMENT_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -34,11 +47,13 @@ pub struct Args {
     /// Folder of the programs that targets of kind `exec` may run
     #[arg(long, value_name = "DIR")]
     exec_folder: Option<PathBuf>,
+    #[command(flatten)]
+    proxy: proxy::ProxyFlags,
 }
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Write an invitation for one worker
+    /// Write an invitation for one worker, or a reusable one for many
     Invite(invitation::Invite),
     /// List workers, and the nodes that they are connected to
     List,
@@ -50,8 +65,8 @@ impl Args {
     }
 }
 
-pub async fn run(flags: &Flags, args: Args) -> Outcome {
-    let dir = match (args.verb, args.dir) {
+pub async fn run(flags: &Flags, mut args: Args) -> Outcome {
+    let dir = match (args.verb.take(), args.dir.take()) {
         (Some(Verb::Invite(invite)), _) => return invitation::write(&app_of(flags)?, invite).await,
         (Some(Verb::List), _) => return list::run(&app_of(flags)?).await,
         (None, Some(dir)) => dir,
@@ -60,17 +75,48 @@ pub async fn run(flags: &Flags, args: Args) -> Outcome {
     // Register first: PID 1 in a container only receives signals that it handles.
     let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;
-    let mut app = app_of(&invitation::enroll(flags, &dir, args.invitation.as_deref()).await?)?;
-    app.settings.replacements = Some(dir.clone());
-    let node = NodeSettings { exec_folder: args.exec_folder, ..NodeSettings::default() };
+    args.proxy.install()?;
+    let read_invitation = || args.invitation.as_deref().map_or(Ok(None), invitation::read::<Invitation>);
+    let mut worker = match (Enrollment::load(&dir)?, read_invitation()?) {
+        (Some(worker), None) => worker,
+        (Some(worker), Some(invitation)) if worker.came_from(&invitation) => worker,
+        (_, Some(invitation)) => Enrollment::create(flags, &args.proxy, &dir, invitation).await?,
+        (None, None) => {
+            let message =
+                format!("no worker has enrolled in `{}`, and there is no invitation", dir.display());
+            return Err(CommandError::usage(
+                message,
+                "give --invitation the file of `revolve worker invite`",
+            ));
+        }
+    };
+    loop {
+        let next_enrollment = Instant::now() + ENROLLMENT_PAUSE;
+        let refusal = tokio::select! {
+            refusal = serve(worker.flags(flags, &dir), &args, &dir) => refusal?,
+            _ = terminate.recv() => return Ok(Exit::Done),
+            _ = interrupt.recv() => return Ok(Exit::Done),
+        };
+        let Some(invitation) = read_invitation()?.filter(|invitation| !worker.has_spent(invitation)) else {
+            return Err(worker.refused(refusal));
+        };
+        tracing::warn!("enrolling again: {}", refusal.message);
+        sleep_until(next_enrollment).await;
+        worker = Enrollment::create(flags, &args.proxy, &dir, invitation).await?;
+    }
+}
+
+/// Works until the cluster refuses the worker's token, and returns that refusal.
+async fn serve(flags: Flags, args: &Args, dir: &Path) -> Result<client::Refused, CommandError> {
+    let mut app = app_of(&flags)?;
+    app.settings.replacements = Some(dir.to_owned());
+    args.proxy.check_addresses(&app.settings.addresses)?;
+    let node = NodeSettings { exec_folder: args.exec_folder.clone(), ..NodeSettings::default() };
     systemd::ready("running");
     tokio::select! {
-        error = connections::keep(&app, Arc::new(RealTools { node })) => return Err(error),
-        () = certificates::keep_current(&app, &dir) => {}
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+        refusal = connections::keep(&app, Arc::new(RealTools { node })) => Ok(refusal),
+        () = certificates::keep_current(&app, dir) => unreachable!("`keep_current` never returns"),
     }
-    Ok(Exit::Done)
 }
 
 fn app_of(flags: &Flags) -> Result<App, CommandError> {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use super::role::{Role, UnknownRole};
+use super::worker::{REPLICA_IDLE, REPLICA_USE_NOTED_EVERY};
 use crate::{
     State,
     access::person::ProviderAccount,
@@ -63,19 +64,47 @@ pub enum Terms {
     Invitation { network: NetworkName },
     /// A remote worker of this network has it. It slides as well.
     Worker { network: NetworkName },
+    /// Remote workers of this network enroll with it under names of their own, at most `max_workers` at a time.
+    ReusableInvitation { network: NetworkName, max_workers: u32 },
+    /// A remote worker that enrolled with this reusable invitation has it. It slides, and is revoked with the invitation.
+    WorkerReplica { network: NetworkName, invitation: TokenName },
 }
 
 impl Terms {
     /// Whether each use moves the end on.
     #[must_use]
     pub const fn slides(&self) -> bool {
-        matches!(self, Self::Sliding | Self::Worker { .. })
+        matches!(self, Self::Sliding | Self::Worker { .. } | Self::WorkerReplica { .. })
     }
 
     /// The network of a remote worker, or of its invitation.
     #[must_use]
     pub const fn network(&self) -> Option<&NetworkName> {
-        if let Self::Invitation { network } | Self::Worker { network } = self { Some(network) } else { None }
+        match self {
+            Self::Invitation { network }
+            | Self::Worker { network }
+            | Self::ReusableInvitation { network, .. }
+            | Self::WorkerReplica { network, .. } => Some(network),
+            Self::Fixed | Self::Sliding | Self::Exchanged { .. } | Self::SignedIn { .. } => None,
+        }
+    }
+
+    /// Whether it belongs to a remote worker that has enrolled.
+    #[must_use]
+    pub const fn is_enrolled_worker(&self) -> bool {
+        matches!(self, Self::Worker { .. } | Self::WorkerReplica { .. })
+    }
+
+    /// The reusable invitation that a remote worker enrolled with.
+    #[must_use]
+    pub const fn invitation(&self) -> Option<&TokenName> {
+        if let Self::WorkerReplica { invitation, .. } = self { Some(invitation) } else { None }
+    }
+
+    /// How many workers a reusable invitation admits at a time.
+    #[must_use]
+    pub const fn max_workers(&self) -> Option<u32> {
+        if let Self::ReusableInvitation { max_workers, .. } = self { Some(*max_workers) } else { None }
     }
 }
 
@@ -120,8 +149,12 @@ impl Token {
     #[must_use]
     pub fn renewal(&self, now: Time) -> Option<Time> {
         if self.terms.slides() {
-            let renewed = now.plus(caps::TOKEN_IDLE).min(self.issued.plus(caps::TOKEN_MAX));
-            let is_due = now.since(self.renewed.unwrap_or(self.issued)) >= caps::TOKEN_USE_NOTED_EVERY;
+            let (idle, noted_every) = match self.terms.invitation() {
+                Some(_) => (REPLICA_IDLE, REPLICA_USE_NOTED_EVERY),
+                None => (caps::TOKEN_IDLE, caps::TOKEN_USE_NOTED_EVERY),
+            };
+            let renewed = now.plus(idle).min(self.issued.plus(caps::TOKEN_MAX));
+            let is_due = now.since(self.renewed.unwrap_or(self.issued)) >= noted_every;
             return (is_due && self.is_live(now) && Some(renewed) > self.expires).then_some(renewed);
         }
         let renewed_for = match self.role {
@@ -192,7 +225,9 @@ pub struct RevokeToken {
 
 impl Apply for IssueToken {
     fn level(&self) -> Level {
-        if matches!(self.role, Role::Backup | Role::Worker) {
+        if matches!(self.terms, Terms::ReusableInvitation { .. } | Terms::WorkerReplica { .. }) {
+            Level::FOURTH
+        } else if matches!(self.role, Role::Backup | Role::Worker) {
             Level::THIRD
         } else {
             self.added_fields().level()
@@ -216,14 +251,17 @@ impl Apply for IssueToken {
         let reason = if self.reason.is_empty() { String::new() } else { format!(": {}", self.reason) };
         let network =
             self.terms.network().map(|network| format!(" in network {network}")).unwrap_or_default();
-        format!("{} for {}{network}{reason}", self.role.as_str(), self.principal)
+        let reusable =
+            self.terms.max_workers().map(|max| format!(", reusable by {max} at a time")).unwrap_or_default();
+        format!("{} for {}{network}{reusable}{reason}", self.role.as_str(), self.principal)
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         check::text("principal", &self.principal, Code::TextRequired)?;
         check::optional_text("reason", &self.reason)?;
         state.forget_exchanged_tokens();
-        if state.tokens.contains(&self.name) {
+        let replaces_worker = self.replaces_worker(state);
+        if state.tokens.contains(&self.name) && !replaces_worker {
             return refuse(Code::AlreadyExists, format!("a token named `{}` exists or existed", self.name));
         }
         self.check_binding(state)?;
@@ -245,6 +283,9 @@ impl Apply for IssueToken {
         }
         if let Terms::SignedIn { account: Some(account), .. } = &self.terms {
             state.note_person(&self.principal, account)?;
+        }
+        if replaces_worker {
+            state.revoke_worker(&self.name, actor, "replaced by a new invitation")?;
         }
         let token = Token {
             name: self.name.clone(),
@@ -344,7 +385,9 @@ impl State {
             | Terms::Fixed
             | Terms::Sliding
             | Terms::Invitation { .. }
-            | Terms::Worker { .. } => None,
+            | Terms::Worker { .. }
+            | Terms::ReusableInvitation { .. }
+            | Terms::WorkerReplica { .. } => None,
         });
         if let Some(other) = other {
             let text = format!("one proof of identity `{identity}` was shown from {other} and from {from}");
@@ -454,7 +497,11 @@ impl Apply for RevokeToken {
             let message = format!("`{}` is the last admin token that does not expire", self.name);
             return refuse(Code::LastAdmin, message);
         }
-        state.tokens.update(&self.name, |token| token.revoked = Some(now));
+        let replicas = state.replicas_of(&self.name).filter(|replica| replica.revoked.is_none());
+        let replicas: Vec<TokenName> = replicas.map(|replica| replica.name.clone()).collect();
+        for name in replicas.iter().chain([&self.name]) {
+            state.tokens.update(name, |token| token.revoked = Some(now));
+        }
         Ok(CommandEffect::Changed)
     }
 }

@@ -4,18 +4,34 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::token::{IssueToken, Role, Terms, Token};
+use super::token::{IssueToken, RevokeToken, Role, Terms, Token};
 use crate::{
     State,
-    apply::{Apply, list, refuse},
+    apply::{Apply, SYSTEM, list, refuse},
     caps,
+    command::StampedCommand,
     level::Level,
     name::{NetworkName, NodeId, TokenName},
     outcome::{CommandEffect, Outcome},
     refusal::{Code, Refusal},
     table::Row,
-    time::Time,
+    time::{Span, Time},
 };
+
+/// Lifetime of an invitation for one worker, unless another is given.
+pub const INVITATION_TTL: Span = Span::hours(1);
+/// The same for a reusable invitation.
+pub const REUSABLE_INVITATION_TTL: Span = Span::days(90);
+const REUSABLE_INVITATION_MAX: Span = Span::days(365);
+/// Highest `max_workers` of a reusable invitation.
+const REPLICAS_MAX: u32 = 256;
+/// Length of the random part of a replica's name, which is `INVITATION.SUFFIX`.
+pub const REPLICA_SUFFIX_BYTES: usize = 8;
+/// How long a replica's token works after its last recorded use.
+pub(super) const REPLICA_IDLE: Span = Span::hours(24);
+pub(super) const REPLICA_USE_NOTED_EVERY: Span = Span::hours(4);
+/// How long a new replica may take to connect before another one can take its place.
+const REPLICA_CONNECTS_WITHIN: Span = Span::seconds(30);
 
 /// A private network, for as long as a target names it or a worker of it is connected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +47,8 @@ impl Row for Network {
     const TAG: u8 = 110;
 }
 
-/// Spends an invitation: its token gets a new secret, which only the worker knows.
+/// Spends an invitation: its token gets a new secret, which only the worker knows. For a reusable invitation, `name` is a new
+/// one of the form `INVITATION.SUFFIX`, which gets a token of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrollWorker {
     pub name: TokenName,
@@ -55,6 +72,11 @@ impl Apply for EnrollWorker {
 
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         let now = state.now();
+        if let Some((replica, invitation)) = self.replica(state) {
+            state.make_room_for_replica(&invitation)?;
+            state.tokens.put(self.name.clone(), replica);
+            return Ok(CommandEffect::Changed);
+        }
         let Some(token @ Token { terms: Terms::Invitation { network }, .. }) =
             state.tokens.get(&self.name).filter(|token| token.is_live(now))
         else {
@@ -69,6 +91,27 @@ impl Apply for EnrollWorker {
         };
         state.tokens.put(self.name.clone(), enrolled);
         Ok(CommandEffect::Changed)
+    }
+}
+
+impl EnrollWorker {
+    /// The new worker's token and its invitation, if the name is free and belongs to a reusable invitation that still works.
+    fn replica(&self, state: &State) -> Option<(Token, Token)> {
+        let now = state.now();
+        let (prefix, _) =
+            self.name.as_str().rsplit_once('.').filter(|_| !state.tokens.contains(&self.name))?;
+        let invitation =
+            state.tokens.get(&prefix.parse::<TokenName>().ok()?).filter(|token| token.is_live(now))?;
+        let Terms::ReusableInvitation { network, .. } = &invitation.terms else { return None };
+        let replica = Token {
+            name: self.name.clone(),
+            hash: self.hash,
+            issued: now,
+            expires: Some(now.plus(REPLICA_IDLE)),
+            terms: Terms::WorkerReplica { network: network.clone(), invitation: invitation.name.clone() },
+            ..invitation.clone()
+        };
+        Some((replica, invitation.clone()))
     }
 }
 
@@ -117,8 +160,33 @@ impl IssueToken {
                 }
                 refuse(Code::OutOfRange, format!("an invitation lasts at most {}", caps::JOIN_TOKEN_MAX))
             }
+            (true, Some(_)) if self.terms.max_workers().is_some() => self.check_reusable(state),
             (_, _) => refuse(Code::InvalidRequest, "a worker gets its token by `revolve worker invite`"),
         }
+    }
+
+    fn check_reusable(&self, state: &State) -> Result<(), Refusal> {
+        let longest_name = caps::NAME_BYTES - 1 - REPLICA_SUFFIX_BYTES;
+        if self.name.as_str().len() > longest_name {
+            let message = format!("the name of a reusable invitation has at most {longest_name} characters");
+            return refuse(Code::TooLong, message);
+        }
+        if self.terms.max_workers().is_none_or(|max| !(1..=REPLICAS_MAX).contains(&max)) {
+            let message = format!("a reusable invitation admits 1 to {REPLICAS_MAX} workers at a time");
+            return refuse(Code::OutOfRange, message);
+        }
+        if self.expires.is_none_or(|end| end.since(state.now()) > REUSABLE_INVITATION_MAX) {
+            let message = format!("a reusable invitation is valid for at most {REUSABLE_INVITATION_MAX}");
+            return refuse(Code::OutOfRange, message);
+        }
+        Ok(())
+    }
+
+    /// Whether it invites a worker under the name of an earlier one. No other token's name is ever reused.
+    pub(super) fn replaces_worker(&self, state: &State) -> bool {
+        state.level() >= Level::FOURTH
+            && self.role == Role::Worker
+            && state.tokens.get(&self.name).is_some_and(|old| old.role == Role::Worker)
     }
 }
 
@@ -139,6 +207,50 @@ impl State {
                 workers.contains(&token.name) && self.nodes.get(node).is_some_and(|row| row.reachable)
             })
             .map(|(node, _)| *node)
+    }
+
+    /// The workers that enrolled with a reusable invitation, including dead ones that are not removed yet.
+    pub fn replicas_of<'a>(&'a self, invitation: &'a TokenName) -> impl Iterator<Item = &'a Token> + 'a {
+        self.tokens.values().filter(move |token| token.terms.invitation() == Some(invitation))
+    }
+
+    /// Revokes a token as a command of its own, so that the ledger records it even if the row is overwritten next.
+    pub(super) fn revoke_worker(
+        &mut self,
+        name: &TokenName,
+        actor: &str,
+        reason: &str,
+    ) -> Result<(), Refusal> {
+        if self.tokens.get(name).is_none_or(|token| token.revoked.is_some()) {
+            return Ok(());
+        }
+        let command = RevokeToken { name: name.clone(), reason: reason.to_owned() }.into();
+        self.apply_by_itself(&StampedCommand { at: self.now(), actor: actor.to_owned(), command }).map(drop)
+    }
+
+    /// Removes dead replicas. If the invitation is at its limit, revokes the disconnected replica that was renewed longest ago.
+    fn make_room_for_replica(&mut self, invitation: &Token) -> Result<(), Refusal> {
+        let (now, name) = (self.now(), &invitation.name);
+        let live: Vec<&Token> = self.replicas_of(name).filter(|token| token.is_live(now)).collect();
+        let max = invitation.terms.max_workers().unwrap_or_default();
+        if live.len() >= max as usize {
+            let gone = live.into_iter().filter(|token| {
+                now.since(token.issued) >= REPLICA_CONNECTS_WITHIN
+                    && self.nodes_of_worker(token).next().is_none()
+            });
+            let Some(gone) = gone.min_by_key(|token| token.expires).map(|token| token.name.clone()) else {
+                let message = format!("invitation `{name}` has reached its limit of {max} workers at a time");
+                return refuse(Code::InUse, message);
+            };
+            self.revoke_worker(&gone, SYSTEM, "it was disconnected, and a new worker needed its place")?;
+        }
+        // A backup cannot bring these back: they have expired there too, or the ledger has their revocation.
+        let dead =
+            self.tokens.values().filter(|token| token.terms.invitation().is_some() && !token.is_live(now));
+        for name in dead.map(|token| token.name.clone()).collect::<Vec<_>>() {
+            self.tokens.remove(&name);
+        }
+        Ok(())
     }
 
     /// Adds the network that a target has named, and forgets those without target and worker.

@@ -8,8 +8,13 @@ use api::v1::{
 };
 use model::{
     State,
-    access::token::{Role, Terms, Token},
+    access::{
+        token::{Role, Terms, Token},
+        worker::{INVITATION_TTL, REPLICA_SUFFIX_BYTES, REUSABLE_INVITATION_TTL},
+    },
     command::{EnrollWorker, IssueToken},
+    level::Level,
+    name::TokenName,
     refusal::Code,
     time::Span,
 };
@@ -27,10 +32,12 @@ use super::{
 };
 use crate::{
     auth::{bearer_token::BearerToken, permission::Action, principal::check_principal},
+    consensus::ConsensusError,
     error::CallError,
 };
 
-const INVITATION_TTL: Span = Span::hours(1);
+/// Short, so that the certificates of pods that are gone do not pile up. A running worker renews its own.
+const REPLICA_CERTIFICATE_TTL: Span = Span::days(3);
 /// How soon a worker learns of a new node.
 const GREETING_CHECK: Duration = Duration::from_secs(1);
 
@@ -80,8 +87,8 @@ impl WorkerService for Service {
         let (metadata, extensions, incoming) = request.into_parts();
         let request = Request::from_parts(metadata, extensions, ());
         let call = self.context.authorize(&request, Action::ServeNetwork).await?;
-        let terms = own_terms(&call).await.map_err(|error| call.refuse(&error))?;
-        let Terms::Worker { network } = terms else {
+        let terms = own_token(&call).await.map_err(|error| call.refuse(&error))?.terms;
+        let Some(network) = terms.network().filter(|_| terms.is_enrolled_worker()).cloned() else {
             let message = "an invitation only enrolls a worker: give it to `revolve worker --invitation`";
             return Err(call.refuse(&CallError::refused(Code::PermissionDenied, message)));
         };
@@ -104,42 +111,98 @@ async fn invite(
     call.note_object("token", &request.name);
     let bearer = BearerToken::generate(api::parse("name", &request.name)?);
     check_principal(&request.name)?;
-    let expires = call.now().plus(if request.ttl_ms == 0 { INVITATION_TTL } else { Span(request.ttl_ms) });
+    check_replaceable(&*call.current_state().await?, bearer.name(), request.replace)?;
+    let network = api::parse("network", &request.network)?;
+    let (terms, default_ttl) = match request.max_workers {
+        0 => (Terms::Invitation { network }, INVITATION_TTL),
+        max_workers => (Terms::ReusableInvitation { network, max_workers }, REUSABLE_INVITATION_TTL),
+    };
+    let expires = call.now().plus(if request.ttl_ms == 0 { default_ttl } else { Span(request.ttl_ms) });
     call.propose(IssueToken {
         role: Role::Worker,
         expires: Some(expires),
         reason: request.reason,
-        terms: Terms::Invitation { network: api::parse("network", &request.network)? },
+        terms,
         ..IssueToken::admin(bearer.name().clone(), request.name, bearer.hash())
     })
     .await?;
     Ok(v1::InviteWorkerResponse { token: bearer.to_text().expose_secret().to_owned(), expires_ms: expires.0 })
 }
 
+/// A new invitation revokes the earlier worker of its name. A mistyped name must not disconnect one that is working.
+fn check_replaceable(state: &State, name: &TokenName, replace: bool) -> Result<(), CallError> {
+    let Some(old) = state.tokens().get(name).filter(|token| token.role == Role::Worker) else {
+        return Ok(());
+    };
+    if state.level() < Level::FOURTH {
+        let message = format!(
+            "inviting `{name}` again needs feature level {}, and the cluster is at {}; until then, choose another name",
+            Level::FOURTH,
+            state.level()
+        );
+        return Err(ConsensusError::Unsupported(message).into());
+    }
+    let mut workers = state.replicas_of(name).chain([old]).filter(|token| token.is_live(state.now()));
+    match workers.find(|token| state.nodes_of_worker(token).next().is_some()) {
+        Some(connected) if !replace => Err(CallError::refused(
+            Code::AlreadyExists,
+            format!("worker `{}` is connected; add --replace to revoke it", connected.name),
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
 async fn enroll(
     call: &Call,
     request: v1::EnrollWorkerRequest,
 ) -> Result<v1::EnrollWorkerResponse, CallError> {
-    let name = &call.caller.token;
-    if !matches!(own_terms(call).await?, Terms::Invitation { .. }) {
+    let invitation = own_token(call).await?;
+    if invitation.terms.is_enrolled_worker() {
+        let message = format!("worker `{}` has enrolled already", invitation.name);
+        return Err(CallError::refused(Code::PermissionDenied, message));
+    }
+    let (bearer, certificate_pem) = if invitation.terms.max_workers().is_some() {
+        let suffix = hex::encode(rand::random::<[u8; REPLICA_SUFFIX_BYTES / 2]>());
+        let name = api::parse("name", &format!("{}.{suffix}", invitation.name))?;
+        // The token comes first, so that the invitation's limit also limits the certificates.
+        let bearer = issue_token(call, &invitation, name).await?;
+        let pem =
+            issue_certificate(call, bearer.name(), request.request_pem, REPLICA_CERTIFICATE_TTL).await?;
+        (bearer, pem)
+    } else {
+        // The certificate comes first, so that a bad request does not spend the invitation.
+        let pem = issue_certificate(call, &invitation.name, request.request_pem, Span(0)).await?;
+        (issue_token(call, &invitation, invitation.name.clone()).await?, pem)
+    };
+    let (token, name) = (bearer.to_text().expose_secret().to_owned(), bearer.name().to_string());
+    Ok(v1::EnrollWorkerResponse { token, certificate_pem, name })
+}
+
+async fn issue_token(call: &Call, invitation: &Token, name: TokenName) -> Result<BearerToken, CallError> {
+    let bearer = BearerToken::generate(name.clone());
+    call.propose(EnrollWorker { name, hash: bearer.hash() }).await?;
+    // The command only names the invitation, and a new one may have taken that name during this call.
+    if call.local_state().tokens().get(&invitation.name).is_none_or(|row| row.issued != invitation.issued) {
         return Err(CallError::refused(
-            Code::PermissionDenied,
-            format!("worker `{name}` has enrolled already"),
+            Code::TokenDead,
+            format!("invitation `{}` was replaced", invitation.name),
         ));
     }
-    // The certificate comes first, so that a bad request does not spend the invitation.
-    let mut certificate_pem = String::new();
-    if !request.request_pem.is_empty() {
-        let wanted = v1::IssueCertificateRequest {
-            name: name.to_string(),
-            request_pem: request.request_pem,
-            ttl_ms: 0,
-        };
-        certificate_pem = certificate::issue(call, wanted).await?.certificate_pem;
+    Ok(bearer)
+}
+
+/// Empty if the worker needs no certificate. A `ttl` of zero means the default.
+async fn issue_certificate(
+    call: &Call,
+    name: &TokenName,
+    request_pem: String,
+    ttl: Span,
+) -> Result<String, CallError> {
+    if request_pem.is_empty() {
+        return Ok(String::new());
     }
-    let bearer = BearerToken::generate(name.clone());
-    call.propose(EnrollWorker { name: name.clone(), hash: bearer.hash() }).await?;
-    Ok(v1::EnrollWorkerResponse { token: bearer.to_text().expose_secret().to_owned(), certificate_pem })
+    let request = v1::IssueCertificateRequest { name: name.to_string(), request_pem, ttl_ms: ttl.0 };
+    Ok(certificate::issue(call, request).await?.certificate_pem)
 }
 
 async fn list(call: &Call) -> Result<v1::ListWorkersResponse, CallError> {
@@ -148,7 +211,9 @@ async fn list(call: &Call) -> Result<v1::ListWorkersResponse, CallError> {
         Some(v1::Worker {
             name: token.name.to_string(),
             network: token.terms.network()?.to_string(),
-            enrolled: matches!(token.terms, Terms::Worker { .. }),
+            enrolled: token.terms.is_enrolled_worker(),
+            invitation: token.terms.invitation().map(ToString::to_string).unwrap_or_default(),
+            max_workers: token.terms.max_workers().unwrap_or_default(),
             nodes: state.nodes_of_worker(token).map(|node| node.0).collect(),
             expires_ms: token.expires?.0,
         })
@@ -158,10 +223,10 @@ async fn list(call: &Call) -> Result<v1::ListWorkersResponse, CallError> {
 }
 
 /// Only the token says which network a worker serves.
-async fn own_terms(call: &Call) -> Result<Terms, CallError> {
+async fn own_token(call: &Call) -> Result<Token, CallError> {
     call.note_object("token", call.caller.token.as_str());
     let state = call.current_state().await?;
-    Ok(state.tokens().get(&call.caller.token).map(|token| token.terms.clone()).unwrap_or_default())
+    Ok(state.tokens().get(&call.caller.token).expect("`current_state` has found the token alive").clone())
 }
 
 async fn send(
@@ -174,7 +239,14 @@ async fn send(
         let message = tokio::select! {
             biased;
             _ = checks.tick() => {
-                let greeting = greeting(call, &call.local_state());
+                let state = call.local_state();
+                // Unlike other streams, this one must also end when the token's row has been removed.
+                call.caller.check_alive(&state, call.now())?;
+                // A replica's token may expire sooner than the stream would record its next use.
+                if let Some(token) = state.tokens().get(&call.caller.token) {
+                    call.context.authenticator.note_use(token);
+                }
+                let greeting = greeting(call, &state);
                 if told.replace(greeting.clone()).is_some_and(|told| told == greeting) {
                     continue;
                 }
@@ -205,4 +277,26 @@ fn from_worker(message: Result<v1::WorkerMessage, Status>) -> Option<ToNode> {
             ToNode::Answer { id, payload: payload.into() }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use model::command::RaiseLevel;
+
+    use super::*;
+    use crate::testing::Node;
+
+    #[tokio::test]
+    async fn inviting_a_worker_again_names_the_level_that_it_needs() {
+        let node = Node::start();
+        let service = Service { context: Arc::clone(&node.context), networks: Arc::default() };
+        let request =
+            v1::InviteWorkerRequest { name: "one".into(), network: "dmz".into(), ..Default::default() };
+        node.cluster.apply("system", RaiseLevel { to: Level::THIRD }.into()).unwrap();
+        service.invite(node.request("admin", request.clone())).await.unwrap();
+        let refused = service.invite(node.request("admin", request.clone())).await.unwrap_err();
+        assert!(refused.message().contains("needs feature level 4"), "{refused}");
+        node.cluster.apply("system", RaiseLevel { to: Level::FOURTH }.into()).unwrap();
+        service.invite(node.request("admin", request)).await.unwrap();
+    }
 }

@@ -1,7 +1,7 @@
 //! An HTTP proxy, which opens tunnels by CONNECT (RFC 9110 section 9.3.6). It carries only TLS, so it never sees a secret.
 
 use std::{
-    fs,
+    env, fs,
     net::IpAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -60,7 +60,22 @@ impl Proxy {
     /// As `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY` say, in upper or lower case.
     #[must_use]
     pub fn from_environment() -> Self {
-        Self { matcher: Matcher::from_env(), login: None, resolves_names: false, exceptions: "NO_PROXY" }
+        Self::except_no_proxy(variable(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]))
+    }
+
+    /// The proxy at `url`, with the exceptions in `NO_PROXY`. Errors never quote `url`.
+    pub fn with_no_proxy_variable(url: &str) -> Result<Self, &'static str> {
+        Self::new(url, &[]).map(|_| Self::except_no_proxy(url.to_owned()))
+    }
+
+    fn except_no_proxy(url: String) -> Self {
+        let mut exceptions = variable(&["NO_PROXY", "no_proxy"]);
+        // The matcher applies `*` to names only.
+        if exceptions.trim() == "*" {
+            exceptions.push_str(",0.0.0.0/0,::/0");
+        }
+        let matcher = Matcher::builder().https(url).no(exceptions).build();
+        Self { matcher, login: None, resolves_names: false, exceptions: "NO_PROXY" }
     }
 
     #[must_use]
@@ -73,17 +88,19 @@ impl Proxy {
         Self { resolves_names, ..self }
     }
 
-    pub(crate) fn check(&self) -> Result<(), Fault> {
+    /// Checks that the password file can be read.
+    pub fn check(&self) -> Result<(), Fault> {
         self.login.as_ref().map_or(Ok(()), |(user, file)| basic(user, file).map(drop))
     }
 
     /// Whether TLS to `host` goes through it.
-    pub(crate) fn carries(&self, host: &str) -> bool {
+    #[must_use]
+    pub fn carries(&self, host: &str) -> bool {
         self.route(host).is_some()
     }
 
     /// Opens a tunnel to a host that it [carries](Self::carries). With `reach`, that is to an address which was checked.
-    pub(crate) async fn tunnel(
+    pub async fn tunnel(
         &self,
         host: &str,
         port: u16,
@@ -106,8 +123,9 @@ impl Proxy {
                 Err(_) => why = format!("opens no tunnel to {host}:{port} within {} ms", within.as_millis()),
             }
         }
-        let name = route.uri().authority().map(ToString::to_string).unwrap_or_default();
-        Err(Fault::unreachable(format!("the proxy {name} {why}")))
+        // Not the whole authority: it holds the rest of a password that has an unescaped `@`.
+        let (name, port) = (route.uri().host().unwrap_or_default(), route.uri().port_u16().unwrap_or(80));
+        Err(Fault::unreachable(format!("the proxy {name}:{port} {why}")))
     }
 
     fn route(&self, host: &str) -> Option<Intercept> {
@@ -200,6 +218,11 @@ fn basic(user: &str, file: &Path) -> Result<Zeroizing<String>, Fault> {
     let mut value = Zeroizing::new("Basic ".to_owned());
     BASE64_STANDARD.encode_string(Zeroizing::new(format!("{user}:{password}")).as_bytes(), &mut value);
     Ok(value)
+}
+
+/// The first of these environment variables that is not empty.
+fn variable(names: &[&str]) -> String {
+    names.iter().filter_map(|name| env::var(name).ok()).find(|value| !value.is_empty()).unwrap_or_default()
 }
 
 /// A proxy on another machine would take a loopback address for its own.

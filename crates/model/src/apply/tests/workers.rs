@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use super::{Machine, access::token, machine::target, name};
 use crate::{
+    Restore, State,
     access::token::{Role, Terms},
     caps,
     command::*,
     finding::Kind,
+    ledger::{BrokenLedger, FeedRecord},
     level::Level,
     name::NodeId,
     refusal::Code,
@@ -29,7 +31,6 @@ fn invitation(machine: &Machine, worker: &str, ttl: Span) -> IssueToken {
 #[test]
 fn an_invitation_is_spent_once_and_leaves_a_token_that_use_renews() {
     let mut machine = upgraded();
-    let enroll = |worker| EnrollWorker { name: name(worker), hash: [9; 32] };
     let invite = |worker| invitation(&machine, worker, Span::hours(1));
     let (one, late) = (invite("one"), invite("late"));
     machine.refused(Code::InvalidRequest, token("plain", Role::Worker));
@@ -46,6 +47,112 @@ fn an_invitation_is_spent_once_and_leaves_a_token_that_use_renews() {
     let row = machine.state.tokens.get(&name("one")).unwrap();
     assert_eq!((row.hash, &row.terms), ([9; 32], &Terms::Worker { network: name("dmz") }));
     assert_eq!(row.expires, Some(machine.state.now().plus(caps::TOKEN_IDLE)));
+}
+
+fn reusable(machine: &Machine, text: &str, max_workers: u32) -> IssueToken {
+    let terms = Terms::ReusableInvitation { network: name("dmz"), max_workers };
+    IssueToken { terms, ..invitation(machine, text, Span::days(30)) }
+}
+
+fn enroll(worker: &str) -> EnrollWorker {
+    EnrollWorker { name: name(worker), hash: [9; 32] }
+}
+
+fn live_tokens(state: &State) -> Vec<&str> {
+    let live = state.tokens.values().filter(|token| token.is_live(state.now()));
+    live.map(|token| token.name.as_str()).collect()
+}
+
+fn backup(machine: &mut Machine) -> State {
+    machine.state.drain_ledger();
+    machine.state.clone()
+}
+
+/// The backup, with the ledger entries that were made since.
+fn restored(mut backup: State, machine: &mut Machine) -> State {
+    let (at, seen) = (machine.now, FeedRecord::default());
+    let how = Restore { at, by: "alice".into(), backup_at: at, accepted_loss: None, gap: 0, seen };
+    backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, BrokenLedger>), &how).unwrap();
+    backup
+}
+
+#[test]
+fn a_worker_is_invited_again_from_level_4_and_no_backup_revives_its_old_token() {
+    let mut machine = Machine::new();
+    machine.ok(RaiseLevel { to: Level::THIRD });
+    let invite = invitation(&machine, "one", Span::hours(1));
+    machine.ok(invite.clone());
+    machine.ok(enroll("one"));
+    machine.refused(Code::AlreadyExists, invite.clone());
+    machine.ok(RaiseLevel { to: Level::FOURTH });
+    machine.ok(token("ci", Role::Auditor));
+    machine.refused(Code::AlreadyExists, invitation(&machine, "ci", Span::hours(1)));
+    machine.refused(Code::AlreadyExists, token("one", Role::Auditor));
+    machine.refused(Code::OutOfRange, invitation(&machine, "one", Span::days(2)));
+
+    let before = backup(&mut machine);
+    machine.ok(IssueToken { hash: [1; 32], ..invite });
+    assert_eq!(machine.state.tokens.get(&name("one")).unwrap().hash, [1; 32]);
+    machine.ok(enroll("one"));
+    assert_eq!(live_tokens(&machine.state), ["ci", "one"]);
+    assert_eq!(live_tokens(&restored(before, &mut machine)), ["ci"]);
+}
+
+#[test]
+fn a_reusable_invitation_is_bounded_and_gives_the_place_of_a_disconnected_worker_to_a_new_one() {
+    let mut machine = upgraded();
+    let pods = reusable(&machine, "pods", 2);
+    assert_eq!(Command::from(pods.clone()).level(), Level::FOURTH);
+    machine.refused(Code::OutOfRange, reusable(&machine, "pods", 257));
+    machine.refused(Code::OutOfRange, IssueToken { expires: None, ..pods.clone() });
+    machine.refused(Code::TooLong, reusable(&machine, &"p".repeat(55), 2));
+    machine.ok(pods);
+    machine.refused(Code::TokenDead, enroll("pods"));
+    machine.ok(enroll("pods.a"));
+    machine.refused(Code::TokenDead, enroll("pods.a"));
+    machine.ok(enroll("pods.b"));
+    machine.refused(Code::InUse, enroll("pods.c"));
+
+    machine.ok(AnnounceNode { id: NodeId(1), client_address: "n:1".into(), version: "1".into() });
+    machine.ok(ReportReachable { nodes: [NodeId(1)].into() });
+    machine.ok(ReportWorkers { node: NodeId(1), workers: [(name("dmz"), [name("pods.a")].into())].into() });
+    machine.wait(Span::minutes(1));
+    let before = backup(&mut machine);
+    machine.ok(enroll("pods.c"));
+    assert_eq!(live_tokens(&machine.state), ["pods", "pods.a", "pods.c"]);
+    assert_eq!(live_tokens(&restored(before, &mut machine)), ["pods", "pods.a"]);
+
+    // Only the worker that is in use outlives a day, and it outlives the invitation too.
+    for _ in 0..61 {
+        machine.wait(Span::hours(12));
+        machine.ok(RenewToken { name: name("pods.a") });
+    }
+    assert_eq!(live_tokens(&machine.state), ["pods.a"]);
+    machine.refused(Code::TokenDead, enroll("pods.d"));
+    machine.ok(reusable(&machine, "next", 2));
+    machine.ok(enroll("next.a"));
+    assert!(!machine.state.tokens.contains(&name("pods.c")), "dead workers are removed");
+}
+
+#[test]
+fn revoking_or_replacing_a_reusable_invitation_revokes_its_workers() {
+    for is_replaced in [false, true] {
+        let mut machine = upgraded();
+        for (invitation, worker) in [("pods", "pods.a"), ("pods.eu", "pods.eu.a")] {
+            machine.ok(reusable(&machine, invitation, 2));
+            machine.ok(enroll(worker));
+        }
+        let (before, others) = (backup(&mut machine), ["pods.eu", "pods.eu.a"]);
+        if is_replaced {
+            machine.ok(reusable(&machine, "pods", 2));
+            assert_eq!(live_tokens(&machine.state), ["pods", "pods.eu", "pods.eu.a"]);
+        } else {
+            machine.ok(RevokeToken { name: name("pods"), reason: "leaked".into() });
+            machine.refused(Code::TokenDead, enroll("pods.b"));
+            assert_eq!(live_tokens(&machine.state), others);
+        }
+        assert_eq!(live_tokens(&restored(before, &mut machine)), others);
+    }
 }
 
 #[test]

@@ -1,0 +1,147 @@
+//! A worker exchanges its invitation for a token and a certificate of its own, and keeps them in its directory.
+
+use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::Path};
+
+use anyhow::Context as _;
+use api::v1::EnrollWorkerRequest;
+use client::{CertificateProblem, Client, ClientCertificate, Options};
+use model::refusal::Code;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    invitation::{Invitation, PRIVATE, json, new_key, read},
+    proxy::ProxyFlags,
+};
+use crate::{
+    agent::write,
+    exit::{CommandError, Exit},
+    settings::Flags,
+};
+
+/// The files in a worker's directory. The first is written last.
+const ENROLLMENT: &str = "worker.json";
+const TOKEN: &str = "token";
+const CA: &str = "ca.pem";
+const CERTIFICATE: &str = "worker.pem";
+const KEY: &str = "worker.key";
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Enrollment {
+    /// The invitation's name. A worker that enrolled with a reusable one has a suffix to it.
+    pub name: String,
+    pub addresses: Vec<String>,
+    /// The fingerprint of the invitation that was used. Earlier releases did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub invitation: Option<String>,
+}
+
+impl Enrollment {
+    pub fn load(dir: &Path) -> Result<Option<Self>, CommandError> {
+        read(&dir.join(ENROLLMENT))
+    }
+
+    /// Enrolls, and replaces what `dir` holds of an earlier enrollment.
+    pub async fn create(
+        flags: &Flags,
+        proxy: &ProxyFlags,
+        dir: &Path,
+        invitation: Invitation,
+    ) -> Result<Self, CommandError> {
+        let fingerprint = invitation.fingerprint();
+        let Invitation { worker, token, ca, certificate, reusable } = invitation;
+        let addresses = if flags.addr.is_empty() { &worker.addresses } else { &flags.addr };
+        proxy.check_addresses(addresses)?;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        made.with_context(|| format!("cannot make `{}`", dir.display()))?;
+        write::check(&dir.join(TOKEN))?;
+        let (request_pem, key) = certificate.as_ref().map(|_| new_key()).transpose()?.unzip();
+        let options = Options {
+            token: Some(token.into()),
+            ca: ca.clone(),
+            certificate: certificate
+                .map(|(certificate, key)| ClientCertificate { certificate, key: key.into() }),
+            insecure_plaintext: flags.insecure_plaintext,
+            ..Options::new(addresses)
+        };
+        let request = EnrollWorkerRequest { request_pem: request_pem.unwrap_or_default() };
+        let response = Client::connect(options)?.enroll_worker(request).await;
+        let response = response.map_err(|error| worker.enrollment_error(error, reusable))?;
+        let certificate = key.as_ref().map(|_| &response.certificate_pem);
+        let files = [
+            (TOKEN, Some(&response.token)),
+            (CA, ca.as_ref()),
+            (CERTIFICATE, certificate),
+            (KEY, key.as_deref()),
+        ];
+        for (name, text) in files {
+            match text {
+                Some(text) => write::put(&dir.join(name), text, PRIVATE)?,
+                None => write::remove(&dir.join(name))?,
+            };
+        }
+        let worker = Self { invitation: Some(fingerprint), ..worker };
+        write::put(&dir.join(ENROLLMENT), &json(&worker)?, PRIVATE)?;
+        if reusable {
+            tracing::info!(worker = response.name, "enrolled");
+        } else {
+            tracing::info!(worker = worker.name, "enrolled; the invitation is spent");
+        }
+        Ok(worker)
+    }
+
+    pub fn came_from(&self, invitation: &Invitation) -> bool {
+        match &self.invitation {
+            Some(fingerprint) => *fingerprint == invitation.fingerprint(),
+            None => self.name == invitation.worker.name,
+        }
+    }
+
+    /// Whether the invitation is known to be of no further use.
+    pub fn has_spent(&self, invitation: &Invitation) -> bool {
+        !invitation.reusable && self.invitation == Some(invitation.fingerprint())
+    }
+
+    /// The flags with which the worker reaches the cluster.
+    pub fn flags(&self, given: &Flags, dir: &Path) -> Flags {
+        let kept = |name: &str| Some(dir.join(name)).filter(|path| path.exists());
+        let mut flags = given.clone();
+        if flags.addr.is_empty() {
+            flags.addr.clone_from(&self.addresses);
+        }
+        flags.token_file = Some(dir.join(TOKEN));
+        flags.cacert = flags.cacert.take().or_else(|| kept(CA));
+        flags.client_cert = flags.client_cert.take().or_else(|| kept(CERTIFICATE));
+        flags.client_key = flags.client_key.take().or_else(|| kept(KEY));
+        flags
+    }
+
+    /// The error with which a worker exits when its token no longer works.
+    pub fn refused(&self, refusal: client::Refused) -> CommandError {
+        client::Error::Unauthenticated(client::Refused { remedy: self.invite_again(false), ..refusal }).into()
+    }
+
+    fn enrollment_error(&self, error: client::Error, reusable: bool) -> CommandError {
+        if let client::Error::Unauthenticated(_)
+        | client::Error::Certificate { problem: CertificateProblem::Expired, .. } = error
+        {
+            let spent = if reusable { "replaced" } else { "used" };
+            let message = format!("the invitation of `{}` was {spent} or revoked, or has expired", self.name);
+            return CommandError::Said { exit: Exit::Denied, message, next: self.invite_again(reusable) };
+        }
+        if let client::Error::Unreachable { .. } = error {
+            let next = "check the cluster's address (--addr) and the proxy (--proxy, HTTPS_PROXY, NO_PROXY)";
+            return CommandError::Said {
+                exit: Exit::Unreachable,
+                message: error.to_string(),
+                next: next.to_owned(),
+            };
+        }
+        let next = "stop another worker, or ask an admin for an invitation with a higher --max-workers";
+        CommandError::advising(error, Code::InUse, next)
+    }
+
+    fn invite_again(&self, reusable: bool) -> String {
+        let flag = if reusable { " --reusable" } else { "" };
+        format!("ask an admin for a new invitation: `revolve worker invite {}{flag}`", self.name)
+    }
+}

@@ -1,0 +1,70 @@
+//! The HTTP proxy through which a worker reaches the cluster. It only carries the worker's own TLS connections.
+
+use std::{io, path::PathBuf, sync::Arc};
+
+use client::Options;
+use futures::FutureExt as _;
+use workers::http::proxy::Proxy;
+
+use crate::exit::CommandError;
+
+#[derive(Debug, clap::Args)]
+pub struct ProxyFlags {
+    /// HTTP proxy for the connections to the cluster, without a login [HTTPS_PROXY]
+    #[arg(long, value_name = "URL")]
+    proxy: Option<String>,
+    /// User name for the proxy
+    #[arg(long, value_name = "NAME", requires = "proxy_password_file")]
+    proxy_user: Option<String>,
+    /// File that holds the password for the proxy
+    #[arg(long, value_name = "FILE", requires = "proxy_user")]
+    proxy_password_file: Option<PathBuf>,
+}
+
+impl ProxyFlags {
+    /// Applies to every connection to the cluster that this process opens.
+    pub(super) fn install(&self) -> Result<(), CommandError> {
+        let proxy = Arc::new(self.read()?);
+        Options::install_proxy(move |host, port, within| {
+            let (proxy, host) = (Arc::clone(&proxy), host.to_owned());
+            proxy.carries(&host).then(|| {
+                async move {
+                    proxy
+                        .tunnel(&host, port, None, within)
+                        .await
+                        .map_err(|fault| io::Error::other(fault.message))
+                }
+                .boxed()
+            })
+        });
+        Ok(())
+    }
+
+    /// Refuses addresses that would silently bypass `--proxy`.
+    pub(super) fn check_addresses(&self, addresses: &[String]) -> Result<(), CommandError> {
+        match addresses.iter().find(|address| address.starts_with("http://")) {
+            Some(plain) if self.proxy.is_some() => Err(CommandError::usage(
+                format!("`{plain}` is not encrypted, so a proxy could read the worker's secrets"),
+                "give the cluster's https:// address in --addr, or leave out --proxy",
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn read(&self) -> Result<Proxy, CommandError> {
+        let mut proxy = match &self.proxy {
+            None => Proxy::from_environment(),
+            Some(url) => Proxy::with_no_proxy_variable(url).map_err(|_| {
+                CommandError::usage(
+                    "--proxy must have the form http://HOST:PORT",
+                    "give a login in --proxy-user and --proxy-password-file, or the whole URL in HTTPS_PROXY",
+                )
+            })?,
+        };
+        if let (Some(user), Some(file)) = (&self.proxy_user, &self.proxy_password_file) {
+            proxy = proxy.with_login(user.clone(), file.clone());
+        }
+        proxy.check().map_err(|fault| CommandError::usage(fault.message, "check --proxy-password-file"))?;
+        Ok(proxy)
+    }
+}
