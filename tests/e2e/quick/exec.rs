@@ -51,13 +51,13 @@ async fn restart_and_stop_a_start_script(stdin: &str) {
     stage.reached(&stage.trigger().await, "drain").await;
     let second = format!("started {}", stage.secret().await.password);
     expect_events(&[&first, "stopping"]).await;
-    fs::write(directory.path().join("may-exit"), "").unwrap();
+    fs::write(directory.path().join("may-exit"), "").expect("the directory is writable");
     expect_events(&[&first, "stopping", &second]).await;
 
     exec.signal(Signal::SIGTERM);
     expect_events(&[&first, "stopping", &second, "stopping"]).await;
     assert!(exec.ended().is_none(), "`exec` waits for the server");
-    fs::write(directory.path().join("may-exit"), "").unwrap();
+    fs::write(directory.path().join("may-exit"), "").expect("the directory is writable");
     exec.wait(WITHIN).await;
     assert!(!directory.path().join("lock").exists());
 }
