@@ -39,5 +39,10 @@ jobs:
         with:
           cache-name: all
       - run: cargo xtask test --all --verify
+      - name: Run 20 seeds of the no-outage test
+        if: ${{ !cancelled() }}
+        run: cargo xtask test no-outage
+        env:
+          REVOLVE_TEST_SEEDS: 1-20
       - name: Keep only dependencies in the cache
         run: cargo clean --workspace

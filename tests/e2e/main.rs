@@ -11,6 +11,7 @@ mod faults;
 mod gate;
 mod http_api;
 mod integrations;
+mod no_outage;
 mod operations;
 mod own_logins;
 mod postgres;

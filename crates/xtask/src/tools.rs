@@ -5,6 +5,7 @@
 mod apt;
 pub mod catalog;
 mod conda;
+mod maven;
 mod npm;
 mod venv;
 
@@ -17,6 +18,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 pub use self::apt::{DebianPackage, is_root, on_path};
 pub use self::conda::CondaEnvironment;
+pub use self::maven::MavenJars;
 pub use self::npm::NpmPackages;
 pub use self::venv::Venv;
 use crate::cargo::test_env;
@@ -39,6 +41,8 @@ pub enum Tool {
     Python(&'static str, &'static Venv, &'static str),
     /// Node.js packages; the variable receives their `node_modules`.
     Npm(&'static str, &'static NpmPackages),
+    /// Java libraries; the variable receives the directory of their jars.
+    Maven(&'static str, &'static MavenJars),
     /// Environments from conda-forge; the variable receives a list with the given path in each. Setting the variable
     /// beforehand chooses other installations.
     Conda(&'static str, &'static [CondaEnvironment], &'static str),
@@ -111,6 +115,10 @@ impl InstallPlan {
                     self.local.insert(format!("the npm packages `{}`", packages.name));
                 }
             }
+            Tool::Maven(_, jars) if !jars.is_ready() => {
+                self.add(catalog::MAVEN);
+                self.local.insert(format!("the Java libraries `{}`", jars.name));
+            }
             Tool::Conda(variable, environments, _) => {
                 for environment in environments.iter().filter(|it| !it.is_ready()) {
                     self.local.insert(environment.description());
@@ -128,7 +136,7 @@ impl InstallPlan {
                      build files, and run: sudo -E env PATH=\"$PATH\" cargo xtask {arguments}"
                 ));
             }
-            Tool::Python(..) | Tool::Root(_) => {}
+            Tool::Python(..) | Tool::Maven(..) | Tool::Root(_) => {}
         }
     }
 }
@@ -163,6 +171,9 @@ pub fn prepare(tools: &[Tool]) -> Result<Variables> {
             }
             Tool::Npm(variable, packages) => {
                 variables.insert(variable, packages.prepare()?.into());
+            }
+            Tool::Maven(variable, jars) => {
+                variables.insert(variable, jars.prepare()?.into());
             }
             Tool::Conda(variable, environments, path) => {
                 let paths = environments.iter().map(|it| Ok(it.prepare()?.join(path)));

@@ -29,6 +29,8 @@ pub const SUITES: &[Suite] = &[
         "Unit and property tests, the simulation, and three-node clusters with the demo target").core(),
     Suite::new("postgres", BOTH, &[tools::POSTGRES, tools::PGBOUNCER],
         "Rotations, crashes, revocations, grants and leases at PostgreSQL; the README's quick start").core(),
+    Suite::new("no-outage", E2E, &[tools::POSTGRES, tools::PSYCOPG, tools::JDBC, tools::CURL],
+        "Real services under traffic through random rotations, aborts, crashes, scaling and a switchover").core(),
     Suite::new("mariadb", BOTH, &[tools::MARIADB], "The `mysql` kind at MariaDB").core(),
     Suite::new("redis", BOTH, &[tools::REDIS, tools::POSTGRES], "The `redis` kind, and a job that uses Redis and PostgreSQL").core(),
     Suite::new("gate", E2E, &[tools::POSTGRES, tools::PGBOUNCER, tools::CURL, tools::MCP, tools::GENERATORS],

@@ -1,6 +1,6 @@
-//! Every server and tool, with where it comes from. Versions from PyPI and npm are pinned in `crates/xtask/pins`.
+//! Every server and tool, with where it comes from. Versions from PyPI, npm and Maven are pinned in `crates/xtask/pins`.
 
-use super::{CondaEnvironment, DebianPackage, NpmPackages, Tool, Venv};
+use super::{CondaEnvironment, DebianPackage, MavenJars, NpmPackages, Tool, Venv};
 
 macro_rules! venv {
     ($name:literal) => {
@@ -81,6 +81,17 @@ pub const BROWSER: Tools = &[
     Tool::File("REVOLVE_TEST_CHROMIUM", DebianPackage { name: "chromium", file: "chromium" }),
     Tool::Npm("REVOLVE_TEST_BROWSER_MODULES", npm!("browser")),
 ];
+/// psycopg with its pool.
+pub const PSYCOPG: Tools = &[Tool::Python("REVOLVE_TEST_PSYCOPG_PYTHON", venv!("psycopg"), "python")];
+/// The JDBC driver for PostgreSQL with the Hikari pool, and a JDK.
+pub const JDBC: Tools = &[
+    program("java", "default-jdk-headless"),
+    program("javac", "default-jdk-headless"),
+    Tool::Maven(
+        "REVOLVE_TEST_JDBC_JARS",
+        &MavenJars { name: "jdbc", artifacts: include_str!("../../pins/maven-jdbc.txt") },
+    ),
+];
 /// The libraries with which partners verify webhooks, shared signals and status lists.
 pub const WEBHOOK_LIBRARIES: Tools = &[
     Tool::Python("REVOLVE_TEST_WEBHOOKS_PYTHON", venv!("webhooks"), "python"),
@@ -102,6 +113,7 @@ pub const MCP: Tools = &[
 // Other tools
 pub const PYTHON: Tools = &[program("python3", "python3")];
 pub const NODE: Tools = &[program("node", "nodejs"), program("npm", "npm")];
+pub const MAVEN: Tool = program("mvn", "maven");
 /// What builds, lints and tests the Python client.
 pub const PYTHON_CLIENT_TOOLS: Tools = &[Tool::Python(
     "REVOLVE_TEST_CLIENT_PYTHON",

@@ -1,0 +1,87 @@
+//! With two users, a rotation never takes a working application down.
+//!
+//! A psycopg pool and a HikariCP pool, fed by agents, and replicas behind a start script, run by `revolve exec`, take
+//! orders from a steady stream of requests. Meanwhile the steps of a seed rotate their login, abort rotations, kill
+//! processes, scale the replicas and switch the database over. No login, query or request may fail.
+
+mod database;
+mod fleet;
+mod plan;
+mod scenario;
+mod traffic;
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Mutex;
+use std::thread;
+use std::time::Instant;
+
+use scenario::Scenario;
+
+/// One seed, or a range such as `1-20`.
+const SEEDS_VARIABLE: &str = "REVOLVE_TEST_SEEDS";
+/// Kinds of steps to leave out, separated by commas.
+const SKIP_VARIABLE: &str = "REVOLVE_TEST_SKIP_STEPS";
+
+#[test]
+fn no_login_and_no_query_fails_under_rotations_aborts_crashes_scaling_and_a_switchover() {
+    let skipped = std::env::var(SKIP_VARIABLE).unwrap_or_default();
+    let skipped: Vec<&str> = skipped.split_terminator(',').collect();
+    assert!(skipped.iter().all(|it| plan::KINDS.contains(it)), "`{SKIP_VARIABLE}` takes {:?}", plan::KINDS);
+    let java_classes = fleet::compile_java();
+    let (seeds, failed) = (Mutex::new(chosen_seeds()), Mutex::new(Vec::new()));
+    let next_seed = || seeds.lock().unwrap().next();
+    // A seed spends most of its time waiting.
+    let parallel_seeds = 2 * thread::available_parallelism().unwrap().get();
+    thread::scope(|scope| {
+        for _ in 0..parallel_seeds {
+            scope.spawn(|| {
+                while let Some(seed) = next_seed() {
+                    if let Err(report) = run_seed(seed, &skipped, java_classes.path()) {
+                        failed.lock().unwrap().push(report);
+                    }
+                }
+            });
+        }
+    });
+    let failed = failed.into_inner().unwrap();
+    assert!(failed.is_empty(), "{} of the seeds failed\n\n{}", failed.len(), failed.join("\n\n"));
+}
+
+fn chosen_seeds() -> RangeInclusive<u64> {
+    let text = std::env::var(SEEDS_VARIABLE).unwrap_or_else(|_| "1".to_owned());
+    let (first, last) = text.split_once('-').unwrap_or((&text, &text));
+    match (first.parse(), last.parse()) {
+        (Ok(first), Ok(last)) if first <= last => first..=last,
+        _ => panic!("`{SEEDS_VARIABLE}` is `{text}`; write a seed such as `7`, or a range such as `1-20`"),
+    }
+}
+
+/// Runs one seed. The error has the failure and the steps that led to it.
+#[expect(clippy::print_stdout, reason = "the test harness captures it")]
+fn run_seed(seed: u64, skipped: &[&str], java_classes: &Path) -> Result<(), String> {
+    let (started, mut journal) = (Instant::now(), Vec::new());
+    let run = async {
+        let mut scenario = Scenario::start(java_classes).await;
+        for step in plan::draw(seed, skipped) {
+            journal.push(format!("{:6.1} s  {step:?}", started.elapsed().as_secs_f64()));
+            scenario.perform(&step).await;
+        }
+        scenario.finish().await
+    };
+    // The traffic and the proxies run on the worker thread, so they go on while a step blocks.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(run)));
+    let (seconds, steps) = (started.elapsed().as_secs(), journal.join("\n"));
+    match outcome {
+        Ok(summary) => {
+            println!("seed {seed} passed in {seconds} s with {summary}\n{steps}");
+            Ok(())
+        }
+        Err(panic) => Err(format!(
+            "seed {seed} failed after {seconds} s: {}\nits steps until then:\n{steps}\n\
+             repeat it with: {SEEDS_VARIABLE}={seed} cargo xtask test no-outage",
+            panic.downcast_ref::<String>().map_or("see above", String::as_str),
+        )),
+    }
+}
