@@ -13,10 +13,11 @@ use std::{
 use cluster::sim::{Node, time};
 use model::{
     command::{Acknowledge, Answer, Deliver, Receipt},
+    feed::event::EventSubject,
     name::ConsumerName,
 };
 
-use crate::{chance::Chance, check::Checker, member::any_node, world::World};
+use crate::{chance::Chance, check::Checker, member::any_node, setup::CONSUMERS, world::World};
 
 /// Maximum events per delivery.
 const PAGE: usize = 8;
@@ -74,6 +75,7 @@ impl Consumer {
             self.say(node, Receipt::Failed { detail }, vec![(chosen[0], chosen[0])]).await;
             return;
         }
+        self.switch_logins(&chosen);
         let ranges = chosen.iter().map(|revision| (*revision, *revision)).collect();
         if self.say(node, Receipt::Enforced, ranges).await {
             self.open.retain(|revision| !chosen.contains(revision));
@@ -81,6 +83,20 @@ impl Consumer {
         // A repeat does no harm.
         if self.chance.permille(100) {
             self.say(node, Receipt::Enforced, vec![(chosen[0], chosen[0])]).await;
+        }
+    }
+
+    /// Switches to the current values of the credentials that these events are about. Only the required consumer's logins are
+    /// checked, because rotations wait for no other.
+    fn switch_logins(&self, revisions: &[u64]) {
+        if self.name.as_str() != CONSUMERS[0] {
+            return;
+        }
+        let state = self.checker.reference();
+        for event in revisions.iter().filter_map(|revision| state.events().get(revision)) {
+            if let EventSubject::Version { credential, .. } = &event.about {
+                self.checker.consumer_switches(credential);
+            }
         }
     }
 

@@ -17,6 +17,7 @@ mod provider;
 mod remote;
 mod secrets;
 mod setup;
+mod takeover;
 mod target;
 mod trace;
 mod turnover;

@@ -22,7 +22,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 #[derive(Parser)]
 #[command(name = "sim", bin_name = "cargo xtask sim")]
 struct Options {
-    /// How many seeds; for every ten an extended world is added, with windows, freezes, jobs and remote workers.
+    /// How many seeds; for every ten an extended world is added, with windows, freezes, jobs, remote workers and unadopted logins.
     #[arg(long, default_value_t = 300)]
     seeds: u64,
     /// The first seed.

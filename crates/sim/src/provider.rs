@@ -18,7 +18,8 @@ use workers::{
 
 use crate::{
     secrets::number,
-    target::{Answer, Caller, Request, Target},
+    setup::ADMIN,
+    target::{Answer, Caller, Request, SEVERAL, Target},
 };
 
 /// What the steps of one attempt act with.
@@ -72,7 +73,10 @@ impl Provider for SimTools {
         Ok(Vec::new())
     }
 
-    async fn preflight(&self, _: Requirements<'_>) -> Result<(), Fault> {
+    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
+        if wanted.strategy.is_some_and(|strategy| strategy.usernames().contains(&ADMIN)) {
+            return Err(Fault::permanent(format!("`{ADMIN}` is the administrative user")));
+        }
         Ok(())
     }
 
@@ -90,9 +94,13 @@ impl Provider for SimTools {
         self.order(Request::Install { user: login.principal.clone(), secret: number(login) }).await
     }
 
+    /// As at PostgreSQL, a user with one secret is disabled as a whole, unless the surviving version is its own.
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        let RetireRequest { login, .. } = ending;
-        self.order(Request::Retire { user: login.principal.clone(), secret: number(login) }).await
+        let (user, secret) = (ending.login.principal.clone(), number(ending.login));
+        let user_survives =
+            user.starts_with(SEVERAL) || ending.survivor.is_some_and(|survivor| survivor.principal == user);
+        self.order(if user_survives { Request::Retire { user, secret } } else { Request::Disable { user } })
+            .await
     }
 
     async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {

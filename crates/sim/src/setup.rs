@@ -24,6 +24,9 @@ use crate::{
 
 /// The role that grants are for.
 pub(crate) const ROLE: &str = "reader";
+/// The user that Revolve logs in as, and its secret.
+pub(crate) const ADMIN: &str = "revolve";
+pub(crate) const ADMIN_SECRET: Secret = 1;
 const STORE: &str = "shelf";
 /// The names of the consumers; rotations wait for the first.
 pub(crate) const CONSUMERS: [&str; 2] = ["edge", "archive"];
@@ -80,8 +83,9 @@ pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
     commands
 }
 
-/// The target as it is found: it accepts what will be adopted.
+/// The target as it is found: it accepts the administrative user, and what will be adopted.
 pub(crate) fn prepare(target: &Target) {
+    target.add_user(ADMIN, ADMIN_SECRET);
     for number in 0..CREDENTIALS {
         if let Some(adopt) = adopted(number) {
             target.add_user(&adopt.username, ADOPTED + number);
@@ -93,10 +97,10 @@ pub(crate) fn target() -> PutTarget {
     PutTarget {
         name: target_name(),
         provider: "postgres".into(),
-        params: [("host", "db"), ("admin_user", "revolve")]
+        params: [("host", "db"), ("admin_user", ADMIN)]
             .map(|(name, value)| (name.into(), value.into()))
             .into(),
-        admin: Some(seal(1, &associated::target(&target_name()))),
+        admin: Some(seal(ADMIN_SECRET, &associated::target(&target_name()))),
         secrets: SecretPolicy::default(),
         break_glass_roles: vec![ROLE.into()],
         network: None,

@@ -43,6 +43,10 @@ pub(crate) enum Request {
         user: String,
         secret: Secret,
     },
+    /// Refuse whatever secret a user has, as `NOLOGIN PASSWORD NULL` does.
+    Disable {
+        user: String,
+    },
     /// Cut the sessions opened with a secret.
     Sever {
         user: String,
@@ -113,6 +117,8 @@ impl Default for Condition {
 pub(crate) struct Holdings {
     /// The secrets accepted, by user.
     pub(crate) users: BTreeMap<String, BTreeSet<Secret>>,
+    /// The secrets that applications use and Revolve was never given, by user, until one is installed for that user.
+    pub(crate) unadopted: BTreeMap<String, Secret>,
     /// Temporary users with their own end.
     pub(crate) temporary: BTreeMap<String, Time>,
     /// Sessions opened with a secret, by user.
@@ -135,6 +141,7 @@ impl Holdings {
                 return if self.honours(user, *secret) { Answer::Live } else { Answer::Refused };
             }
             Request::Install { user, secret } => {
+                self.unadopted.remove(user);
                 let secrets = self.users.entry(user.clone()).or_default();
                 if !user.starts_with(SEVERAL) {
                     secrets.clear();
@@ -145,6 +152,9 @@ impl Holdings {
                 if let Some(secrets) = self.users.get_mut(user) {
                     secrets.remove(secret);
                 }
+            }
+            Request::Disable { user } => {
+                self.users.remove(user);
             }
             Request::Sever { user, secret } => {
                 self.sessions.remove(&(user.clone(), *secret));
@@ -206,6 +216,12 @@ impl Target {
     /// A user that was there before Revolve came.
     pub(crate) fn add_user(&self, user: &str, secret: Secret) {
         lock(&self.inner).holdings.users.entry(user.to_owned()).or_default().insert(secret);
+    }
+
+    /// A user that an application logs in as, with a secret that Revolve is never given.
+    pub(crate) fn add_unadopted_login(&self, user: &str, secret: Secret) {
+        self.add_user(user, secret);
+        lock(&self.inner).holdings.unadopted.insert(user.to_owned(), secret);
     }
 
     /// Somebody opens a session, if the secret is accepted.

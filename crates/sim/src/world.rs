@@ -27,13 +27,13 @@ use crate::{
     faults, jobs,
     member::{Member, Surroundings, any_node},
     remote::{self, Workers},
-    setup,
+    setup, takeover,
     target::{Condition, Target},
     trace::{Record, Trace, lock},
     turnover,
 };
 
-/// Worlds from this seed on also have windows, freezes, jobs and remote workers. Those below must go on drawing the
+/// Worlds from this seed on also have windows, freezes, jobs, remote workers and unadopted logins. Those below must go on drawing the
 /// same numbers, because the planted bugs are searched from their seeds.
 pub const EXTENDED_FROM: u64 = 1_000_000_000;
 
@@ -204,6 +204,8 @@ pub fn run(seed: u64, whole: bool) -> Report {
 async fn live(world: &Arc<World>, beginning: StartState, seed: u64, chance: &mut Chance) -> Option<()> {
     let mut operator = client(world, seed, 0);
     beginning.make(world, &mut operator, chance).await?;
+    // The application is running with the adopted login.
+    world.checker.consumer_switches(&setup::credential_name(0));
     for number in 1..=CLIENTS {
         time::spawn(client(world, seed, number).run(Arc::clone(world)));
     }
@@ -227,6 +229,7 @@ async fn live(world: &Arc<World>, beginning: StartState, seed: u64, chance: &mut
     if seed >= EXTENDED_FROM {
         end += EXTENDED_BY;
         time::spawn(calendar::run(Arc::clone(world), client(world, seed, CLIENTS + 1)));
+        time::spawn(takeover::run(Arc::clone(world), client(world, seed, CLIENTS + 2)));
         for runner in 0..JOB_RUNNERS {
             time::spawn(jobs::run(Arc::clone(world), runner, Chance::new(seed, 60 + runner)));
         }
@@ -316,7 +319,7 @@ fn decisions(state: &State) -> Vec<Command> {
     let mut commands: Vec<Command> = running
         .map(|row| PauseSchedule { name: row.name.clone(), reason: "the end".into(), until: None }.into())
         .collect();
-    for job in state.open_jobs() {
+    for job in feasible_jobs(state) {
         match job {
             Job::Rotation(id) => {
                 let stage = state.rotations().get(&id).map(|row| row.stage);
@@ -336,10 +339,16 @@ fn decisions(state: &State) -> Vec<Command> {
     commands
 }
 
+/// The open jobs, except a rotation of the administrative user, which the target always refuses.
+fn feasible_jobs(state: &State) -> impl Iterator<Item = Job> {
+    let refused = state.credentials().get(&takeover::admin_credential()).and_then(|row| row.rotation);
+    state.open_jobs().filter(move |job| Some(*job) != refused.map(Job::Rotation))
+}
+
 fn owes_nothing(state: &State) -> bool {
     let caught_up =
         |consumer: &model::resource::consumer::Consumer| state.outstanding_of(consumer).next().is_none();
-    state.open_jobs().next().is_none() && state.consumers().values().all(caught_up)
+    feasible_jobs(state).next().is_none() && state.consumers().values().all(caught_up)
 }
 
 /// What is still open, for the report.

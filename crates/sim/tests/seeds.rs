@@ -25,7 +25,7 @@ const TURNOVER: [&str; 6] = [
 ];
 /// Extended worlds of an ordinary run, and what is to come up in them.
 const EXTENDED: u32 = 3;
-const SITUATIONS: [&str; 9] = [
+const SITUATIONS: [&str; 12] = [
     "window-defers",
     "freeze-defers",
     "job-defers",
@@ -35,6 +35,9 @@ const SITUATIONS: [&str; 9] = [
     "revocation-during-a-job",
     "worker-answers",
     "worker-lost-in-a-call",
+    "abort-spares-an-unadopted-login",
+    "abort-spares-the-admin",
+    "consumer-switches-user",
 ];
 
 #[test]
@@ -43,7 +46,7 @@ fn every_promise_holds_in_the_first_worlds() {
 }
 
 #[test]
-fn every_promise_holds_with_windows_freezes_jobs_and_remote_workers() {
+fn every_promise_holds_with_windows_freezes_jobs_remote_workers_and_unadopted_logins() {
     let reports = run_whole(sim::EXTENDED_FROM..sim::EXTENDED_FROM + u64::from(cases(EXTENDED)));
     let seen: Vec<_> = reports.iter().map(|report| &report.tally.situations).collect();
     for situation in SITUATIONS {

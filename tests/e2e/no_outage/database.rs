@@ -30,7 +30,8 @@ impl Database {
     pub async fn switch_over(&mut self) {
         let Self { primary, standby, .. } = self;
         eventually("the standby to be streaming", WITHIN, async || is_followed(primary).await).await;
-        let (host, port, user, password) = (standby.host(), standby.port(), standby.superuser(), standby.password());
+        let (host, port, user, password) =
+            (standby.host(), standby.port(), standby.superuser(), standby.password());
         let source = format!("host={host} port={port} user={user} password={password}");
         execute(primary, &format!("ALTER SYSTEM SET primary_conninfo = '{source}'")).await;
         primary.stop().await;
@@ -38,7 +39,8 @@ impl Database {
         std::fs::write(primary.folder().join("data/standby.signal"), "").unwrap();
         primary.start_again().await;
         std::mem::swap(primary, standby);
-        eventually("the old primary to follow the new one", WITHIN, async || is_followed(primary).await).await;
+        eventually("the old primary to follow the new one", WITHIN, async || is_followed(primary).await)
+            .await;
     }
 
     /// How many orders a service has written.
@@ -50,7 +52,8 @@ impl Database {
 
     /// The application's users that have a password.
     pub async fn users_with_password(&self) -> Vec<String> {
-        let query = "SELECT rolname::text FROM pg_authid WHERE rolname LIKE 'app%' AND rolpassword IS NOT NULL";
+        let query =
+            "SELECT rolname::text FROM pg_authid WHERE rolname LIKE 'app%' AND rolpassword IS NOT NULL";
         self.primary.admin().await.query(query, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
     }
 }

@@ -68,7 +68,9 @@ impl Fleet {
         let (psycopg, jdbc, replicas) = tokio::join!(
             launcher.start_pool(Service::Psycopg, launcher.psycopg_pool()),
             launcher.start_pool(Service::Jdbc, launcher.jdbc_pool(java_classes)),
-            futures::future::join_all((1..=REPLICAS).map(|it| launcher.start_replica(format!("replica-{it}")))),
+            futures::future::join_all(
+                (1..=REPLICAS).map(|it| launcher.start_replica(format!("replica-{it}")))
+            ),
         );
         Self { pools: [(Service::Psycopg, psycopg), (Service::Jdbc, jdbc)].into(), replicas, launcher }
     }
@@ -149,8 +151,11 @@ impl Launcher {
         };
         let state = directory.join(format!("{name}-state"));
         let config = directory.join(format!("{name}-agent.yaml"));
-        fs::write(&config, json!({"instance": name, "state": state, "credentials": [credential]}).to_string())
-            .unwrap();
+        fs::write(
+            &config,
+            json!({"instance": name, "state": state, "credentials": [credential]}).to_string(),
+        )
+        .unwrap();
         let mut command = self.revolve(service, "agent");
         command.arg("--config").arg(config);
         self.spawn(&format!("{name}-agent"), service, port, command)
@@ -203,7 +208,9 @@ impl Launcher {
 
     fn revolve(&self, service: Service, verb: &str) -> Command {
         let mut command = revolve([verb]);
-        command.env("REVOLVE_ADDR", &self.cluster_addresses).env("REVOLVE_TOKEN_FILE", self.token_file(service));
+        command
+            .env("REVOLVE_ADDR", &self.cluster_addresses)
+            .env("REVOLVE_TOKEN_FILE", self.token_file(service));
         command.env("XDG_CONFIG_HOME", self.directory.path());
         command
     }

@@ -128,7 +128,9 @@ impl Scenario {
         }
         let request = v1::AbortRotationRequest { id: self.rotation.clone(), reason: "not today".into() };
         let client = &self.revolve.client;
-        if let Err(error) = answered("the abort", WITHIN, async || client.abort_rotation(request.clone()).await).await {
+        if let Err(error) =
+            answered("the abort", WITHIN, async || client.abort_rotation(request.clone()).await).await
+        {
             // The first request was carried out, and its response was lost.
             assert!(error.refused().is_some_and(|it| it.code == "rotation_ended"), "{error:?}");
         }
@@ -141,7 +143,8 @@ impl Scenario {
     async fn set_hold(&mut self, stage: AbortStage, is_held: bool) {
         match stage {
             AbortStage::Prepare => {
-                let arguments = ["job", if is_held { "start" } else { "end" }, "import", "--credential", CREDENTIAL];
+                let arguments =
+                    ["job", if is_held { "start" } else { "end" }, "import", "--credential", CREDENTIAL];
                 let token = self.fleet.launcher.token_file(Service::Psycopg);
                 let output = self.revolve.cluster.cli_as(&token, arguments);
                 assert!(output.status.success(), "{output:?}");
@@ -212,7 +215,8 @@ impl Scenario {
 
     async fn await_publication(&mut self) {
         let is_published = |rotation: &v1::Rotation| rotation.history.iter().any(|it| it.stage == "drain");
-        self.await_rotation("published", |rotation| rotation.stage == "drain" || is_published(rotation)).await;
+        self.await_rotation("published", |rotation| rotation.stage == "drain" || is_published(rotation))
+            .await;
         let login = self.revolve.secret().await;
         assert!(!self.logins.contains(&login), "{login:?} is not new");
         self.logins.push(login);

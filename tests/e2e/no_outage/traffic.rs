@@ -70,8 +70,11 @@ impl Service {
 impl Traffic {
     /// Appends each failed request to the file `failures`, as the services do with their logins and queries.
     pub fn start(backends: Backends, failures: PathBuf) -> Self {
-        let shared =
-            Arc::new(Shared { backends: Arc::new(RwLock::new(backends)), served: Mutex::default(), failures });
+        let shared = Arc::new(Shared {
+            backends: Arc::new(RwLock::new(backends)),
+            served: Mutex::default(),
+            failures,
+        });
         let senders = Service::ALL.into_iter().map(|service| send_orders(Arc::clone(&shared), service));
         Self { _senders: senders.collect(), shared }
     }
@@ -103,7 +106,9 @@ async fn send_orders(shared: Arc<Shared>, service: Service) {
     for turn in 0.. {
         if let Err(error) = send_order(&shared, service, turn).await {
             let mut failures = fs::File::options().append(true).open(&shared.failures).unwrap();
-            failures.write_all(format!("a request to {} failed: {error}\n", service.name()).as_bytes()).unwrap();
+            failures
+                .write_all(format!("a request to {} failed: {error}\n", service.name()).as_bytes())
+                .unwrap();
         }
         tokio::time::sleep(INTERVAL).await;
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use model::{State, audit, name::NodeId};
 
 use super::{Book, Invariant, Verdict, broken, holds, target::wanted};
-use crate::{secrets::login, target::Holdings};
+use crate::{secrets::login, setup::ADMIN, target::Holdings};
 
 pub(super) fn check(book: &mut Book, states: &[(NodeId, Arc<State>)], holdings: &Holdings) -> Verdict {
     for (node, state) in states {
@@ -32,7 +32,8 @@ fn target(state: &State, holdings: &Holdings) -> Verdict {
     }
     let honoured = holdings.users.iter().flat_map(|(user, secrets)| secrets.iter().map(move |s| (user, *s)));
     for (user, secret) in honoured {
-        let known = wanted.iter().any(|(name, value)| name == user && *value == secret);
+        let is_unmanaged = user == ADMIN || holdings.unadopted.get(user) == Some(&secret);
+        let known = is_unmanaged || wanted.iter().any(|(name, value)| name == user && *value == secret);
         holds(known, Invariant::TargetAgrees, || format!("`{user}` still logs in with {secret}"))?;
     }
     for credential in state.credentials().values() {

@@ -87,6 +87,13 @@ invariants! {
     IntentBeforeEffect = "intent-before-effect";
     /// While a credential has a version that holders should use, a version that lives logs in at the target.
     SomethingLogsIn = "something-logs-in";
+    /// A password that Revolve was never given works until a candidate is installed for its user, or its credential is revoked.
+    UnadoptedLoginsWork = "unadopted-logins-work";
+    /// With two users, the login of a required consumer that follows the feed works, unless it was revoked, the consumer was
+    /// waived, or `onOverlapEnd: retire` ended the overlap.
+    ConsumersKeepLogins = "consumers-keep-logins";
+    /// No step disables the administrative user or cuts its sessions.
+    AdminStaysEnabled = "admin-stays-enabled";
     /// What consumers read was verified at the target before.
     PublishedWasVerified = "published-was-verified";
     /// What was proven refused is never accepted again.

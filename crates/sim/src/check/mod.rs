@@ -1,6 +1,7 @@
 //! Checks the invariants at every step. A reference state applies each committed entry as soon as the first node has. Every node
 //! and every request to the target is compared with it.
 
+mod applications;
 mod end;
 mod invariant;
 mod members;
@@ -17,7 +18,7 @@ use std::{
 use cluster::sim::{AppendedEntry, CommittedEntry, Membership, Observer, RaftStatus, StateChange};
 use model::{
     State,
-    name::{NodeId, ScheduleName},
+    name::{CredentialName, NodeId, ScheduleName},
     outcome::Outcome,
     process::attempt::{Job, Step},
     table::Digest,
@@ -90,6 +91,8 @@ struct Book {
     fired: BTreeSet<(ScheduleName, Time)>,
     /// How versions that were proven refused had logged in.
     destroyed: BTreeSet<(String, Secret)>,
+    /// What the required consumer logs in with.
+    held: BTreeMap<CredentialName, applications::HeldLogin>,
     /// Where in the audit log each client's write stands, by its unique actor, and whether it was refused.
     written: BTreeMap<String, (u64, bool)>,
     /// Acknowledged writes: the place of the last one in the audit log.
@@ -256,7 +259,15 @@ impl Checker {
 
     /// Something was done at the target, which now holds `holdings`.
     pub(crate) fn effect(&self, job: Job, fence: u64, request: &Request, holdings: &Holdings) {
-        self.0.judge(|book| target::check(book, job, fence, request, holdings));
+        self.0.judge(|book| {
+            target::check(book, job, fence, request, holdings)?;
+            applications::check_target(book, request, holdings)
+        });
+    }
+
+    /// The required consumer begins to use the current value of a credential.
+    pub(crate) fn consumer_switches(&self, credential: &CredentialName) {
+        applications::switch_to_current(&mut lock(&self.0.book), credential);
     }
 
     /// The world has come to its end: `states` are those of all nodes.

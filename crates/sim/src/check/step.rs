@@ -12,7 +12,7 @@ use model::{
     resource::credential::{Version, VersionState},
 };
 
-use super::{Book, Invariant, Verdict, broken, holds, waiting};
+use super::{Book, Invariant, Verdict, applications, broken, holds, waiting};
 use crate::secrets::login;
 
 pub(super) fn check(
@@ -29,6 +29,7 @@ pub(super) fn check(
     if outcome.is_err() {
         return Ok(());
     }
+    applications::excuse(book, before, after, &stamped.command);
     revisions(before, after)?;
     cursors(before, after)?;
     attempts(before, after)?;

@@ -44,7 +44,7 @@ fn may(step: Step, request: &Request) -> bool {
             matches!(step, Step::Probe | Step::Verify | Step::ProveRefused | Step::Rollback | Step::Install)
         }
         Request::Install { .. } => matches!(step, Step::Install | Step::Rollback),
-        Request::Retire { .. } => matches!(step, Step::Retire | Step::Rollback),
+        Request::Retire { .. } | Request::Disable { .. } => matches!(step, Step::Retire | Step::Rollback),
         Request::Sever { .. } => matches!(step, Step::Sever | Step::Rollback),
         Request::InstallTemporary { .. } => step == Step::Install,
         Request::Remove { .. } => step == Step::Remove,

@@ -1,0 +1,100 @@
+//! An operator who declares credentials for logins that are in use, without giving Revolve their passwords, and then aborts
+//! their first rotations.
+
+use std::{sync::Arc, time::Duration};
+
+use cluster::sim::time;
+use model::{
+    command::{AbortRotation, Command, PutCredential, PutSchedule, TriggerSchedule},
+    name::CredentialName,
+    process::rotation::Stage,
+    resource::credential::Strategy,
+    time::Span,
+    timing::Timing,
+};
+
+use crate::{
+    client::Client,
+    member::any_node,
+    secrets::Secret,
+    setup::{self, ADMIN},
+    world::World,
+};
+
+/// The numbers of its credentials follow those that other clients declare.
+const NUMBERS: std::ops::RangeInclusive<u64> = 10..=14;
+/// This one names the administrative user, by mistake.
+const ADMIN_NUMBER: u64 = 11;
+/// No fence or adopted secret is as high.
+const UNKNOWN_SECRET: Secret = 2_000_000;
+const ABORTS_PER_CREDENTIAL: u32 = 2;
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const PREPARED_WITHIN: Duration = Duration::from_secs(3);
+
+/// The credential of the administrative user. No rotation of it can succeed.
+pub(crate) fn admin_credential() -> CredentialName {
+    setup::credential_name(ADMIN_NUMBER)
+}
+
+/// Takes over one login after another until faults end.
+pub(crate) async fn run(world: Arc<World>, mut operator: Client) {
+    for number in NUMBERS {
+        let credential = prepare_login(&world, &mut operator, number);
+        let timing = Timing::Every { period: Span::days(365), phase: Span(0) };
+        let schedule = PutSchedule { timing, ..setup::schedule(number, &mut operator.chance) };
+        let (name, trigger) = (credential.name.clone(), TriggerSchedule { name: schedule.name.clone() });
+        for command in [Command::from(credential), schedule.into()] {
+            while !send(&world, &mut operator, command.clone()).await {
+                time::sleep(operator.chance.millis(100..=500)).await;
+                if world.is_quiet() {
+                    return;
+                }
+            }
+        }
+        for _ in 0..ABORTS_PER_CREDENTIAL {
+            send(&world, &mut operator, trigger.clone().into()).await;
+            abort_after_prepare(&world, &mut operator, &name).await;
+            time::sleep(operator.chance.millis(1_000..=6_000)).await;
+        }
+    }
+}
+
+/// Lets an application log in as one of the credential's users, and returns the credential.
+fn prepare_login(world: &World, operator: &mut Client, number: u64) -> PutCredential {
+    let user = |suffix| format!("unadopted_{number}{suffix}");
+    let strategy = match number {
+        ADMIN_NUMBER => Strategy::SingleUser { username: ADMIN.into() },
+        _ if operator.chance.permille(300) => Strategy::SingleUser { username: user("") },
+        _ => Strategy::AlternatingUsers { usernames: [user("_a"), user("_b")] },
+    };
+    if let Some(user) = operator.chance.one_of(&strategy.usernames()).filter(|user| **user != ADMIN) {
+        world.target.add_unadopted_login(user, UNKNOWN_SECRET + number);
+    }
+    PutCredential { strategy, ..setup::credential(number, None) }
+}
+
+/// Aborts about when the candidate is on its way to the target, so that it may or may not arrive.
+async fn abort_after_prepare(world: &World, operator: &mut Client, credential: &CredentialName) {
+    let prepared = async {
+        loop {
+            let state = world.checker.reference();
+            let id = state.credentials().get(credential).and_then(|row| row.rotation);
+            match id.and_then(|id| state.rotations().get(&id)) {
+                Some(rotation) if rotation.stage != Stage::Prepare => return rotation.id,
+                Some(_) | None => time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    let Some(id) = time::within(PREPARED_WITHIN, prepared).await else { return };
+    if operator.chance.permille(500) {
+        time::sleep(operator.chance.millis(1..=150)).await;
+    }
+    send(world, operator, AbortRotation { id, reason: "not yet".into() }.into()).await;
+}
+
+/// Whether the command is known to be done. Nothing is sent once faults have ended.
+async fn send(world: &World, operator: &mut Client, command: Command) -> bool {
+    let node = any_node(&world.members, &mut operator.chance).filter(|_| !world.is_quiet());
+    let Some(node) = node else { return false };
+    operator.ask(&node, command).await
+}
