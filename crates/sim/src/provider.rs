@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use model::resource::target::{SecretPolicy, Target as Declared};
+use model::resource::{
+    credential::Strategy,
+    target::{SecretPolicy, Target as Declared},
+};
 use secrecy::SecretString;
 use workers::{
     Fault, Login, Material, Password, Tools,
@@ -18,7 +21,6 @@ use workers::{
 
 use crate::{
     secrets::number,
-    setup::ADMIN,
     target::{Answer, Caller, Request, SEVERAL, Target},
 };
 
@@ -74,10 +76,11 @@ impl Provider for SimTools {
     }
 
     async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        if wanted.strategy.is_some_and(|strategy| strategy.usernames().contains(&ADMIN)) {
-            return Err(Fault::permanent(format!("`{ADMIN}` is the administrative user")));
+        let users = wanted.strategy.map(Strategy::usernames).unwrap_or_default();
+        match users.iter().find(|user| self.target.is_protected(user)) {
+            Some(user) => Err(Fault::permanent(format!("`{user}` may not be changed"))),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     async fn probe(&self, login: &Login) -> Probe {

@@ -86,6 +86,7 @@ pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
 /// The target as it is found: it accepts the administrative user, and what will be adopted.
 pub(crate) fn prepare(target: &Target) {
     target.add_user(ADMIN, ADMIN_SECRET);
+    target.set_protected(ADMIN, true);
     for number in 0..CREDENTIALS {
         if let Some(adopt) = adopted(number) {
             target.add_user(&adopt.username, ADOPTED + number);

@@ -27,7 +27,6 @@ const NUMBERS: std::ops::RangeInclusive<u64> = 10..=14;
 const ADMIN_NUMBER: u64 = 11;
 /// No fence or adopted secret is as high.
 const UNKNOWN_SECRET: Secret = 2_000_000;
-const ABORTS_PER_CREDENTIAL: u32 = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const PREPARED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -42,6 +41,7 @@ pub(crate) async fn run(world: Arc<World>, mut operator: Client) {
         let credential = prepare_login(&world, &mut operator, number);
         let timing = Timing::Every { period: Span::days(365), phase: Span(0) };
         let schedule = PutSchedule { timing, ..setup::schedule(number, &mut operator.chance) };
+        let first_user = credential.strategy.successor_of(None).to_owned();
         let (name, trigger) = (credential.name.clone(), TriggerSchedule { name: schedule.name.clone() });
         for command in [Command::from(credential), schedule.into()] {
             while !send(&world, &mut operator, command.clone()).await {
@@ -51,7 +51,9 @@ pub(crate) async fn run(world: Arc<World>, mut operator: Client) {
                 }
             }
         }
-        for _ in 0..ABORTS_PER_CREDENTIAL {
+        // The first rotation stops at a missing right. Once that is granted, the second abort races with the install.
+        for lacks_right in [true, false] {
+            world.target.set_protected(&first_user, lacks_right || first_user == ADMIN);
             send(&world, &mut operator, trigger.clone().into()).await;
             abort_after_prepare(&world, &mut operator, &name).await;
             time::sleep(operator.chance.millis(1_000..=6_000)).await;

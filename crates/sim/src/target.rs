@@ -189,6 +189,8 @@ impl Holdings {
 
 struct Inner {
     holdings: Holdings,
+    /// Users that Revolve may not change: their rotations fail the checks before the install.
+    protected: BTreeSet<String>,
     condition: Condition,
     chance: Chance,
     effects: u64,
@@ -204,8 +206,13 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn new(chance: Chance, checker: Checker, trace: Trace) -> Self {
-        let inner =
-            Inner { holdings: Holdings::default(), condition: Condition::default(), chance, effects: 0 };
+        let inner = Inner {
+            holdings: Holdings::default(),
+            protected: BTreeSet::new(),
+            condition: Condition::default(),
+            chance,
+            effects: 0,
+        };
         Self { inner: Arc::new(Mutex::new(inner)), checker, trace }
     }
 
@@ -222,6 +229,19 @@ impl Target {
     pub(crate) fn add_unadopted_login(&self, user: &str, secret: Secret) {
         self.add_user(user, secret);
         lock(&self.inner).holdings.unadopted.insert(user.to_owned(), secret);
+    }
+
+    pub(crate) fn set_protected(&self, user: &str, is_protected: bool) {
+        let protected = &mut lock(&self.inner).protected;
+        if is_protected {
+            protected.insert(user.to_owned());
+        } else {
+            protected.remove(user);
+        }
+    }
+
+    pub(crate) fn is_protected(&self, user: &str) -> bool {
+        lock(&self.inner).protected.contains(user)
     }
 
     /// Somebody opens a session, if the secret is accepted.

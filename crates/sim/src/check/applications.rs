@@ -76,6 +76,7 @@ pub(super) fn check_target(book: &mut Book, request: &Request, holdings: &Holdin
         )?;
     }
     for (credential, held) in &book.held {
+        // Before level 4, an abort ends the new version without waiting for its users.
         let is_excused = state.level() < Level::FOURTH && is_rolled_back(state, credential, held.version);
         holds(keeps_working(&held.user, held.secret) || is_excused, Invariant::ConsumersKeepLogins, || {
             format!(

@@ -136,7 +136,9 @@ fn rotations(book: &mut Book, before: &State, after: &State) -> Verdict {
             holds(count <= 1, Invariant::OneRotation, || format!("`{}` has {count}", new.credential))?;
             continue;
         };
-        if let Some(was) = old.to.filter(|was| new.to != Some(*was)) {
+        // An abort after publication runs the overlap in reverse, with the two versions swapped.
+        let is_swapped = old.reverting.is_some() && (new.from, new.to) == (old.to, old.from);
+        if let Some(was) = old.to.filter(|was| new.to != Some(*was) && !is_swapped) {
             let was = after.versions().get(&(new.credential.clone(), was));
             holds(was.is_none_or(|was| !was.state.is_live()), Invariant::OneCandidate, || {
                 format!("{id} lets go of {was:?}")

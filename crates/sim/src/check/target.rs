@@ -41,7 +41,16 @@ pub(super) fn check(book: &Book, job: Job, fence: u64, request: &Request, holdin
 fn may(step: Step, request: &Request) -> bool {
     match request {
         Request::Probe { .. } => {
-            matches!(step, Step::Probe | Step::Verify | Step::ProveRefused | Step::Rollback | Step::Install)
+            // `Retire` probes the administrative user instead of disabling it.
+            matches!(
+                step,
+                Step::Probe
+                    | Step::Verify
+                    | Step::ProveRefused
+                    | Step::Rollback
+                    | Step::Install
+                    | Step::Retire
+            )
         }
         Request::Install { .. } => matches!(step, Step::Install | Step::Rollback),
         Request::Retire { .. } | Request::Disable { .. } => matches!(step, Step::Retire | Step::Rollback),
