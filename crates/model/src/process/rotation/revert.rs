@@ -15,12 +15,13 @@ use crate::{
 };
 
 impl State {
-    /// Whether both versions work, and an application may have switched to the new one.
+    /// Whether both versions work, and an application may have switched to the new one. A store may hand it out as soon as it
+    /// is verified, even if publishing it to another store fails.
     pub(super) fn needs_reverse_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
         self.level() >= Level::FOURTH
             && credential.strategy.has_overlap()
-            && rotation.published_revision.is_some()
+            && rotation.passed.contains(Stage::Verify)
             && self.version_in_use(rotation).is_some()
             && (!credential.stores.is_empty() || !self.consumers_that_may_have_switched(rotation).is_empty())
     }
@@ -54,7 +55,7 @@ impl State {
         (rotation.from, rotation.to) = (Some(aborted), Some(previous));
         rotation.retiring.retain(|number| *number != previous);
         rotation.retiring.push(aborted);
-        rotation.passed = rotation.passed.without(Stage::Rollback);
+        rotation.passed = rotation.passed.without(Stage::Rollback).with(Stage::Publish);
         rotation.overlap_min = Span(0);
         (rotation.is_acknowledged, rotation.used_by, rotation.last_used) = (false, String::new(), None);
     }
