@@ -112,6 +112,10 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
             app.client()?.pause(request).await?;
             let end = until.map(|until| format!(" until {}", when::seconds(Time(until.0))));
             app.output.note(&format!("schedule `{name}` is paused{}", end.unwrap_or_default()));
+            if until.is_some() {
+                app.output
+                    .note("rotations that fall due until then are skipped; a Freeze would only delay them");
+            }
         }
         Verb::Resume { name } => {
             app.client()?.resume_schedule(ResumeScheduleRequest { name: name.clone() }).await?;

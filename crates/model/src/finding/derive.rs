@@ -349,7 +349,10 @@ impl<'a> Search<'a> {
                 if due <= self.now { (Kind::ReviewOverdue, due) } else { (Kind::GrantUnreviewed, *ended) };
             let owners = (actual == kind).then(|| self.owners_at(&row.target))??;
             let (id, who) = (row.id, quoted(&row.requester));
-            let text = format!("{id} of {who} at `{}` has ended, and nobody has reviewed it", row.target);
+            let mut text = format!("{id} of {who} at `{}` has ended, and nobody has reviewed it", row.target);
+            if row.envelope.is_some() && row.opened_at().is_none() {
+                text.push_str("; its printed envelope no longer works, so seal another");
+            }
             let next = format!("revolve breakglass review {id} --note NOTE");
             Some(Finding::new(kind, format!("grant/{id}"), since, text, next).of(owners))
         })
