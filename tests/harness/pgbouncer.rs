@@ -53,7 +53,10 @@ impl PgBouncer {
 
     /// Replaces the list of passwords, and tells the pooler to read it.
     pub fn set_list(&mut self, logins: &[(&str, &str)]) {
-        std::fs::write(self.folder.path().join("users"), auth_file(logins)).expect("our folder");
+        // PgBouncer does not notice a file that is rewritten with the same size within a second. It notices a new one.
+        let (staged, list) = (self.folder.path().join("users.new"), self.folder.path().join("users"));
+        std::fs::write(&staged, auth_file(logins)).expect("our folder");
+        std::fs::rename(staged, list).expect("our folder");
         self.server.signal(Signal::SIGHUP);
     }
 
