@@ -94,8 +94,8 @@ pub struct Rotation {
     pub recorded: Vec<String>,
     /// Passwords that the target lets end by themselves are to work until then.
     pub needed_until: Time,
-    /// When the new version was published; sessions that are older say nothing.
-    pub published: Time,
+    /// Use of an old version counts from this instant: its last sighting, or else the publication of the new version.
+    pub watched_since: Time,
     /// When an old version was last seen in use.
     pub last_used: Option<Time>,
     /// How long each value has to work, where a schedule says when the next one comes.

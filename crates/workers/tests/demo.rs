@@ -262,7 +262,7 @@ fn rotation(candidate: Option<&OpenedVersion>, current: Option<&OpenedVersion>) 
         inherited: Vec::new(),
         recorded: Vec::new(),
         needed_until: Time(4_000_000_000_000),
-        published: Time(0),
+        watched_since: Time(0),
         lifetime: None,
         places: std::collections::BTreeMap::new(),
     }

@@ -79,7 +79,7 @@ impl Stage {
             inherited: Vec::new(),
             recorded: recorded.iter().map(|name| (*name).to_owned()).collect(),
             needed_until: Time(0),
-            published: Time(0),
+            watched_since: Time(0),
             lifetime: None,
             places: std::collections::BTreeMap::new(),
         };

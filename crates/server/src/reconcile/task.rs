@@ -154,7 +154,7 @@ fn rotation(state: &State, secrets: &dyn Secrets, id: RotationId) -> Result<(Sub
         is_own_login: credential.rotates_itself(),
         recorded: recorded(state, name),
         needed_until: needed_until(state, name),
-        published: published(state, rotation),
+        watched_since: watched_since(state, rotation),
         last_used: rotation.last_used,
         lifetime: lifetime(state, name),
         places: state.versions_of(name).map(|version| (version.number, version.places.clone())).collect(),
@@ -194,8 +194,14 @@ fn needed_until(state: &State, credential: &CredentialName) -> Time {
     next.plus(overlap).plus(SPARE)
 }
 
-/// When the new version was published to consumers.
-fn published(state: &State, rotation: &rotation::Rotation) -> Time {
+fn watched_since(state: &State, rotation: &rotation::Rotation) -> Time {
+    let target = state.target_of_job(Job::Rotation(rotation.id));
+    let kind = target.and_then(|target| workers::target::kind(&target.provider).ok());
+    if let Some(used) =
+        rotation.last_used.filter(|_| kind.is_some_and(workers::target::Kind::sees_session_activity))
+    {
+        return used;
+    }
     let publication_event = rotation.published_revision.and_then(|revision| state.events().get(&revision));
     publication_event.map_or(rotation.started, |event| event.at)
 }

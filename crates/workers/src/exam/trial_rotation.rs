@@ -356,7 +356,7 @@ impl<'a> TrialRotation<'a> {
             inherited: Vec::new(),
             recorded,
             needed_until: now().plus(Span::days(1)),
-            published: now(),
+            watched_since: now(),
             lifetime: Some(Span::days(1)),
             places: std::collections::BTreeMap::new(),
         }

@@ -251,12 +251,11 @@ async fn sever(
 /// Versions of the same user are indistinguishable.
 async fn watch(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
     let newest = rotation.survivor.as_ref().map(|held| &held.login.principal);
-    let since = rotation.last_used.unwrap_or(rotation.published);
     let mut users = Vec::new();
     let mut is_reported = false;
     for held in rotation.retiring.iter().filter(|held| Some(&held.login.principal) != newest) {
         let name = &held.login.principal;
-        match provider.usage(&held.login, since).await? {
+        match provider.usage(&held.login, rotation.watched_since).await? {
             // Some targets report use hours late. After a sighting, only a definite answer counts as quiet.
             Use::Untold if rotation.last_used.is_some() => {
                 users.push(format!("`{name}`: the target cannot confirm yet that its use has stopped"));

@@ -102,6 +102,12 @@ pub trait Kind: Send + Sync {
         false
     }
 
+    /// Whether [`Provider::usage`] sees activity on a session that was opened earlier. If not, a session that was seen once
+    /// counts as in use for as long as it is open.
+    fn sees_session_activity(&self) -> bool {
+        true
+    }
+
     /// Where consumers find a target.
     fn address(&self, target: &Target) -> Result<Address, ParamError>;
 

@@ -230,7 +230,7 @@ fn rotation(strategy: Strategy) -> Rotation {
         inherited: Vec::new(),
         recorded: Vec::new(),
         needed_until: Time(4_000_000_000_000),
-        published: Time(0),
+        watched_since: Time(0),
         lifetime: None,
         places: std::collections::BTreeMap::new(),
     }

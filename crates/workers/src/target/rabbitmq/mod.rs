@@ -73,6 +73,10 @@ impl Kind for RabbitMq {
         Capabilities { origin: Origin::Generated, tells_sessions_apart: false, ends_by_itself: false }
     }
 
+    fn sees_session_activity(&self) -> bool {
+        false
+    }
+
     fn address(&self, target: &Target) -> Result<Address, ParamError> {
         Settings::parse(&target.params).map(|settings| settings.address())
     }

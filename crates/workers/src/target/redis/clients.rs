@@ -27,7 +27,6 @@ pub struct Client {
     /// What it calls itself; empty for most.
     name: String,
     pub user: String,
-    age: Duration,
     /// Since its last command.
     pub idle: Span,
     /// Whether it copies the server's data.
@@ -43,7 +42,6 @@ impl Client {
                 "addr" => client.host = value.rsplit_once(':').map_or(value, |(host, _)| host).to_owned(),
                 "name" => value.clone_into(&mut client.name),
                 "user" => value.clone_into(&mut client.user),
-                "age" => client.age = Duration::from_secs(value.parse().unwrap_or_default()),
                 "idle" => client.idle = Span::seconds(value.parse().unwrap_or_default()),
                 "flags" => client.is_replica = value.contains('S'),
                 _ => {}
@@ -60,10 +58,9 @@ impl Client {
         self.name.starts_with("sentinel-").then(|| format!("the Sentinel at {} watches", self.host))
     }
 
-    /// Whether it was surely opened after an instant: the age is in whole seconds.
-    fn is_opened_after(&self, since: Time, now: Time) -> bool {
-        let age_ms = u64::try_from(self.age.as_millis()).unwrap_or(u64::MAX);
-        now.0.saturating_sub(age_ms.saturating_add(1_000)) > since.0
+    /// Whether it was surely opened or sent a command after an instant. Redis reports its idle time in whole seconds.
+    fn is_active_after(&self, since: Time, now: Time) -> bool {
+        now.0.saturating_sub(self.idle.0.saturating_add(1_000)) > since.0
     }
 }
 
@@ -88,7 +85,7 @@ pub async fn usage(sessions: &[&Session], user: &str, since: Time) -> Result<Use
             let Some(clients) = listed? else { continue };
             is_told = true;
             let now = now();
-            let fresh = clients.into_iter().filter(|it| it.user == user && it.is_opened_after(since, now));
+            let fresh = clients.into_iter().filter(|it| it.user == user && it.is_active_after(since, now));
             seen.extend(fresh.map(|client| ((server, client.id), client)));
         }
         if !is_told || Instant::now() >= until {
@@ -133,13 +130,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_are_read_with_their_user_age_and_duty() {
-        let line = "id=7 addr=10.0.0.7:35856 laddr=10.0.0.1:6379 fd=9 name=billing age=3 idle=0 flags=N db=0 user=app redir=-1";
+    fn connections_are_read_with_their_user_idle_time_and_duty() {
+        let line = "id=7 addr=10.0.0.7:35856 laddr=10.0.0.1:6379 fd=9 name=billing age=60 idle=3 flags=N db=0 user=app redir=-1";
         let client = Client::read(line);
         assert_eq!((client.host.as_str(), client.user.as_str(), client.duty()), ("10.0.0.7", "app", None));
-        // Three seconds old is anything up to four.
-        assert!(client.is_opened_after(Time(5_999), Time(10_000)));
-        assert!(!client.is_opened_after(Time(6_000), Time(10_000)));
+        // Idle for three seconds is anything up to four.
+        assert!(client.is_active_after(Time(5_999), Time(10_000)));
+        assert!(!client.is_active_after(Time(6_000), Time(10_000)));
         let replica = Client::read("id=8 addr=[::1]:1 name= age=9 flags=S user=default");
         assert!(replica.duty().unwrap().contains("[::1]"));
         assert!(Client::read("id=9 addr=h:1 name=sentinel-ab12-cmd flags=N user=default").duty().is_some());
