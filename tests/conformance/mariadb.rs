@@ -221,10 +221,13 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
     let mut session = replica.open("app", old.password()).await.unwrap();
     replica.run("STOP SLAVE SQL_THREAD").await;
     provider.install(&InstallRequest::first(&new)).await.unwrap();
-    let lagging = provider.verify(&new).await.unwrap_err();
-    assert!(lagging.class == FailureClass::Unreachable && lagging.message.contains(&there), "{lagging}");
+    let at_replica = async || {
+        let places = provider.verify(&new).await.unwrap().places;
+        places.into_iter().find(|(place, _)| *place == there).unwrap().1
+    };
+    assert!(at_replica().await.is_lagging());
     replica.run("START SLAVE SQL_THREAD").await;
-    eventually("the new password at the replica", WITHIN, async || provider.verify(&new).await).await;
+    eventually("the new password at the replica", WITHIN, async || at_replica().await == Probe::Live).await;
     let ending = RetireRequest { login: &old, survivor: Some(&new) };
     provider.retire(&ending).await.unwrap();
     assert_eq!(provider.sever(&ending).await.unwrap(), ClosedSessions { count: 1, missed: Vec::new() });

@@ -42,7 +42,7 @@ pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Resu
     let mut places = verified.places;
     let lagging = places.iter().find(|(_, probe)| probe.is_lagging()).map(|(place, _)| place.clone());
     // Applications may read at any replica. Waiting for it costs nothing while the login in use still works.
-    let has_overlap = rotation.current.as_ref().is_some_and(|it| it.login.principal != held.login.principal);
+    let has_overlap = rotation.current.is_some() && rotation.strategy.has_overlap();
     if let Some(replica) = lagging.as_ref().filter(|_| has_overlap) {
         return Err(waiting_for(replica, held));
     }

@@ -366,8 +366,8 @@ impl Provider for Server {
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
         let note = verify(self, login).await?;
-        let places = self.followed(login).await;
-        self.wait_for_replicas(login, &places).await?;
+        let mut places = self.followed(login).await;
+        self.mark_lagging(login, &mut places).await?;
         Ok(Verification { note, places })
     }
 

@@ -157,26 +157,24 @@ impl Server {
         if seen.len() > 1 { seen } else { Vec::new() }
     }
 
-    /// Fails, without using up the step's attempts, while a replica still refuses a new password. Temporary users do not
-    /// wait, because break-glass access must work while replication is broken.
-    pub(super) async fn wait_for_replicas(
+    /// Marks the replicas that refuse a new password only because they have not replicated it yet. Temporary users do not
+    /// wait for them, because break-glass access must work while replication is broken.
+    pub(super) async fn mark_lagging(
         &self,
         login: &Login,
-        seen: &[(String, Probe)],
+        seen: &mut [(String, Probe)],
     ) -> Result<(), Fault> {
-        let is_refused = |probe: &Probe| matches!(probe, Probe::Refused(_));
-        let refusing: Vec<&String> =
-            seen.iter().filter(|(_, it)| is_refused(it)).map(|(place, _)| place).collect();
-        if refusing.is_empty() || login.principal.starts_with(TEMPORARY_PREFIX) {
+        let is_refused = seen.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_)));
+        if !is_refused || login.principal.starts_with(TEMPORARY_PREFIX) {
             return Ok(());
         }
         let (declared, found) = (self.connector.servers(), self.members().await?.found);
-        for server in declared.iter().chain(&found).filter(|server| refusing.contains(&&server.to_string())) {
-            if declared.contains(server) || self.will_catch_up(server).await? {
-                return Err(Fault::unreachable(format!(
-                    "waiting for {server} to replicate the new password of `{}`; if this lasts, check its replication",
-                    login.principal
-                )));
+        for (place, probe) in seen {
+            let server = declared.iter().chain(&found).find(|server| server.to_string() == *place);
+            if let (Probe::Refused(why), Some(server)) = (&*probe, server)
+                && (declared.contains(server) || self.will_catch_up(server).await?)
+            {
+                *probe = Probe::lagging(why);
             }
         }
         Ok(())
