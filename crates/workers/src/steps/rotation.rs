@@ -12,13 +12,15 @@ use crate::{
     bundle::Bundle,
     crash::crash_point,
     fault::{Effect, Fault},
-    secret::{Login, Material},
+    secret::{Login, Material, contains_name_part},
     target::{
         ClosedSessions, InstallRequest, Obstacle, Origin, Probe, Provider, Requirements, RetireRequest, Use,
         Weight, pass,
     },
     task::{OpenedVersion, Rotation, Task},
 };
+
+const PASSWORD_REDRAWS: usize = 8;
 
 pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) -> Result<StepOutcome, Fault> {
     let origin = tools.capabilities(&task.target)?.origin;
@@ -67,8 +69,15 @@ fn successor(rotation: &Rotation) -> &str {
 
 fn prepare(task: &Task, rotation: &Rotation, tools: &dyn Tools) -> Result<StepOutcome, Fault> {
     let place = associated::version(&rotation.credential, rotation.next_version);
-    let sealed = task.seal(&tools.password(&task.target.secrets).into(), &place)?;
-    Ok(StepOutcome::Prepared { principal: successor(rotation).to_owned(), sealed })
+    let user = successor(rotation);
+    let mut password = tools.password(&task.target.secrets);
+    // Active Directory rejects a password that contains a part of the user's name.
+    for _ in 0..PASSWORD_REDRAWS {
+        if contains_name_part(password.expose(), user) {
+            password = tools.password(&task.target.secrets);
+        }
+    }
+    Ok(StepOutcome::Prepared { principal: user.to_owned(), sealed: task.seal(&password.into(), &place)? })
 }
 
 /// Ensures that every value at the target is recorded. An unrecorded one found later then comes from an attempt whose
