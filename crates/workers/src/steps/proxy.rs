@@ -6,7 +6,7 @@ use model::process::attempt::{FailureClass, Step};
 use super::{places::probe_for_consumers, rotation::candidate};
 use crate::{
     fault::Fault,
-    target::{Probe, Provider, postgres::is_rds_proxy},
+    target::{Probe, Provider, rds_host::is_rds_proxy},
     task::{Rotation, Task},
 };
 

@@ -15,6 +15,7 @@ mod obstacle;
 pub mod postgres;
 mod provider;
 pub mod rabbitmq;
+pub(crate) mod rds_host;
 pub mod redis;
 mod shell;
 mod tls;

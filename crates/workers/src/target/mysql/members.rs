@@ -162,25 +162,10 @@ async fn add_aurora(session: &mut Session, settings: &Settings, members: &mut Me
     }
     let writer = &settings.network.servers[0];
     for name in asked(session.rows::<String>(READERS).await)?.unwrap_or_default() {
-        members.add(aurora_instance(writer, &name));
+        let host = crate::target::rds_host::instance_host(&writer.host, &name);
+        members.add(host.map(|host| Endpoint { host, port: writer.port }));
     }
     Ok(())
-}
-
-/// Derives the address of an instance from that of its cluster, a proxy or another instance, such as
-/// `shop.cluster-c7.eu-west-1.rds.amazonaws.com`. In China, `rds` may come before the region. A global endpoint names no
-/// region, so nothing follows from it.
-fn aurora_instance(declared: &Endpoint, name: &str) -> Option<Endpoint> {
-    let host = declared.host.trim_end_matches('.').to_lowercase();
-    let suffix = [".amazonaws.com", ".amazonaws.com.cn"].into_iter().find(|suffix| host.ends_with(suffix))?;
-    let labels: Vec<&str> = host.strip_suffix(suffix)?.split('.').collect();
-    let [_, .., id, first, second] = labels[..] else { return None };
-    if ![first, second].contains(&"rds") || first == "global" {
-        return None;
-    }
-    let prefixes = ["cluster-ro-", "cluster-custom-", "cluster-", "proxy-"];
-    let id = prefixes.iter().find_map(|prefix| id.strip_prefix(prefix)).unwrap_or(id);
-    Some(Endpoint { host: format!("{name}.{id}.{first}.{second}{suffix}"), port: declared.port })
 }
 
 /// The replicas that are connected.
@@ -253,27 +238,6 @@ mod tests {
         assert_eq!(address("db-2", 3306), Some(server("db-2", 3306)));
         for unknown in ["AUTO", "", "10.0.0.2:0"] {
             assert_eq!(address(unknown, 3306), None, "{unknown}");
-        }
-    }
-
-    #[test]
-    fn instances_of_aurora_have_names_beside_their_cluster() {
-        let at = |host: &str| aurora_instance(&server(host, 3306), "shop-2").map(|found| found.host);
-        let instance = Some("shop-2.c7.eu-west-1.rds.amazonaws.com".to_owned());
-        assert_eq!(at("shop.cluster-c7.eu-west-1.rds.amazonaws.com"), instance);
-        assert_eq!(at("shop.cluster-ro-c7.eu-west-1.rds.amazonaws.com"), instance);
-        assert_eq!(at("shop-1.c7.eu-west-1.rds.amazonaws.com"), instance);
-        assert_eq!(at("pool.proxy-c7.eu-west-1.rds.amazonaws.com"), instance);
-        assert_eq!(at("readers.endpoint.proxy-c7.eu-west-1.RDS.amazonaws.com."), instance);
-        for china in ["c7.rds.cn-north-1.amazonaws.com.cn", "c7.cn-north-1.rds.amazonaws.com.cn"] {
-            assert_eq!(at(&format!("shop.cluster-{china}")), Some(format!("shop-2.{china}")));
-        }
-        for unknown in [
-            "db.example.com",
-            "shop.global-g1.global.rds.amazonaws.com",
-            "a.b.c.rds.amazonaws.com.example.com",
-        ] {
-            assert_eq!(at(unknown), None, "{unknown}");
         }
     }
 

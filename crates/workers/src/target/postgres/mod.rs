@@ -64,7 +64,6 @@ use crate::{
 };
 use settings::{DESCRIPTION, Settings};
 
-pub(crate) use rds::is_rds_proxy;
 use second_user::RepairMode;
 use session::Connector;
 use topology::{Sessions, Topology};

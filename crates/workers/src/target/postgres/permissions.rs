@@ -107,6 +107,9 @@ impl Plan {
         for name in names {
             let found: Vec<&Table> = tables.iter().filter(|table| table.name == *name).collect();
             let obstacle = match found[..] {
+                [] if name.contains('*') => Obstacle::refused(format!(
+                    "`{name}` is a pattern, and PostgreSQL grants on single tables: name each one"
+                )),
                 [] => unmet(format!(
                     "the database `{database}` has no table or view `{name}`: create it, or write `schema.table` without quotes"
                 )),

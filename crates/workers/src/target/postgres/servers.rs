@@ -189,7 +189,8 @@ async fn undeclared(topology: &Topology, followers: Followers) -> DiscoveredStan
         None => drop(found.closed.insert(known_as)),
     };
     for reader in followers.readers {
-        let host = known.iter().find_map(|server| rds::instance_host(&server.host, &reader));
+        let host =
+            known.iter().find_map(|server| crate::target::rds_host::instance_host(&server.host, &reader));
         if !known.iter().any(|server| host.as_ref() == Some(&server.host)) {
             add(host, reader);
         }

@@ -266,7 +266,9 @@ async fn upstream(session: &AdminSession, standby: &Connector) -> Result<Option<
         WHERE sender_host !~ '^[/@]' AND sender_port IS NOT NULL";
     let settings = standby.settings();
     if let Some(instances) = rds::aurora_instances(session).await? {
-        let host = instances.writer.and_then(|writer| rds::instance_host(&settings.host, &writer));
+        let host = instances
+            .writer
+            .and_then(|writer| crate::target::rds_host::instance_host(&settings.host, &writer));
         return Ok(host.map(|host| Endpoint { host, port: settings.port }));
     }
     let row = session.query_opt(SENDER, &[]).await.map_err(|error| answer::unsent(&error))?;
