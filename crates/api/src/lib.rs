@@ -47,6 +47,8 @@ use model::time::Time;
 
 /// The metadata of an acknowledgement that names which running copy of a consumer gives it.
 pub const INSTANCE: &str = "revolve-instance";
+/// The metadata of a watch that lists, separated by commas, the credentials that the instance follows.
+pub const INSTANCE_CREDENTIALS: &str = "revolve-instance-credentials";
 /// Largest request of an operator: a file of declarations.
 pub const REQUEST_BYTES: usize = 4 << 20;
 /// Largest message of a node that a client takes: what `apply` says of a whole file of declarations, or a snapshot of the

@@ -32,6 +32,8 @@ pub const PASSAGES: usize = 64;
 pub const INSTANCES: usize = 1_024;
 /// Longest name of an instance, in bytes.
 pub const INSTANCE_BYTES: usize = 253;
+/// The credentials that an instance can name. One that follows more counts for all of its consumer's.
+pub const INSTANCE_CREDENTIALS: usize = 32;
 /// One in so many instances moves to a new version at a time, as long as the old one works; at least one does.
 pub const INSTANCES_TO_ONE_TURN: u32 = 4;
 /// An instance that takes longer than this to switch has halted the rollout.

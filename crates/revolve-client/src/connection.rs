@@ -258,15 +258,17 @@ impl Client {
     pub(crate) async fn watch(
         &self,
         message: WatchRequest,
-        instance: Option<MetadataValue<Ascii>>,
+        metadata: [(&'static str, Option<MetadataValue<Ascii>>); 2],
         index: usize,
     ) -> Result<tonic::Streaming<WatchResponse>, Error> {
         let node = &self.inner.nodes[index];
         let mut feed =
             FeedServiceClient::new(node.transport.channel.clone()).max_decoding_message_size(MESSAGE_BYTES);
         let mut request = self.request(message);
-        if let Some(instance) = instance {
-            request.metadata_mut().insert(api::INSTANCE, instance);
+        for (key, value) in metadata {
+            if let Some(value) = value {
+                request.metadata_mut().insert(key, value);
+            }
         }
         match feed.watch(request).await {
             Ok(stream) => {

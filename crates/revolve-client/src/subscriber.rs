@@ -74,6 +74,8 @@ pub struct Subscriber {
     client: Client,
     /// Empty if it follows as no instance.
     instance: String,
+    /// The credentials that the instance follows, separated by commas; empty for all.
+    credentials: String,
     options: SubscribeOptions,
     progress: Progress,
     stream: Option<Streaming<WatchResponse>>,
@@ -165,6 +167,7 @@ impl Subscriber {
             progress: Progress::new(options.after),
             client,
             instance,
+            credentials: String::new(),
             options,
             stream: None,
             attempt: 0,
@@ -175,6 +178,16 @@ impl Subscriber {
             gap_at: None,
             failure: None,
         }
+    }
+
+    /// Declares that the instance uses only these of its consumer's credentials, so that rotations of the others do not wait for
+    /// it. It still receives their events. An instance that names more than 32 counts for all.
+    #[must_use]
+    pub fn with_credentials(mut self, credentials: &[String]) -> Self {
+        // A longer list could exceed the size of a request's metadata.
+        const MOST: usize = 32;
+        self.credentials = if credentials.len() <= MOST { credentials.join(",") } else { String::new() };
+        self
     }
 
     /// A handle to its progress.
@@ -288,7 +301,10 @@ impl Subscriber {
 
     /// Opens a stream after the backoff, which is kept when this future is dropped.
     async fn open(&mut self) -> Result<(), Error> {
-        let instance = instance_metadata(&self.instance)?;
+        let metadata = [
+            (api::INSTANCE, instance_metadata(&self.instance)?),
+            (api::INSTANCE_CREDENTIALS, instance_metadata(&self.credentials)?),
+        ];
         sleep_until(self.not_before).await;
         let attempt = self.attempt;
         self.address = self.client.address_after((attempt > 0).then_some(self.address));
@@ -301,7 +317,7 @@ impl Subscriber {
             all: self.options.all,
         };
         let opened =
-            timeout_at(Instant::now() + OPEN_TIMEOUT, self.client.watch(request, instance, self.address));
+            timeout_at(Instant::now() + OPEN_TIMEOUT, self.client.watch(request, metadata, self.address));
         let unanswered = || Error::Unknown { message: format!("no answer within {OPEN_TIMEOUT:?}") };
         match opened.await.unwrap_or_else(|_| Err(unanswered())) {
             Ok(stream) => {

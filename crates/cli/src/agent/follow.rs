@@ -130,7 +130,8 @@ impl<H: ValueSink> Follower<H> {
         self.check_token(&client).await?;
         // An instance that never acknowledges must not be waited for.
         let instance = if self.identity.acknowledges { self.identity.instance.as_str() } else { "" };
-        let mut feed = client.subscribe_as(instance, options);
+        let credentials: Vec<String> = self.credentials.keys().cloned().collect();
+        let mut feed = client.subscribe_as(instance, options).with_credentials(&credentials);
         let (mut has_heard, mut early) = (false, Vec::new());
         loop {
             let wake_at = self.wake_at(has_heard);
@@ -256,7 +257,7 @@ impl<H: ValueSink> Follower<H> {
             tracing::warn!(
                 credential,
                 "the consumer subscribes to this credential, but this instance does not acknowledge it, so its rotations \
-                 will wait; add the credential here, or give this application a consumer of its own"
+                 will wait unless another one does; add the credential here, or give this application a consumer of its own"
             );
         }
     }

@@ -7,8 +7,9 @@ use crate::{
     State,
     apply::{Apply, check},
     caps,
+    feed::event::EventSubject,
     level::Level,
-    name::ConsumerName,
+    name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, Outcome},
     refusal::{Code, Refusal},
     resource::consumer::Consumer,
@@ -20,10 +21,12 @@ use crate::{
 pub(crate) type InstanceKey = (ConsumerName, String);
 
 /// An instance that is connected to the feed, or was a short time ago.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningInstance {
     /// When it counts as gone, unless it is reported again.
     pub expires: Time,
+    /// The credentials that it follows; empty for all of its consumer's.
+    pub credentials: Vec<CredentialName>,
 }
 
 impl Row for RunningInstance {
@@ -36,6 +39,8 @@ impl Row for RunningInstance {
 pub struct ReportInstance {
     pub consumer: ConsumerName,
     pub instance: String,
+    /// See [`RunningInstance::credentials`].
+    pub credentials: Vec<CredentialName>,
 }
 
 /// An instance has shut down cleanly.
@@ -68,6 +73,7 @@ impl Apply for ReportInstance {
 
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         check_instance_name(&self.instance)?;
+        check::count("credentials", self.credentials.len(), caps::INSTANCE_CREDENTIALS)?;
         let consumer = state.known_consumer(&self.consumer)?;
         let key = (self.consumer.clone(), self.instance.clone());
         if !state.instances.contains(&key) {
@@ -76,7 +82,7 @@ impl Apply for ReportInstance {
             let departed = consumer.departed.min(consumer.vacancies(running));
             state.consumers.update(&self.consumer, |row| row.departed = departed);
         }
-        state.keep_instance(key);
+        state.keep_instance(key, self.credentials.clone());
         Ok(CommandEffect::Changed)
     }
 }
@@ -142,12 +148,13 @@ impl State {
         consumer.instances.max(u32::try_from(running).unwrap_or(u32::MAX))
     }
 
-    /// Whether a connected instance is due to be reported with [`ReportInstance`].
+    /// Whether a connected instance is due to be reported again.
     #[must_use]
-    pub fn needs_instance_report(&self, consumer: &ConsumerName, instance: &str, now: Time) -> bool {
-        let row = self.instances.get(&(consumer.clone(), instance.to_owned()));
+    pub fn needs_instance_report(&self, report: &ReportInstance, now: Time) -> bool {
+        let row = self.instances.get(&(report.consumer.clone(), report.instance.clone()));
         let is_due = |row: &RunningInstance| {
             row.expires.plus(caps::INSTANCE_REPORT_INTERVAL) <= now.plus(caps::INSTANCE_TTL)
+                || row.credentials != report.credentials
         };
         self.level() >= Level::FOURTH && row.is_none_or(is_due)
     }
@@ -159,11 +166,19 @@ impl State {
         }
         let has_enforced =
             |name: &str| consumer.instance_enforced.get(name).is_some_and(|it| it.contains(revision));
-        let running: Vec<&str> =
-            self.running_instances(&consumer.name).filter(|it| !has_enforced(it)).collect();
+        let is_awaited = |name: &&str| !has_enforced(name) && self.follows_event(consumer, name, revision);
+        let running: Vec<&str> = self.running_instances(&consumer.name).filter(is_awaited).collect();
         let enforced = consumer.instance_enforced.values().filter(|it| it.contains(revision)).count();
         let missing = consumer.expected_instances().saturating_sub(enforced + running.len());
         AwaitedInstances { running, missing }
+    }
+
+    /// Whether an event concerns a running instance, which may follow only some of its consumer's credentials.
+    fn follows_event(&self, consumer: &Consumer, instance: &str, revision: u64) -> bool {
+        let subject = self.events.get(&revision).map(|event| &event.about);
+        let Some(EventSubject::Version { credential, .. }) = subject else { return true };
+        let row = self.instances.get(&(consumer.name.clone(), instance.to_owned()));
+        row.is_none_or(|row| row.credentials.is_empty() || row.credentials.contains(credential))
     }
 
     /// Whether the receipt of `instance` alone settles an event for its consumer.
@@ -205,10 +220,10 @@ impl State {
 
     /// An instance was not reported in time. It may have crashed, so unlike one that has left it is still expected.
     pub(crate) fn expire_instance(&mut self, key: &InstanceKey) {
-        let Some(expires) = self.instances.get(key).map(|row| row.expires) else { return };
+        let Some(RunningInstance { expires, credentials }) = self.instances.get(key).cloned() else { return };
         // A late timer means that the cluster was unavailable, so the instance could not have connected.
         if self.now().since(expires) > caps::JOB_TIMER_LATE {
-            return self.keep_instance(key.clone());
+            return self.keep_instance(key.clone(), credentials);
         }
         self.drop_instance(key);
         if let Some(consumer) = self.consumers.get(&key.0).cloned() {
@@ -222,8 +237,8 @@ impl State {
         }
     }
 
-    fn keep_instance(&mut self, key: InstanceKey) {
-        let row = RunningInstance { expires: self.now().plus(caps::INSTANCE_TTL) };
+    fn keep_instance(&mut self, key: InstanceKey, credentials: Vec<CredentialName>) {
+        let row = RunningInstance { expires: self.now().plus(caps::INSTANCE_TTL), credentials };
         self.timed(Timer::Instance(key.clone()), |state| state.instances.put(key, row));
     }
 

@@ -106,10 +106,11 @@ impl Consumer {
         self.instance_failures.values().any(|failure| failure.revision == revision)
     }
 
-    /// An instance that switches without a turn has just started, in place of one that has failed or died.
-    fn replace_stuck_instance(&mut self, revision: u64) {
+    /// An instance that switches without a turn has just started, in place of one that has failed or died. Only
+    /// the turns that `may_be_dead` selects are given up.
+    fn replace_stuck_instance(&mut self, revision: u64, may_be_dead: impl Fn(&Turn) -> bool) {
         let failed = self.instance_failures.iter().filter(|(_, it)| it.revision == revision);
-        let switching = self.turns.iter().filter(|(_, turn)| turn.revision == revision);
+        let switching = self.turns.iter().filter(|(_, turn)| turn.revision == revision && may_be_dead(turn));
         let stuck = failed.map(|(name, _)| name).chain(switching.map(|(name, _)| name)).next().cloned();
         if let Some(name) = stuck {
             self.instance_failures.remove(&name);
@@ -198,7 +199,10 @@ impl State {
                     .instance_failures
                     .insert(instance.to_owned(), InstanceFailure { revision, at, detail });
             } else if answer.receipt == Receipt::Enforced && !is_known {
-                consumer.replace_stuck_instance(revision);
+                // After an abort, the instances that never switched need no turn either.
+                let is_return =
+                    self.events.get(&revision).is_some_and(|it| it.kind == EventKind::CredentialRestored);
+                consumer.replace_stuck_instance(revision, |turn| !is_return || turn.is_overdue(self.now()));
             }
         }
         if answer.receipt == Receipt::Enforced {

@@ -271,7 +271,9 @@ impl<'a> Search<'a> {
         live().filter_map(move |row| {
             let end = self.is_ending(row.issued, row.expires).then_some(row.expires)??;
             let is_after = |other: &Token| {
-                let is_like = other.principal == row.principal && other.role == row.role;
+                let is_like = other.principal == row.principal
+                    && other.role == row.role
+                    && other.terms.invitation().is_none();
                 is_like && other.consumer == row.consumer && other.expires.is_none_or(|it| it > end)
             };
             let is_alone = self.has_person(&row.principal) && !live().any(is_after);

@@ -18,7 +18,7 @@ use crate::{
     },
     finding::Kind,
     level::Level,
-    name::RotationId,
+    name::{CredentialName, RotationId},
     process::{attempt::Step, rotation::Stage},
     resource::schedule::OverlapEnd,
     time::Span,
@@ -53,7 +53,11 @@ impl Rollout {
     }
 
     pub(super) fn connect(&mut self, instance: &str) {
-        self.machine.ok(ReportInstance { consumer: name("edge"), instance: instance.into() });
+        self.connect_for(instance, Vec::new());
+    }
+
+    fn connect_for(&mut self, instance: &str, credentials: Vec<CredentialName>) {
+        self.machine.ok(ReportInstance { consumer: name("edge"), instance: instance.into(), credentials });
     }
 
     fn leave(&mut self, instance: &str) {
@@ -104,6 +108,18 @@ fn every_running_instance_is_awaited_and_named_however_few_are_declared() {
         rollout.leave("d");
         assert!(rollout.is_acknowledged());
     }
+}
+
+#[test]
+fn an_instance_is_awaited_only_for_the_credentials_that_it_follows() {
+    let mut rollout = Rollout::start(0, &["a"]);
+    let rotated = rollout.machine.rotation(rollout.id).credential.clone();
+    rollout.connect_for("b", vec![rotated, name("other")]);
+    rollout.connect_for("c", vec![name("other")]);
+    rollout.enforce("a");
+    assert!(!rollout.is_acknowledged());
+    rollout.enforce("b");
+    assert!(rollout.is_acknowledged());
 }
 
 #[test]

@@ -4,8 +4,10 @@ use std::{convert::Infallible, time::Duration};
 
 use api::v1;
 use model::{
+    caps,
     command::{RemoveInstance, ReportInstance},
     level::Level,
+    name::CredentialName,
 };
 use tonic::Request;
 
@@ -22,19 +24,31 @@ pub(super) fn named_in<M>(request: &Request<M>) -> String {
     name.unwrap_or_default().to_owned()
 }
 
-/// Records that the reader of a feed is running, unless that was done recently or the reader is no named instance.
-pub(super) async fn report(call: &Call, view: &View, instance: &str) -> Result<(), CallError> {
-    let View::Own(consumer) = view else { return Ok(()) };
-    if instance.is_empty() || !call.local_state().needs_instance_report(consumer, instance, call.now()) {
+/// The instance that reads a feed; `None` if the reader is no named instance.
+pub(super) fn reader_of<M>(request: &Request<M>, view: &View) -> Option<ReportInstance> {
+    let View::Own(consumer) = view else { return None };
+    let instance = Some(named_in(request)).filter(|name| !name.is_empty())?;
+    let list = request.metadata().get(api::INSTANCE_CREDENTIALS).and_then(|list| list.to_str().ok());
+    // Without a valid list the instance is awaited for every credential, which is the safe side.
+    let credentials: Option<Vec<CredentialName>> =
+        list.and_then(|list| list.split(',').map(|name| name.parse().ok()).collect());
+    let credentials = credentials.filter(|it| it.len() <= caps::INSTANCE_CREDENTIALS).unwrap_or_default();
+    Some(ReportInstance { consumer: consumer.clone(), instance, credentials })
+}
+
+/// Records that an instance is running, unless that was done recently.
+pub(super) async fn report(call: &Call, reader: &ReportInstance) -> Result<(), CallError> {
+    if !call.local_state().needs_instance_report(reader, call.now()) {
         return Ok(());
     }
-    call.propose(ReportInstance { consumer: consumer.clone(), instance: instance.to_owned() }).await.map(drop)
+    call.propose(reader.clone()).await.map(drop)
 }
 
 /// Reports an instance for as long as its stream is open. A failure must not end the stream, which carries revocations.
-pub(super) async fn keep_reporting(call: &Call, view: &View, instance: &str) -> Infallible {
+pub(super) async fn keep_reporting(call: &Call, reader: Option<ReportInstance>) -> Infallible {
+    let Some(reader) = reader else { return std::future::pending().await };
     loop {
-        let pause = match report(call, view, instance).await {
+        let pause = match report(call, &reader).await {
             Ok(()) => CHECK_INTERVAL,
             Err(error @ CallError::RefusedByModel(_)) => {
                 tracing::warn!(%error, "an instance is not counted as running");

@@ -86,7 +86,10 @@ impl Service {
         let (call, view) = self.open(&request, |wanted| &wanted.watch).await?;
         // A long poll counts against the stream limit, not the call limit.
         let call = call.without_slot();
-        if let Err(error) = instance::report(&call, &view, &instance::named_in(&request)).await {
+        let reader = instance::reader_of(&request, &view);
+        if let Some(reader) = &reader
+            && let Err(error) = instance::report(&call, reader).await
+        {
             tracing::warn!(%error, "an instance is not counted as running");
         }
         poll::poll(&call, &view, request.into_inner()).await.map_err(|error| call.refuse(&error))
@@ -121,7 +124,7 @@ impl FeedService for Service {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (call, view) = self.open(&request, |watch| watch).await?;
-        let instance = instance::named_in(&request);
+        let reader = instance::reader_of(&request, &view);
         let request = request.into_inner();
         let heartbeat = match request.heartbeat_ms {
             0 => HEARTBEAT,
@@ -132,7 +135,7 @@ impl FeedService for Service {
                 watch::follow(Arc::clone(&call), view.clone(), request.after_revision, heartbeat, sender);
             tokio::select! {
                 biased;
-                never = instance::keep_reporting(&call, &view, &instance) => match never {},
+                never = instance::keep_reporting(&call, reader) => match never {},
                 end = events => end,
             }
         })

@@ -10,7 +10,8 @@ use axum::{
 
 use super::{KEYS, WEBHOOK_KEYS, feed, status_list::LISTS};
 
-const REQUEST_HEADERS: &str = "authorization, cache-control, content-type, if-none-match, last-event-id";
+const REQUEST_HEADERS: &str =
+    "authorization, cache-control, content-type, if-none-match, last-event-id, revolve-instance";
 const RESPONSE_HEADERS: &str = "etag, retry-after, www-authenticate";
 /// The longest that Chromium remembers a preflight.
 const PREFLIGHT_TTL_SECONDS: &str = "7200";

@@ -334,8 +334,8 @@ async fn read_default_roles(
 async fn read_tls_requirement(session: &mut Session, account: (&str, &str)) -> Result<String, Fault> {
     const QUERY: &str =
         "SELECT ssl_type, ssl_cipher, x509_issuer, x509_subject FROM mysql.user WHERE User = ? AND Host = ?";
-    let rows: Vec<(String, Vec<u8>, Vec<u8>, Vec<u8>)> =
-        session.rows_for(QUERY, account).await.map_err(unsent)?;
+    type Requirement = (String, Vec<u8>, Vec<u8>, Vec<u8>);
+    let rows: Vec<Requirement> = session.rows_for(QUERY, account).await.map_err(unsent)?;
     let (kind, cipher, issuer, subject) = rows.into_iter().next().unwrap_or_default();
     Ok(match kind.as_str() {
         "" => "NONE".to_owned(),

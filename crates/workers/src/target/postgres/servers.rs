@@ -89,7 +89,7 @@ impl Server {
         F: Future<Output = Result<T, Fault>> + Send,
     {
         let topology = self.topology(Sessions::Cached).await;
-        let mut servers: Vec<(Connector, Option<Result<Arc<AdminSession>, Fault>>)> = Vec::new();
+        let mut servers: Vec<(Connector, Option<Result<_, Fault>>)> = Vec::new();
         for primary in &topology.primaries {
             servers.push((primary.connector.clone(), Some(Ok(Arc::clone(&primary.session)))));
         }

@@ -103,7 +103,8 @@ fn deeds() -> Vec<Command> {
         ReplayConsumer { name: name("edge"), after: 4 }.into(),
         stream(stream_changes().swap_remove(0)).into(),
         TakeTurn { consumer: name("edge"), instance: "pod-a".into(), revision: 6 }.into(),
-        ReportInstance { consumer: name("edge"), instance: "pod-a".into() }.into(),
+        ReportInstance { consumer: name("edge"), instance: "pod-a".into(), credentials: vec![name("db")] }
+            .into(),
         RemoveInstance { consumer: name("edge"), instance: "pod-a".into() }.into(),
         ForgetOldServers { name: name("db"), reason: reason() }.into(),
         RequestGrant {

@@ -388,7 +388,9 @@ impl Move {
                 match self.b % 4 {
                     0 => TakeTurn { consumer, instance, revision: first }.into(),
                     1 => crate::command::RemoveInstance { consumer, instance }.into(),
-                    _ => crate::command::ReportInstance { consumer, instance }.into(),
+                    _ => {
+                        crate::command::ReportInstance { consumer, instance, credentials: Vec::new() }.into()
+                    }
                 }
             }
             11 if self.c == 0 => AddSigningKey { sealed: sealed(7) }.into(),
