@@ -76,16 +76,13 @@ fn declarations() -> Vec<Command> {
     ]
 }
 
+fn edge_refusal() -> EdgeRefusal {
+    EdgeRefusal { actor: "eve".into(), action: "a".into(), object: "o".into(), code: "c".into(), count: 2 }
+}
+
 fn deeds() -> Vec<Command> {
     let reason = || "why".to_owned();
     let (id, grant) = (RotationId(7), GrantId(3));
-    let refusal = EdgeRefusal {
-        actor: "eve".into(),
-        action: "a".into(),
-        object: "o".into(),
-        code: "c".into(),
-        count: 2,
-    };
     let answer = Answer { consumer: name("edge"), receipt: Receipt::Enforced, ranges: vec![(1, 3), (5, 5)] };
     vec![
         begin(Job::Rotation(id), Step::Install).into(),
@@ -124,7 +121,7 @@ fn deeds() -> Vec<Command> {
         RevokeToken { name: name("root"), reason: reason() }.into(),
         AnnounceNode { id: NodeId(2), client_address: "h:1".into(), version: "0.1.0".into() }.into(),
         ReportReachable { nodes: [NodeId(1), NodeId(2)].into() }.into(),
-        RecordRefusals { refusals: vec![refusal] }.into(),
+        RecordRefusals { refusals: vec![edge_refusal()] }.into(),
         RecordRead { credential: name("orders-db"), version: 2, reader: None, address: String::new() }.into(),
         ChangeCluster { node: NodeId(2), change: ClusterChange::Rejoin, reason: reason() }.into(),
         RecordRestore {
