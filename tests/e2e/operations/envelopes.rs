@@ -107,7 +107,7 @@ async fn an_envelope_opened_at_a_standby_leaves_no_mark_and_is_found_by_its_sess
 }
 
 async fn end_opened(stage: &Stage, approver: &Client) -> client::v1::Grant {
-    done(&stage.cluster.cli(["breakglass", "end", "bg-1", "--reason", "repaired"]));
+    done(&stage.cluster.cli(["breakglass", "end", "bg-1", "--reason", "repaired", "--yes"]));
     ended(stage, approver, "bg-1").await
 }
 
