@@ -14,7 +14,7 @@ const HOUR_MS: u64 = 3_600_000;
 async fn a_silent_consumer_keeps_the_old_version_until_the_maximum_and_policy_retire_ends_it() {
     let (stage, run) = overlapping("retire").await;
     let rotation = stage.settled(&run.id).await;
-    over_only_after_the_maximum(&rotation, "overlap over without billing: retired all the same");
+    over_only_after_the_maximum(&run, &rotation, "overlap over without billing: retired all the same");
     assert!(!run.old.works(&stage.postgres).await);
     assert!(!alive(&run.session).await, "a session of the old version is cut");
     stage.assert_only_expected_roles_and_one_live_password().await;
@@ -26,7 +26,7 @@ async fn a_silent_consumer_keeps_the_old_version_until_the_maximum_and_policy_re
 async fn a_silent_consumer_under_policy_hold_leaves_both_versions_until_a_person_decides() {
     let (stage, run) = overlapping("hold").await;
     let held = stage.reached(&run.id, "quarantined").await;
-    over_only_after_the_maximum(&held, "overlap over without billing: held for a decision");
+    over_only_after_the_maximum(&run, &held, "overlap over without billing: held for a decision");
     let quarantined = stage.status().await.quarantined;
     assert_eq!(quarantined.iter().map(|rotation| &rotation.id).collect::<Vec<_>>(), [&run.id]);
     assert!(run.old.works(&stage.postgres).await && run.new.works(&stage.postgres).await);
@@ -48,7 +48,7 @@ async fn a_silent_consumer_under_policy_hold_leaves_both_versions_until_a_person
 async fn a_silent_consumer_under_policy_abort_brings_the_old_version_back() {
     let (stage, run) = overlapping("abort").await;
     let rotation = stage.reached(&run.id, "aborted").await;
-    over_only_after_the_maximum(&rotation, "overlap over without billing: rolled back");
+    over_only_after_the_maximum(&run, &rotation, "overlap over without billing: rolled back");
     assert_eq!(stage.secret().await, run.old);
     assert!(run.old.works(&stage.postgres).await && !run.new.works(&stage.postgres).await);
     assert!(alive(&run.session).await, "the version that is kept keeps its sessions");
@@ -149,6 +149,8 @@ async fn a_statement_and_later_activity_hold_the_old_login_until_it_has_been_idl
 /// A rotation that waits for a consumer.
 struct Overlap {
     id: String,
+    /// The end of the overlap. An abort starts another one.
+    until_ms: u64,
     old: Login,
     new: Login,
     /// Opened with the old version.
@@ -163,6 +165,8 @@ struct Overlap {
 async fn overlapping(policy: &str) -> (Stage, Overlap) {
     let policy = v1::RotationPolicy {
         overlap_max_ms: SHORT_OVERLAP_MS,
+        // The tests query through the old session, which counts as use.
+        overlap_quiet_ms: 1_000,
         on_overlap_end: policy.into(),
         ..v1::RotationPolicy::default()
     };
@@ -173,17 +177,20 @@ async fn overlapping(policy: &str) -> (Stage, Overlap) {
     let shipping = stage.consumer("shipping").await;
     let answering = Consumer::follow(&shipping);
     let id = stage.trigger().await;
-    stage.seen(&id, "waiting for billing alone", |run| run.waiting_for == ["billing"]).await;
+    let waiting = stage.seen(&id, "waiting for billing alone", |run| run.waiting_for == ["billing"]).await;
     let new = stage.secret().await;
     assert_eq!(new.version, old.version + 1);
     assert!(new.works(&stage.postgres).await, "the new version is published before the old one goes");
-    (stage, Overlap { id, old, new, session, silent, _answering: answering })
+    (
+        stage,
+        Overlap { id, until_ms: waiting.drain_until_ms, old, new, session, silent, _answering: answering },
+    )
 }
 
 /// The wait ended for this reason, and not before the maximum.
-fn over_only_after_the_maximum(rotation: &v1::Rotation, reason: &str) {
+fn over_only_after_the_maximum(overlap: &Overlap, rotation: &v1::Rotation, reason: &str) {
     let passage = rotation.history.iter().find(|passage| passage.stage == "drain");
     let passage = passage.unwrap_or_else(|| panic!("no drain: {}", told(rotation)));
     assert!(passage.note.starts_with(reason), "{}", told(rotation));
-    assert!(passage.at_ms >= rotation.drain_until_ms, "the old version died before the maximum");
+    assert!(passage.at_ms >= overlap.until_ms, "the old version died before the maximum");
 }
