@@ -73,7 +73,7 @@ spec: {identity: orders-service, target: pg-main, strategy: alternating-users, u
 apiVersion: revolve/v1
 kind: Schedule
 metadata: {name: orders-db}
-spec: {credential: orders-db, timing: {every: 365d}}
+spec: {credential: orders-db, timing: {every: 365d}, policy: {overlapQuiet: 1s}}
 ---
 apiVersion: revolve/v1
 kind: Consumer
