@@ -123,6 +123,13 @@ impl Story {
             .apply_resources(v1::ApplyRequest { resources, ..Default::default() })
             .await
             .context("cannot declare the demo")?;
+        let reason = "the demo target of the last run has ended".to_owned();
+        match admin.forget_old_servers(v1::ForgetOldServersRequest { name: "demo".into(), reason }).await {
+            Ok(_) => {}
+            // Below feature level 4 no old server is remembered.
+            Err(client::Error::Refused(refused)) if refused.code == "unsupported" => {}
+            Err(error) => return Err(error).context("cannot forget the demo target of the last run"),
+        }
         self.line(
             "declared          target demo, credential demo (rotates every minute), consumer demo-app",
         )?;
