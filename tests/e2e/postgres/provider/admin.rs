@@ -7,18 +7,22 @@ use workers::{
     task::{OpenedVersion, Rotation},
 };
 
-use super::stage::{ADMIN_PASSWORD, Stage, alive, class};
+use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note};
 
 #[tokio::test]
 async fn no_step_disables_the_administrative_user() {
     let stage = Stage::new().await;
     let session = stage.postgres.client("revolve", ADMIN_PASSWORD, "postgres").await.unwrap();
-    let login = Login::new("revolve", SecretString::from("unknown"));
-    let ending =
-        Rotation { retiring: vec![OpenedVersion { number: 1, login: login.clone() }], ..stage.single() };
-    for step in [Step::Retire, Step::Sever] {
-        assert_eq!(class(&stage.perform(step, &ending).await), FailureClass::Permanent);
-    }
+    let ending = |login: &Login| Rotation {
+        retiring: vec![OpenedVersion { number: 1, login: login.clone() }],
+        ..stage.single()
+    };
+    let login = Login::new("revolve", SecretString::from(ADMIN_PASSWORD));
+    assert_eq!(class(&stage.perform(Step::Retire, &ending(&login)).await), FailureClass::Permanent);
+    let never_installed = Login::new("revolve", SecretString::from("unknown"));
+    let retired = stage.perform(Step::Retire, &ending(&never_installed)).await;
+    assert!(note(&retired).ends_with("it is unchanged"), "{retired:?}");
+    stage.perform(Step::Sever, &ending(&login)).await;
     assert!(stage.provider().close_user(&login).await.is_err());
     assert!(alive(&session).await);
     stage.introduced(&stage.single(), None, 1).await;
