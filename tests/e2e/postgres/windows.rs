@@ -93,8 +93,12 @@ async fn everybody_sees_where_it_moves(stage: &Stage) {
     assert!(status.findings.iter().any(|it| it.kind == "schedule-delayed"), "{:?}", status.findings);
 
     let cookie = format!("Cookie: revolve={}\r\n", stage.cluster.admin_token().expose_secret());
-    let (code, _, page) = visit(&stage.cluster, 1, "/ui/timeline?span=month", &cookie).await;
-    assert_eq!(code, 200);
+    let page = eventually("the calendar to be worked out", WITHIN, async || {
+        let (code, _, page) = visit(&stage.cluster, 1, "/ui/timeline?span=month", &cookie).await;
+        assert_eq!(code, 200);
+        if page.contains("being worked out") { Err("it is not ready") } else { Ok(page) }
+    })
+    .await;
     for part in ["Moved rotations", "2090-01-01 01:00:00 UTC", "later than maxDelay", "&lt;b&gt;sale"] {
         assert!(page.contains(part), "no `{part}` in {page}");
     }
