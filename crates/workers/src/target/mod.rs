@@ -35,7 +35,7 @@ pub use provider::{
     ClosedSessions, InstallRequest, Place, PlaceKind, Probe, Provider, RetireRequest, Rights,
     TEMPORARY_PREFIX, Temporary, Use, Verification,
 };
-pub(crate) use tls::{CA_FILE, client_config, client_config_as, trusted};
+pub(crate) use tls::{CA_CERT, CA_FILE, TrustedCa, client_config, client_config_as, trusted};
 
 use crate::{
     fault::Fault,

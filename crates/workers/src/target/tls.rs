@@ -37,7 +37,7 @@ pub(crate) const CA_FILE: Param = Param::optional(
     Form::File,
     "PEM file of trusted CA certificates, on every node; defaults to the system's",
 );
-pub(super) const CA_CERT: Param =
+pub(crate) const CA_CERT: Param =
     Param::optional("ca_cert", Form::Text, "trusted CA certificates as PEM text, instead of `ca_file`");
 
 /// A client certificate with its chain, and its key.

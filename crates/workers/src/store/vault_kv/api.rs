@@ -17,7 +17,7 @@ use crate::{
     fault::Fault,
     http::{Http, Reply},
     secret::Material,
-    target::client_config_as,
+    target::{TrustedCa, client_config_as},
 };
 
 /// No secret reaches this version. Vault rejects a write that names it, but only after authorizing the token.
@@ -103,11 +103,12 @@ struct Errors {
 
 impl Api {
     pub fn new(settings: Settings, access: Material) -> Result<Self, Fault> {
-        let http = match &settings.ca_cert {
-            Some(certificates) => {
+        let http = match &settings.ca {
+            TrustedCa::System => Http::new(None, settings.timeout)?,
+            TrustedCa::File(file) => Http::new(Some(file), settings.timeout)?,
+            TrustedCa::Inline(certificates) => {
                 Http::over(client_config_as(certificates.clone(), None)?, settings.timeout)?
             }
-            None => Http::new(settings.ca_file.as_deref(), settings.timeout)?,
         };
         let Settings { url, namespace, auth, .. } = &settings;
         let tokens = Tokens::of(&format!("{url} {namespace:?} {auth:?}"), &access);

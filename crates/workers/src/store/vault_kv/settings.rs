@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use secrecy::SecretString;
 
 use crate::{
@@ -10,6 +9,7 @@ use crate::{
     params::{Description, Form, Param, ParamError, Params},
     secret::Material,
     store::secrets,
+    target::{CA_CERT, CA_FILE, TrustedCa},
 };
 
 pub(super) static DESCRIPTION: Description = Description {
@@ -37,12 +37,8 @@ pub(super) static DESCRIPTION: Description = Description {
             "/var/run/secrets/kubernetes.io/serviceaccount/token",
             "service account token file for `kubernetes` auth",
         ),
-        Param::optional(
-            "ca_file",
-            Form::File,
-            "PEM file of trusted CA certificates, on every node; defaults to the system's",
-        ),
-        Param::optional("ca_cert", Form::Text, "trusted CA certificates as PEM text, instead of `ca_file`"),
+        CA_FILE,
+        CA_CERT,
         Param::default("timeout", Form::Duration, "15s", "timeout for one request"),
     ],
     access: &[
@@ -59,8 +55,7 @@ pub struct Settings {
     pub mount: String,
     pub namespace: Option<String>,
     pub auth: Auth,
-    pub ca_file: Option<PathBuf>,
-    pub ca_cert: Option<Vec<CertificateDer<'static>>>,
+    pub ca: TrustedCa,
     pub timeout: Duration,
 }
 
@@ -97,23 +92,10 @@ impl Settings {
                 "approle" => Auth::AppRole { mount },
                 _ => Auth::Token,
             },
-            ca_file: params.text("ca_file")?.map(PathBuf::from),
-            ca_cert: inline_ca(params)?,
+            ca: TrustedCa::read(params)?,
             timeout: params.duration("timeout")?,
         })
     }
-}
-
-/// Reads `ca_cert`. Errors never quote the text, which could be a secret pasted by mistake.
-fn inline_ca(params: Params<'_>) -> Result<Option<Vec<CertificateDer<'static>>>, ParamError> {
-    let Some(pem) = params.text("ca_cert")? else { return Ok(None) };
-    let reason = match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
-        _ if params.text("ca_file")?.is_some() => "give either `ca_cert` or `ca_file`, not both",
-        _ if pem.contains("PRIVATE KEY") => "it contains a private key: give only the CA's certificate",
-        Ok(certificates) if !certificates.is_empty() => return Ok(Some(certificates)),
-        Ok(_) | Err(_) => "give PEM text with its line breaks, or a path as `ca_file`",
-    };
-    Err(ParamError::invalid("ca_cert", reason))
 }
 
 /// A mount or a namespace, without the slashes around it.
@@ -185,7 +167,7 @@ mod tests {
     #[test]
     fn an_inline_ca_that_is_no_certificate_is_refused_without_being_shown() {
         for (pem, reason) in
-            [("hunter2", "give PEM text"), ("-----BEGIN PRIVATE KEY-----\nhunter2", "private key")]
+            [("hunter2", "give the PEM text"), ("-----BEGIN PRIVATE KEY-----\nhunter2", "private key")]
         {
             let error = parse(&[("ca_cert", pem)]).unwrap_err().to_string();
             assert!(error.contains(reason) && !error.contains("hunter2"), "{error}");
