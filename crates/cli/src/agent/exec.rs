@@ -13,16 +13,16 @@ use model::time::Time;
 use tokio::sync::mpsc;
 
 use self::{
-    files::Files,
+    files::FieldFiles,
     instance::InstanceName,
-    sink::{Delivery, OnRotation, ProgramSink},
+    sink::{OnRotation, ProgramSink, ValueDelivery},
 };
 use super::{
     child::{ChildRequest, Order, Program, Supervisor, supervise},
     config::{GRACE, signal},
     follow::{Follower, Identity},
     job, lease,
-    mapping::Mapping,
+    mapping::EnvMapping,
     program::is_executable,
     proof::Door,
     value_sink::ValueSink as _,
@@ -84,7 +84,7 @@ pub struct Args {
     /// Another variable for a field or a template, such as DATABASE_URL=url or 'AUTH={{username}}:{{password}}'; with several
     /// credentials, DATABASE_URL=orders-db.url
     #[arg(long, value_name = "VARIABLE=FIELD")]
-    env: Vec<Mapping>,
+    env: Vec<EnvMapping>,
     /// How long the program's processes may take to exit after SIGTERM before they are killed [default: 30s]
     #[arg(long, value_name = "SPAN")]
     kill_after: Option<Span>,
@@ -122,8 +122,8 @@ pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
     credentials.sort();
     credentials.dedup();
     let (orders, ordered) = mpsc::channel(1);
-    let delivery = Delivery {
-        files: args.files.as_deref().map(|folder| Files::make(folder, &credentials)).transpose()?,
+    let delivery = ValueDelivery {
+        files: args.files.as_deref().map(|folder| FieldFiles::make(folder, &credentials)).transpose()?,
         credentials: credentials.clone(),
         on_rotation,
         mappings: args.env,

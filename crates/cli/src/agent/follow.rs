@@ -17,7 +17,7 @@ use client::{
 use model::time::Time;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use self::{acknowledge::Announcement, install::Outcome};
+use self::{acknowledge::Announcement, install::InstallOutcome};
 use super::{
     fetch::{FetchResult, explain},
     pending::{PendingWork, RETRY_MAX, backoff, ranges},
@@ -307,15 +307,15 @@ impl<H: ValueSink> Follower<H> {
         let outcome = self.bring_up(client, name, due, fetched).await?;
         due.has_grace = false;
         let (stage, detail) = match outcome {
-            Outcome::Waits => {
+            InstallOutcome::Waits => {
                 due.try_later();
                 return Ok(());
             }
-            Outcome::NotItsTurn => {
+            InstallOutcome::NotItsTurn => {
                 due.retry_at = Some(Instant::now() + TURN_AGAIN);
                 return Ok(());
             }
-            Outcome::InUse => {
+            InstallOutcome::InUse => {
                 let grace = self.grace(name, due);
                 if !grace.is_zero() {
                     (due.has_grace, due.retry_at) = (true, Some(Instant::now() + grace));
@@ -323,7 +323,7 @@ impl<H: ValueSink> Follower<H> {
                 }
                 (ReceiptStage::Enforced, String::new())
             }
-            Outcome::Failed(detail) => {
+            InstallOutcome::Failed(detail) => {
                 tracing::error!(credential = name, "the new value is not in use: {detail}");
                 if due.acknowledged_failure.as_ref() == Some(&detail) {
                     due.try_later();

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     child::{Order, Program, supervise},
-    mapping::Mapping,
+    mapping::EnvMapping,
     proof::Door,
     value::{Value, variable},
 };
@@ -29,7 +29,7 @@ pub async fn run(
     task: String,
     login: Option<(String, String)>,
     options: LeaseOptions,
-    mappings: &[Mapping],
+    mappings: &[EnvMapping],
     program: &Program,
 ) -> Result<ExitCode, CommandError> {
     let ttl_ms = options.ttl.unwrap_or_default().0;
@@ -94,7 +94,7 @@ async fn renew(door: &Door<'_>, id: &str, ttl_ms: u64, mut expires: u64) {
 /// `LEASE_PASSWORD`; each of several has `pg-main/readonly.password`, in `LEASE_PG_MAIN_READONLY_PASSWORD`.
 fn environment(
     issued: &[IssueLeaseResponse],
-    mappings: &[Mapping],
+    mappings: &[EnvMapping],
 ) -> Result<Vec<(String, SecretString)>, CommandError> {
     let mut variables: Vec<(String, SecretString)> = Vec::new();
     let mut fields = BTreeMap::new();

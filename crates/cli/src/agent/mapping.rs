@@ -8,13 +8,13 @@ use secrecy::SecretString;
 const EXAMPLE: &str = "write it like PGPASSWORD=password";
 
 #[derive(Clone, Debug)]
-pub struct Mapping {
+pub struct EnvMapping {
     pub variable: String,
     /// The name of a field, or a template.
     pub source: String,
 }
 
-impl Mapping {
+impl EnvMapping {
     pub fn is_template(&self) -> bool {
         self.source.contains("{{")
     }
@@ -31,7 +31,7 @@ impl Mapping {
     }
 }
 
-impl FromStr for Mapping {
+impl FromStr for EnvMapping {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {

@@ -23,7 +23,7 @@ const PLACE_PREFIX: &str = "old server ";
 const RETRY_AFTER: Span = Span::seconds(15);
 
 /// One login to end on one former server.
-pub(super) struct Ending {
+pub(super) struct FormerServerLogin {
     /// The version of the credential; 0 for the login of a grant.
     version: u32,
     place: String,
@@ -36,10 +36,10 @@ pub(super) fn endings(
     secrets: &dyn Secrets,
     work: &Work,
     task: &Task,
-) -> Result<Vec<Ending>, TaskError> {
+) -> Result<Vec<FormerServerLogin>, TaskError> {
     let mut endings = Vec::new();
     let mut add = |version: u32, created, login: &Login, survivors: &[Login], role: Option<&String>| {
-        endings.extend(state.former_servers_of(&task.target.name, created).map(|server| Ending {
+        endings.extend(state.former_servers_of(&task.target.name, created).map(|server| FormerServerLogin {
             version,
             place: format!("{PLACE_PREFIX}{}", server.address),
             login: FormerLogin {
@@ -97,7 +97,7 @@ pub(super) fn is_needless(state: &State, work: &Work) -> bool {
 
 /// Ends the logins, and adds the results to the `outcome` of the proof at the current server.
 pub(super) async fn end(
-    endings: Vec<Ending>,
+    endings: Vec<FormerServerLogin>,
     outcome: StepOutcome,
     job: Job,
     tools: &Arc<dyn Tools>,
@@ -142,7 +142,7 @@ pub(super) async fn end(
 }
 
 /// The advice comes first, because long notes are truncated.
-fn with_advice(ending: &Ending, fault: &Fault) -> String {
+fn with_advice(ending: &FormerServerLogin, fault: &Fault) -> String {
     format!(
         "(if it is gone, run `revolve target forget-old-servers {}`) {fault}",
         ending.login.trial.target.name

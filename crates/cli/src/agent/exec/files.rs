@@ -18,13 +18,13 @@ const PRIVATE: Access = Access { mode: 0o600, owner: None, group: None };
 const COMPUTED: &str = "_env";
 
 /// The folder of field files. Dropping it deletes them.
-pub struct Files {
+pub struct FieldFiles {
     folder: PathBuf,
     subfolders: Vec<String>,
     was_made: bool,
 }
 
-impl Files {
+impl FieldFiles {
     pub fn make(folder: &Path, credentials: &[String]) -> Result<Self> {
         let unusable = || format!("the folder `{}` cannot be used", folder.display());
         let was_made = !folder.exists();
@@ -71,7 +71,7 @@ impl Files {
     }
 }
 
-impl Drop for Files {
+impl Drop for FieldFiles {
     fn drop(&mut self) {
         for name in &self.subfolders {
             if let Err(error) = fs::remove_dir_all(self.folder.join(name)) {

@@ -11,12 +11,12 @@ use tokio::{
     time::Instant,
 };
 
-use super::files::Files;
+use super::files::FieldFiles;
 use crate::{
     agent::{
         child::{ChildRequest, Order},
         config::{CHECK_WITHIN, PAGE},
-        mapping::Mapping,
+        mapping::EnvMapping,
         program,
         value::{Value, variable},
         value_sink::{InstalledValue, ValueSink},
@@ -32,17 +32,17 @@ pub enum OnRotation {
 }
 
 /// How the program receives its values.
-pub struct Delivery {
+pub struct ValueDelivery {
     pub credentials: Vec<String>,
     pub on_rotation: OnRotation,
-    pub files: Option<Files>,
-    pub mappings: Vec<Mapping>,
+    pub files: Option<FieldFiles>,
+    pub mappings: Vec<EnvMapping>,
     pub check: Vec<String>,
     pub grace: Duration,
 }
 
 pub struct ProgramSink {
-    delivery: Delivery,
+    delivery: ValueDelivery,
     orders: mpsc::Sender<ChildRequest>,
     values: BTreeMap<String, Value>,
     is_running: bool,
@@ -54,7 +54,7 @@ pub struct ProgramSink {
 }
 
 impl ProgramSink {
-    pub const fn new(delivery: Delivery, orders: mpsc::Sender<ChildRequest>) -> Self {
+    pub const fn new(delivery: ValueDelivery, orders: mpsc::Sender<ChildRequest>) -> Self {
         Self {
             delivery,
             orders,
@@ -204,7 +204,7 @@ impl ProgramSink {
     }
 
     /// The field that a mapping names, unless its text is computed.
-    fn plain_field<'a>(&'a self, mapping: &'a Mapping) -> Option<(&'a Value, &'a str)> {
+    fn plain_field<'a>(&'a self, mapping: &'a EnvMapping) -> Option<(&'a Value, &'a str)> {
         self.find(&mapping.source).ok().filter(|(value, field)| value.field(field).is_ok())
     }
 
@@ -277,9 +277,9 @@ mod tests {
     use crate::agent::{config::GRACE, value::tests::version};
 
     /// A sink, and a task that returns the variable `URL` of each start once the sink is dropped.
-    fn start(files: Option<Files>) -> (ProgramSink, JoinHandle<Vec<String>>) {
+    fn start(files: Option<FieldFiles>) -> (ProgramSink, JoinHandle<Vec<String>>) {
         let (orders, mut ordered) = mpsc::channel::<ChildRequest>(1);
-        let delivery = Delivery {
+        let delivery = ValueDelivery {
             credentials: vec!["orders-db".into()],
             on_rotation: OnRotation::Restart,
             files,
@@ -331,7 +331,7 @@ mod tests {
     #[tokio::test]
     async fn with_files_a_template_is_a_file_that_a_revocation_removes() {
         let folder = tempfile::tempdir().unwrap();
-        let files = Files::make(folder.path(), &["orders-db".into()]).unwrap();
+        let files = FieldFiles::make(folder.path(), &["orders-db".into()]).unwrap();
         let path = files.computed_path("URL");
         let (mut sink, program) = start(Some(files));
         sink.take(&version(1, "one")).await.unwrap();

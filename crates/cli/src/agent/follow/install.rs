@@ -16,7 +16,7 @@ use crate::{
 /// How long a revoked value may stay while a newer one is asked for.
 const GONE_WITHIN: Duration = Duration::from_secs(2);
 
-pub(super) enum Outcome {
+pub(super) enum InstallOutcome {
     InUse,
     Failed(String),
     /// Needs another event from the cluster.
@@ -56,14 +56,14 @@ impl<H: ValueSink> Follower<H> {
         name: &str,
         due: &mut PendingWork,
         fetched: Option<FetchResult>,
-    ) -> Result<Outcome, CommandError> {
+    ) -> Result<InstallOutcome, CommandError> {
         let held = self.holder.held(name);
         let is_gone = held.is_some_and(|held| due.gone.contains(&held.version));
         let is_behind = held.zip(due.current).is_some_and(|(held, current)| held.version != current);
         // An application that has failed on its value has nothing to lose by a restart, and needs no turn.
         let is_working = held.is_some_and(|held| held.is_in_use) && !is_gone;
         if is_working && !is_behind && !due.is_unsure {
-            return Ok(Outcome::InUse);
+            return Ok(InstallOutcome::InUse);
         }
         // The value is fetched after the turn: an abort also ends the wait, and may do so before its events arrive.
         if fetched.is_none()
@@ -81,20 +81,24 @@ impl<H: ValueSink> Follower<H> {
             FetchResult::Value(value) => {
                 due.note_switch(held.map(|held| held.version), value.version);
                 match self.holder.take(&value).await {
-                    Ok(()) => Ok(Outcome::InUse),
+                    Ok(()) => Ok(InstallOutcome::InUse),
                     Err(why) => {
                         let why = value.hide_in(&why);
                         due.value = Some(value);
-                        Ok(Outcome::Failed(why))
+                        Ok(InstallOutcome::Failed(why))
                     }
                 }
             }
             FetchResult::None => {
                 tracing::warn!(credential = name, "the cluster has no newer valid value; waiting for one");
                 if held.is_some() && !is_gone {
-                    return Ok(Outcome::Waits);
+                    return Ok(InstallOutcome::Waits);
                 }
-                Ok(self.holder.lose(name).await.map_or_else(Outcome::Failed, |()| Outcome::InUse))
+                Ok(self
+                    .holder
+                    .lose(name)
+                    .await
+                    .map_or_else(InstallOutcome::Failed, |()| InstallOutcome::InUse))
             }
             FetchResult::Away(error) => {
                 if is_gone && let Err(why) = self.holder.lose(name).await {
@@ -104,7 +108,7 @@ impl<H: ValueSink> Follower<H> {
                     return Err(error.into());
                 }
                 tracing::warn!(credential = name, %error, "the newest value cannot be read yet");
-                Ok(Outcome::Waits)
+                Ok(InstallOutcome::Waits)
             }
         }
     }
@@ -127,19 +131,19 @@ impl<H: ValueSink> Follower<H> {
     }
 
     /// Returns `None` when this instance may restart. While the old login works, only the cluster grants that, never an error.
-    async fn wait_for_turn(&self, client: &Client, name: &str) -> Result<Option<Outcome>, Error> {
+    async fn wait_for_turn(&self, client: &Client, name: &str) -> Result<Option<InstallOutcome>, Error> {
         let Identity { acknowledges, instance, .. } = &self.identity;
         let takes_turns = *acknowledges && !instance.is_empty() && self.holder.interrupts(name);
         let Some(announcement) = self.announcements.get(name).filter(|_| takes_turns) else {
             return Ok(None);
         };
         match client.take_turn(instance, announcement.revisions.1).await {
-            Ok(may_switch) => Ok((!may_switch).then_some(Outcome::NotItsTurn)),
-            Err(error) if error.is_transient() => Ok(Some(Outcome::NotItsTurn)),
+            Ok(may_switch) => Ok((!may_switch).then_some(InstallOutcome::NotItsTurn)),
+            Err(error) if error.is_transient() => Ok(Some(InstallOutcome::NotItsTurn)),
             Err(error) if needs_new_client(&error) => Err(error),
             Err(error) => {
                 tracing::warn!(credential = name, %error, "failed to get a turn; keeping the current value");
-                Ok(Some(Outcome::Waits))
+                Ok(Some(InstallOutcome::Waits))
             }
         }
     }

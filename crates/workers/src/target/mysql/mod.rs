@@ -52,7 +52,7 @@ use crate::{
 use accounts::{Dialect, identifier};
 use permissions::TableGrant;
 use preflight::Connection;
-use second_user::Comparison;
+use second_user::UserComparison;
 use session::{Connector, Session};
 use settings::{DESCRIPTION, Settings};
 use users::Users;
@@ -139,7 +139,7 @@ struct Survey {
     /// The users that log in at present.
     live: Vec<String>,
     /// How two alternating users differ.
-    comparison: Comparison,
+    comparison: UserComparison,
 }
 
 impl Server {

@@ -24,7 +24,7 @@ const NO_RIGHT: &str = "the administrative user lacks the right to fix this";
 
 /// The result of a comparison.
 #[derive(Default)]
-pub struct Comparison {
+pub struct UserComparison {
     /// The host patterns whose accounts get the credential's passwords.
     pub hosts: BTreeSet<String>,
     differences: Vec<Difference>,
@@ -66,12 +66,12 @@ pub async fn compare(
     users: [&str; 2],
     declared_host: &str,
     current: Option<&Login>,
-) -> Result<Comparison, Fault> {
+) -> Result<UserComparison, Fault> {
     let dialect = admin.facts.dialect;
     let first = accounts::named(session, dialect, users[0]).await?;
     let second = accounts::named(session, dialect, users[1]).await?;
     if at_host(&first, declared_host).is_none() {
-        return Ok(Comparison::default());
+        return Ok(UserComparison::default());
     }
     let mut hosts = BTreeSet::from([declared_host.to_lowercase()]);
     for (name, all) in users.into_iter().zip([&first, &second]) {
@@ -104,14 +104,14 @@ pub async fn compare(
         }
         differences.append(&mut diff.found);
     }
-    Ok(Comparison { hosts, differences, lacks_account })
+    Ok(UserComparison { hosts, differences, lacks_account })
 }
 
 fn at_host<'a>(all: &'a [Account], host: &str) -> Option<&'a Account> {
     all.iter().find(|account| account.host.eq_ignore_ascii_case(host))
 }
 
-impl Comparison {
+impl UserComparison {
     /// The differences, in the order in which their statements must run. They are only notices if Revolve will repair all.
     pub fn obstacles(&self, is_managed: bool) -> Vec<Obstacle> {
         let will_repair =

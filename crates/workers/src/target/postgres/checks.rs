@@ -4,7 +4,7 @@ use model::{process::attempt::FailureClass, resource::credential::Strategy};
 
 use super::{
     Server, anyone, outlook, preflight,
-    second_user::{Alternation, RepairMode},
+    second_user::{RepairMode, UserPair},
     supports,
     topology::{Primary, Topology},
 };
@@ -61,7 +61,7 @@ impl Server {
             // A rotation that is going to stop changes nothing.
             let mode = if obstacle::pass(&found).is_ok() { mode } else { RepairMode::DryRun };
             let pair =
-                Alternation { server: self, primary, admin: &admin, usernames, current, database: &database };
+                UserPair { server: self, primary, admin: &admin, usernames, current, database: &database };
             let mut problems = pair.check(mode).await?;
             // The rights that the administrative user lacks are often the same for both.
             problems.retain(|it| it.mend.is_none() || !found.iter().any(|known| known.mend == it.mend));

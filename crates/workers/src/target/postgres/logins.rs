@@ -6,7 +6,7 @@ use futures::future::join_all;
 use model::process::attempt::FailureClass;
 use tokio::time::{Instant, sleep};
 
-use super::{Server, answer, session::Connector, topology::Sessions};
+use super::{Server, answer, session::Connector, topology::SessionSource};
 use crate::{
     fault::Fault,
     secret::Login,
@@ -23,7 +23,7 @@ impl Server {
         if settings.standbys.is_empty() && !settings.verifies_host() {
             return self.connector.probe(login).await;
         }
-        let topology = self.topology(Sessions::Cached).await;
+        let topology = self.topology(SessionSource::Cached).await;
         let mut fault = match topology.primary() {
             Ok(primary) => return primary.connector.probe(login).await,
             // A standby's response may be out of date.
@@ -53,7 +53,7 @@ impl Server {
         if settings.standbys.is_empty() && !settings.verifies_host() {
             return Ok(Vec::new());
         }
-        let topology = self.topology(Sessions::Cached).await;
+        let topology = self.topology(SessionSource::Cached).await;
         let mut servers = topology.servers();
         if servers.len() == 1 {
             return Ok(Vec::new());
@@ -125,7 +125,7 @@ impl Server {
         const QUERY: &str =
             "SELECT current_setting('recovery_min_apply_delay')::interval > interval '5 minutes'";
         let is_delayed = async {
-            let session = self.open_session(standby, Sessions::Cached).await?;
+            let session = self.open_session(standby, SessionSource::Cached).await?;
             let row = session.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
             Ok::<bool, Fault>(row.get(0))
         };

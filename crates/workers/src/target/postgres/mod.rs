@@ -66,7 +66,7 @@ use settings::{DESCRIPTION, Settings};
 
 use second_user::RepairMode;
 use session::Connector;
-use topology::{Sessions, Topology};
+use topology::{SessionSource, Topology};
 
 pub struct Postgres;
 
@@ -175,7 +175,7 @@ impl Server {
 #[async_trait]
 impl Provider for Server {
     async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
-        let topology = self.topology(Sessions::Fresh).await;
+        let topology = self.topology(SessionSource::Fresh).await;
         let client = Arc::clone(&topology.primary()?.session);
         let admin = preflight::admin(&client).await?;
         let mut found = match wanted.strategy {
@@ -192,7 +192,7 @@ impl Provider for Server {
 
     async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
         let Some(strategy) = wanted.strategy else { return Ok(()) };
-        let topology = self.topology(Sessions::Fresh).await;
+        let topology = self.topology(SessionSource::Fresh).await;
         // The replacement of a revoked login cannot wait for the end of a split brain. It is installed at every primary.
         if wanted.current.is_some() {
             topology.require_one_primary()?;
@@ -294,7 +294,7 @@ impl Provider for Server {
         let InstallRequest { login, needed_until, .. } = *installing;
         let form = self.connector.settings().password_form;
         let is_own = login.principal == self.admin.principal;
-        let topology = self.topology(Sessions::Cached).await;
+        let topology = self.topology(SessionSource::Cached).await;
         let mut notes = Vec::new();
         for primary in topology.writable()? {
             let installed = roles::install(&primary.session, login, form, needed_until, is_own).await;
@@ -317,7 +317,7 @@ impl Provider for Server {
         if ending.survivor.is_some_and(|survivor| survivor.principal == *username) {
             return Ok(format!("`{username}` has one password, and it is a newer one"));
         }
-        let topology = self.topology(Sessions::Cached).await;
+        let topology = self.topology(SessionSource::Cached).await;
         let mut notes = Vec::new();
         for primary in topology.writable()? {
             notes.push(roles::retire(&primary.session, username).await?);
@@ -354,14 +354,14 @@ impl Provider for Server {
 
     async fn unseen(&self) -> Result<Option<String>, Fault> {
         // Sessions are cut at the standbys even while the primary is down.
-        if self.topology(Sessions::Cached).await.primaries.is_empty() {
+        if self.topology(SessionSource::Cached).await.primaries.is_empty() {
             return Ok(Some("no primary was found, so undeclared standbys are not known".to_owned()));
         }
         Ok(self.found().await?.unseen())
     }
 
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
-        self.topology(Sessions::Cached).await.require_one_primary()?;
+        self.topology(SessionSource::Cached).await.require_one_primary()?;
         match &temporary.may {
             Some(may) => self.install_with(temporary, may).await,
             None => self.install_member(temporary).await,

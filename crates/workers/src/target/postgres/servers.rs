@@ -14,7 +14,7 @@ use super::{
     answer, rds,
     session::Connector,
     settings::Settings,
-    topology::{Sessions, Topology},
+    topology::{SessionSource, Topology},
 };
 use crate::{
     fault::Fault,
@@ -60,7 +60,7 @@ impl DiscoveredStandbys {
 impl Server {
     /// Those that follow the primary and are not declared.
     pub async fn found(&self) -> Result<DiscoveredStandbys, Fault> {
-        let topology = self.topology(Sessions::Cached).await;
+        let topology = self.topology(SessionSource::Cached).await;
         let followers = followers(&topology.primary()?.session).await?;
         Ok(undeclared(&topology, followers).await)
     }
@@ -88,7 +88,7 @@ impl Server {
         T: Send,
         F: Future<Output = Result<T, Fault>> + Send,
     {
-        let topology = self.topology(Sessions::Cached).await;
+        let topology = self.topology(SessionSource::Cached).await;
         let mut servers: Vec<(Connector, Option<Result<_, Fault>>)> = Vec::new();
         for primary in &topology.primaries {
             servers.push((primary.connector.clone(), Some(Ok(Arc::clone(&primary.session)))));
@@ -106,7 +106,7 @@ impl Server {
         let acts = servers.into_iter().map(|(server, session)| async move {
             let session = match session {
                 Some(session) => session,
-                None => self.open_session(&server, Sessions::Cached).await.map(Arc::new),
+                None => self.open_session(&server, SessionSource::Cached).await.map(Arc::new),
             };
             let outcome = match session {
                 Ok(session) => act(session).await,
@@ -125,7 +125,7 @@ impl Server {
         if seen.iter().all(|(_, probe)| matches!(probe, Probe::Unknown(_))) {
             return seen;
         }
-        for server in self.topology(Sessions::Cached).await.servers() {
+        for server in self.topology(SessionSource::Cached).await.servers() {
             if !seen.iter().any(|(place, _)| *place == server.place()) {
                 seen.push((server.place(), server.probe(login).await));
             }
@@ -165,7 +165,7 @@ impl Server {
             };
             places.push(server(name, hindrance));
         }
-        let topology = self.topology(Sessions::Cached).await;
+        let topology = self.topology(SessionSource::Cached).await;
         let DiscoveredStandbys { open, mut closed } = undeclared(&topology, followers).await;
         closed.extend(open.iter().map(Connector::place));
         closed.retain(|name| !places.iter().any(|place| place.name == *name));

@@ -14,7 +14,7 @@ use super::{
     permissions::Plan,
     preflight,
     roles::{role, stored},
-    topology::{Primary, Sessions},
+    topology::{Primary, SessionSource},
 };
 use crate::{
     fault::Fault,
@@ -96,7 +96,7 @@ impl Server {
     /// working for that role's members and never run with admin rights. A role with `may` has no heir, and its objects go with it.
     pub async fn remove_temporary(&self, name: &str, heir: &str) -> Result<String, Fault> {
         temporary_role(name)?;
-        let topology = self.topology(Sessions::Cached).await;
+        let topology = self.topology(SessionSource::Cached).await;
         let mut notes = Vec::new();
         for primary in topology.writable()? {
             notes.push(self.remove_at(primary, name, heir).await?);

@@ -36,7 +36,7 @@ pub struct Primary {
 
 /// Whether an admin session may come from the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sessions {
+pub enum SessionSource {
     Cached,
     /// A new login proves that the admin password works.
     Fresh,
@@ -119,9 +119,11 @@ impl Topology {
 
 impl Server {
     /// The topology that this step has already found, or else the current one.
-    pub async fn topology(&self, sessions: Sessions) -> Arc<Topology> {
+    pub async fn topology(&self, sessions: SessionSource) -> Arc<Topology> {
         let mut known = self.topology.lock().await;
-        if let Some(topology) = known.as_ref().filter(|it| sessions == Sessions::Cached && it.is_current()) {
+        if let Some(topology) =
+            known.as_ref().filter(|it| sessions == SessionSource::Cached && it.is_current())
+        {
             return Arc::clone(topology);
         }
         let found = self.find_topology(sessions).await;
@@ -130,7 +132,7 @@ impl Server {
 
     /// An admin session at the primary.
     pub async fn administer(&self) -> Result<Arc<AdminSession>, Fault> {
-        let topology = self.topology(Sessions::Cached).await;
+        let topology = self.topology(SessionSource::Cached).await;
         topology.primary().map(|primary| Arc::clone(&primary.session))
     }
 
@@ -140,8 +142,12 @@ impl Server {
         iter::once(self.connector.clone()).chain(standbys).collect()
     }
 
-    pub async fn open_session(&self, server: &Connector, sessions: Sessions) -> Result<AdminSession, Fault> {
-        if sessions == Sessions::Cached
+    pub async fn open_session(
+        &self,
+        server: &Connector,
+        sessions: SessionSource,
+    ) -> Result<AdminSession, Fault> {
+        if sessions == SessionSource::Cached
             && let Some(session) = session_cache::take(server.settings(), &self.admin, &server.setup()).await
         {
             return Ok(session);
@@ -149,7 +155,7 @@ impl Server {
         server.administer(&self.admin, None).await
     }
 
-    async fn find_topology(&self, sessions: Sessions) -> Topology {
+    async fn find_topology(&self, sessions: SessionSource) -> Topology {
         let declared = self.declared();
         let responses = self.ask_all(&declared, sessions).await;
         let has_primary =
@@ -175,7 +181,7 @@ impl Server {
     async fn ask_all(
         &self,
         servers: &[Connector],
-        sessions: Sessions,
+        sessions: SessionSource,
     ) -> Vec<Option<Result<Response, Fault>>> {
         let mut pending = FuturesUnordered::new();
         let mut responses = Vec::new();
@@ -197,7 +203,7 @@ impl Server {
         }
     }
 
-    async fn ask(&self, server: &Connector, sessions: Sessions) -> Result<Response, Fault> {
+    async fn ask(&self, server: &Connector, sessions: SessionSource) -> Result<Response, Fault> {
         const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
             extract(epoch FROM pg_postmaster_start_time())::text";
         let session = self.open_session(server, sessions).await?;
@@ -241,7 +247,7 @@ impl Server {
             let next = topology.upstreams.iter().find(|upstream| !topology.has(upstream));
             let Some(next) = next.filter(|_| topology.primaries.is_empty()) else { return };
             let server = self.connector.at(next);
-            match self.ask(&server, Sessions::Cached).await {
+            match self.ask(&server, SessionSource::Cached).await {
                 Ok(response) => self.record(topology, server, response, false).await,
                 Err(fault) => topology.others.push((server, Some(Fault::unreachable(fault.message)))),
             }

@@ -124,7 +124,7 @@ struct Survey {
     /// The users that can log in with a password now, each with its server's index.
     live: Vec<(usize, String)>,
     /// What `manage_second_user` has to do, each with its server's index.
-    repairs: Vec<(usize, preflight::Repair)>,
+    repairs: Vec<(usize, preflight::UserRepair)>,
 }
 
 impl Redises {

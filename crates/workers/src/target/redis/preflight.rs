@@ -44,11 +44,11 @@ pub struct PreflightResult {
     /// The users that can log in with passwords at present.
     pub live: Vec<String>,
     /// What `manage_second_user` has to do at this server.
-    pub repair: Option<Repair>,
+    pub repair: Option<UserRepair>,
 }
 
 /// The rules that make a user equal to the one that it alternates with. They create a missing user, disabled.
-pub struct Repair {
+pub struct UserRepair {
     pub user: String,
     pub rules: Vec<String>,
 }
@@ -217,9 +217,14 @@ fn missing(name: &str, place: &str) -> Obstacle {
 }
 
 /// How the second of two alternating users differs from the first, and what makes it equal.
-fn difference(first: &User, name: &str, second: Option<&User>, place: &str) -> Option<(Obstacle, Repair)> {
+fn difference(
+    first: &User,
+    name: &str,
+    second: Option<&User>,
+    place: &str,
+) -> Option<(Obstacle, UserRepair)> {
     let reset = ["resetkeys", "clearselectors"].map(str::to_owned);
-    let repair = Repair { user: name.to_owned(), rules: [&reset[..], &first.rules].concat() };
+    let repair = UserRepair { user: name.to_owned(), rules: [&reset[..], &first.rules].concat() };
     let command = format!("ACL SETUSER {name} {}", repair.rules.join(" "));
     let obstacle = match second {
         None => Obstacle::missing(

@@ -6,7 +6,7 @@ use model::process::attempt::FailureClass;
 
 use super::{
     super::{admin_session::AdminSession, anyone, catalog::query},
-    Alternation, Switch,
+    Switch, UserPair,
 };
 use crate::{
     fault::Fault,
@@ -35,7 +35,7 @@ struct Client {
 }
 
 pub async fn check(
-    pair: &Alternation<'_>,
+    pair: &UserPair<'_>,
     switch: Switch<'_>,
     databases: &[String],
 ) -> Result<Vec<Obstacle>, Fault> {
@@ -79,7 +79,7 @@ pub async fn check(
 }
 
 /// The server consults `pg_hba.conf` before the password, so a login with any password tells.
-async fn is_rejected(pair: &Alternation<'_>, user: &str, database: &str) -> Result<bool, Fault> {
+async fn is_rejected(pair: &UserPair<'_>, user: &str, database: &str) -> Result<bool, Fault> {
     match pair.primary.connector.probe_in(&anyone(user), database).await {
         Probe::Unknown(fault) if fault.class.may_pass() => Err(fault),
         Probe::Unknown(fault) => Ok(fault.class == FailureClass::RejectedByTarget),

@@ -14,7 +14,7 @@ use crate::{
     fault::Fault,
     target::{Obstacle, Weight, network::MANAGE_SECOND_USER_HINT},
 };
-use profile::Profile;
+use profile::RoleProfile;
 
 /// How many databases are inspected, each with a few logins.
 const MAX_DATABASES: usize = 32;
@@ -27,7 +27,7 @@ pub enum RepairMode {
 }
 
 /// The two users of a credential at the primary.
-pub struct Alternation<'a> {
+pub struct UserPair<'a> {
     pub server: &'a Server,
     pub primary: &'a Primary,
     pub admin: &'a preflight::Admin,
@@ -41,18 +41,18 @@ pub struct Alternation<'a> {
 /// One direction of a rotation.
 #[derive(Clone, Copy)]
 struct Switch<'a> {
-    from: &'a Profile,
-    to: &'a Profile,
+    from: &'a RoleProfile,
+    to: &'a RoleProfile,
 }
 
-impl Alternation<'_> {
+impl UserPair<'_> {
     /// Lists the problems of the second user, and the differences between both. The caller checks the first.
     pub async fn check(&self, mode: RepairMode) -> Result<Vec<Obstacle>, Fault> {
         let [first, second_name] = self.usernames;
-        let Some(first) = Profile::read(self.session(), first).await? else {
+        let Some(first) = RoleProfile::read(self.session(), first).await? else {
             return self.check_second().await;
         };
-        let mut second = Profile::read(self.session(), second_name).await?;
+        let mut second = RoleProfile::read(self.session(), second_name).await?;
         let is_idle = match self.current {
             Some(current) => current == first.name,
             None => second.as_ref().is_none_or(|second| !second.can_login),
@@ -64,7 +64,7 @@ impl Alternation<'_> {
                 if mode == RepairMode::DryRun {
                     return self.predict(&first, second.as_ref(), &statements, failures).await;
                 }
-                second = Profile::read(self.session(), second_name).await?;
+                second = RoleProfile::read(self.session(), second_name).await?;
                 if second.is_none() {
                     return Ok(failures);
                 }
@@ -94,7 +94,7 @@ impl Alternation<'_> {
         Ok(preflight::of_rotated(self.admin, name, role.as_ref(), self.database))
     }
 
-    fn missing_second(&self, first: &Profile) -> Obstacle {
+    fn missing_second(&self, first: &RoleProfile) -> Obstacle {
         let second = &self.usernames[1];
         let mut statements = repair::statements(first, second, None);
         statements.extend(self.admin.grant_for_new_role(second));
@@ -106,8 +106,8 @@ impl Alternation<'_> {
     /// What a check reports while a repair is pending.
     async fn predict(
         &self,
-        first: &Profile,
-        second: Option<&Profile>,
+        first: &RoleProfile,
+        second: Option<&RoleProfile>,
         statements: &[String],
         mut failures: Vec<Obstacle>,
     ) -> Result<Vec<Obstacle>, Fault> {
@@ -119,7 +119,7 @@ impl Alternation<'_> {
         if let Some(role) = preflight::role(self.session(), name).await? {
             failures.extend(preflight::may_change(self.admin, &role));
         }
-        let absent = Profile::empty(name);
+        let absent = RoleProfile::empty(name);
         let switch = Switch { from: first, to: second.unwrap_or(&absent) };
         // A rule for `+group` will match only after the repair.
         let rejected = hba::check(self, switch, &self.databases_of(first).0).await?;
@@ -127,7 +127,7 @@ impl Alternation<'_> {
         Ok(failures)
     }
 
-    async fn compare(&self, first: &Profile, second: &Profile) -> Result<Vec<Obstacle>, Fault> {
+    async fn compare(&self, first: &RoleProfile, second: &RoleProfile) -> Result<Vec<Obstacle>, Fault> {
         let is_second_in_use = self.current == Some(second.name.as_str());
         let next = if is_second_in_use {
             Switch { from: second, to: first }
@@ -173,7 +173,7 @@ impl Alternation<'_> {
     }
 
     /// The databases that a user's application needs, and a notice if there are too many to inspect.
-    fn databases_of(&self, user: &Profile) -> (Vec<String>, Option<Obstacle>) {
+    fn databases_of(&self, user: &RoleProfile) -> (Vec<String>, Option<Obstacle>) {
         let mut used = vec![self.database.to_owned()];
         for (name, access) in &user.databases {
             if access.is_used && access.can_connect && name != self.database {

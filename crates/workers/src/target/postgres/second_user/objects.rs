@@ -4,8 +4,8 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::{
     super::{admin_session::AdminSession, catalog::query},
-    Alternation, Switch,
-    profile::{Profile, Setting},
+    Switch, UserPair,
+    profile::{RoleProfile, RoleSetting},
 };
 use crate::{fault::Fault, target::Obstacle};
 
@@ -90,8 +90,8 @@ const UNSHARED: &str = "SELECT count(DISTINCT objid) FROM pg_roles AS has, pg_ro
 /// The role that both users should act as, so that it owns what either of them creates.
 pub async fn shared_role(
     session: &AdminSession,
-    first: &Profile,
-    second: &Profile,
+    first: &RoleProfile,
+    second: &RoleProfile,
     database: &str,
 ) -> Result<String, Fault> {
     // A group is a safe choice if it exists for these two alone, and they have nothing beside it.
@@ -115,7 +115,7 @@ pub async fn shared_role(
 }
 
 pub async fn check(
-    pair: &Alternation<'_>,
+    pair: &UserPair<'_>,
     switch: Switch<'_>,
     databases: &[String],
     shared: &str,
@@ -141,7 +141,7 @@ pub async fn check(
 }
 
 /// Objects that a user created before it was set to act as another role.
-pub fn left_behind(user: &Profile) -> Vec<Obstacle> {
+pub fn left_behind(user: &RoleProfile) -> Vec<Obstacle> {
     let mut found = Vec::new();
     for (database, access) in &user.databases {
         if access.owns_objects && access.acts_as != user.name {
@@ -166,9 +166,9 @@ impl Comparison<'_> {
     async fn inspect(&self, session: &AdminSession) -> Result<Vec<Obstacle>, Fault> {
         let (Switch { from, to }, database) = (self.switch, self.database);
         let (has, lacks) = (from.acts_as(database), to.acts_as(database));
-        let search_path = [Some(database.to_owned()), None]
-            .into_iter()
-            .find_map(|database| from.settings.get(&Setting { database, name: "search_path".to_owned() }));
+        let search_path = [Some(database.to_owned()), None].into_iter().find_map(|database| {
+            from.settings.get(&RoleSetting { database, name: "search_path".to_owned() })
+        });
         let (mut owned, mut granted, mut grants) = (Vec::new(), Vec::new(), Vec::new());
         for row in query(session, LOST, &[&has, &lacks, &search_path]).await? {
             match row.get::<_, Option<String>>(1) {
@@ -211,7 +211,7 @@ impl Comparison<'_> {
     }
 
     /// The same for a database that refuses the administrative user.
-    async fn estimate(&self, pair: &Alternation<'_>, refusal: &Fault) -> Result<Vec<Obstacle>, Fault> {
+    async fn estimate(&self, pair: &UserPair<'_>, refusal: &Fault) -> Result<Vec<Obstacle>, Fault> {
         let (Switch { from, to }, database) = (self.switch, self.database);
         let (has, lacks) = (from.acts_as(database), to.acts_as(database));
         let rows = query(pair.session(), UNSHARED, &[&has, &lacks, &database]).await?;
@@ -244,8 +244,8 @@ impl Comparison<'_> {
                 moves.push(reassign(user, self.shared));
             }
             if user.acts_as(self.database) != self.shared {
-                let here = Setting::role(Some(self.database));
-                let setting = if user.settings.contains_key(&here) { here } else { Setting::role(None) };
+                let here = RoleSetting::role(Some(self.database));
+                let setting = if user.settings.contains_key(&here) { here } else { RoleSetting::role(None) };
                 settings.push(user.alter(&setting, Some(self.shared)));
             }
         }
@@ -253,7 +253,7 @@ impl Comparison<'_> {
     }
 }
 
-fn reassign(user: &Profile, heir: &str) -> String {
+fn reassign(user: &RoleProfile, heir: &str) -> String {
     format!("REASSIGN OWNED BY {} TO {}", user.quoted(), escape_identifier(heir))
 }
 

@@ -13,7 +13,7 @@ pub const ROLE_SETTING: &str = "role";
 const LIST_SETTINGS: [&str; 4] =
     ["search_path", "temp_tablespaces", "session_preload_libraries", "local_preload_libraries"];
 
-pub struct Profile {
+pub struct RoleProfile {
     pub name: String,
     pub can_login: bool,
     pub can_replicate: bool,
@@ -21,12 +21,12 @@ pub struct Profile {
     pub connection_limit: i32,
     /// Every role that it is a member of, directly or not.
     pub member_of: Vec<String>,
-    pub settings: BTreeMap<Setting, String>,
+    pub settings: BTreeMap<RoleSetting, String>,
     pub databases: BTreeMap<String, DatabaseAccess>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Setting {
+pub struct RoleSetting {
     /// `None` for all databases.
     pub database: Option<String>,
     pub name: String,
@@ -42,7 +42,7 @@ pub struct DatabaseAccess {
     pub owns_objects: bool,
 }
 
-impl Profile {
+impl RoleProfile {
     /// `None` if the role does not exist.
     pub async fn read(session: &AdminSession, name: &str) -> Result<Option<Self>, Fault> {
         const ROLE: &str = "SELECT rolcanlogin, rolreplication, rolconnlimit, \
@@ -81,7 +81,7 @@ impl Profile {
             databases: BTreeMap::new(),
         };
         for row in query(session, SETTINGS, &[&name]).await? {
-            profile.settings.insert(Setting { database: row.get(0), name: row.get(1) }, row.get(2));
+            profile.settings.insert(RoleSetting { database: row.get(0), name: row.get(1) }, row.get(2));
         }
         for row in query(session, DATABASES, &[&name]).await? {
             let access = DatabaseAccess {
@@ -129,8 +129,8 @@ impl Profile {
     }
 
     /// The statement that gives this user a setting, or resets it.
-    pub fn alter(&self, setting: &Setting, value: Option<&str>) -> String {
-        let Setting { database, name } = setting;
+    pub fn alter(&self, setting: &RoleSetting, value: Option<&str>) -> String {
+        let RoleSetting { database, name } = setting;
         let scope = database.as_ref().map(|it| format!(" IN DATABASE {}", escape_identifier(it)));
         let is_plain = name.chars().all(|it| it.is_ascii_alphabetic() || it == '_');
         let quoted = if is_plain { name.clone() } else { escape_identifier(name) };
@@ -145,7 +145,7 @@ impl Profile {
     }
 }
 
-impl Setting {
+impl RoleSetting {
     pub fn role(database: Option<&str>) -> Self {
         Self { database: database.map(str::to_owned), name: ROLE_SETTING.to_owned() }
     }
@@ -173,8 +173,8 @@ mod tests {
     #[test]
     fn a_setting_is_written_as_postgresql_reads_it_and_stays_text() {
         let alter = |database: Option<&str>, name: &str, value| {
-            let setting = Setting { database: database.map(str::to_owned), name: name.to_owned() };
-            Profile::empty("a").alter(&setting, value)
+            let setting = RoleSetting { database: database.map(str::to_owned), name: name.to_owned() };
+            RoleProfile::empty("a").alter(&setting, value)
         };
         assert_eq!(
             alter(None, "search_path", Some(r#""$user", "A,""b", x;'y"#)),

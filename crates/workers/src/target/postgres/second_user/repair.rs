@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use super::{
     super::answer,
-    Alternation, RepairMode,
-    profile::{Profile, ROLE_SETTING, Setting},
+    RepairMode, UserPair,
+    profile::{ROLE_SETTING, RoleProfile, RoleSetting},
 };
 use crate::{fault::Fault, target::Obstacle};
 
 /// Empty if there is nothing to repair. `second` is `None` if that role does not exist.
-pub fn statements(first: &Profile, name: &str, second: Option<&Profile>) -> Vec<String> {
-    let absent = Profile::empty(name);
+pub fn statements(first: &RoleProfile, name: &str, second: Option<&RoleProfile>) -> Vec<String> {
+    let absent = RoleProfile::empty(name);
     let mut statements = Vec::new();
     let is_new = second.is_none();
     let second = second.unwrap_or(&absent);
@@ -55,7 +55,7 @@ pub fn statements(first: &Profile, name: &str, second: Option<&Profile>) -> Vec<
 
 /// Runs the statements that the administrative user may run, and returns the others.
 pub async fn run(
-    pair: &Alternation<'_>,
+    pair: &UserPair<'_>,
     statements: &[String],
     mode: RepairMode,
 ) -> Result<Vec<Obstacle>, Fault> {
@@ -84,14 +84,14 @@ pub async fn run(
 }
 
 /// The `role` settings that make another user act as `first` does, in every database.
-fn role_settings(first: &Profile) -> BTreeMap<Setting, String> {
-    let everywhere = Setting::role(None);
+fn role_settings(first: &RoleProfile) -> BTreeMap<RoleSetting, String> {
+    let everywhere = RoleSetting::role(None);
     let usual =
         first.settings.get(&everywhere).filter(|role| first.is_member_of(role)).unwrap_or(&first.name);
     let mut settings = BTreeMap::from([(everywhere, usual.clone())]);
     for (database, access) in &first.databases {
         if access.acts_as != *usual {
-            settings.insert(Setting::role(Some(database)), access.acts_as.clone());
+            settings.insert(RoleSetting::role(Some(database)), access.acts_as.clone());
         }
     }
     settings
