@@ -22,7 +22,8 @@ async fn no_step_disables_the_administrative_user() {
     let never_installed = Login::new("revolve", SecretString::from("unknown"));
     let retired = stage.perform(Step::Retire, &ending(&never_installed)).await;
     assert!(note(&retired).ends_with("it is unchanged"), "{retired:?}");
-    stage.perform(Step::Sever, &ending(&login)).await;
+    let severed = stage.perform(Step::Sever, &ending(&login)).await;
+    assert!(note(&severed).starts_with("0 sessions cut"), "{severed:?}");
     assert!(stage.provider().close_user(&login).await.is_err());
     assert!(alive(&session).await);
     stage.introduced(&stage.single(), None, 1).await;
