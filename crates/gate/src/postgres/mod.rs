@@ -13,6 +13,7 @@ mod scram;
 mod settings;
 mod startup;
 mod upstream;
+mod visit;
 mod wire;
 
 use std::{
@@ -26,14 +27,13 @@ use tokio_util::task::TaskTracker;
 
 pub use self::settings::{Settings, SslMode};
 use self::{
-    relay::Guard,
     scram::{Keys, Salt},
     upstream::{Canceller, SaltedPasswords, Upstream, UpstreamError},
+    visit::Visit,
 };
 use crate::{
-    Cause, Refusal, Request, Statement,
+    Cause, Refusal,
     config::Callers,
-    record::Call,
     session::{Entrance, Login, Session},
     sql::{Catalog, Reader},
 };
@@ -138,49 +138,6 @@ impl Shared {
             readers.retain(|_, reader| Arc::strong_count(reader) > 1);
         }
         Arc::clone(readers.entry(database.to_owned()).or_insert_with(|| Arc::new(Reader::watched())))
-    }
-}
-
-/// A session in one database.
-#[derive(Clone)]
-struct Visit {
-    shared: Arc<Shared>,
-    session: Session,
-    database: Arc<str>,
-    reader: Arc<Reader>,
-}
-
-impl Visit {
-    async fn read(&self, text: &str) -> Result<Arc<Statement>, Refusal> {
-        let load = || async {
-            catalog(&self.shared.settings, &login(&self.session).await?, Some(&self.database)).await
-        };
-        self.reader.read(text, load).await
-    }
-}
-
-impl Guard for Visit {
-    fn known(&self, text: &str) -> Option<Arc<Statement>> {
-        self.reader.known(text)
-    }
-
-    fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal> {
-        self.session.judge(&Request::Query(statement))
-    }
-
-    fn check(&self, statement: Option<&Arc<Statement>>) -> Result<(), Refusal> {
-        match statement {
-            Some(statement) => self.session.check(&Request::Query(statement)),
-            None => self.session.count_request(),
-        }
-    }
-
-    fn spend(&self, rows: u64, bytes: u64) -> Result<(), Refusal> {
-        self.session.spend(rows, bytes)
-    }
-
-    fn record(&self, call: Call) {
-        self.session.record(call);
     }
 }
 
