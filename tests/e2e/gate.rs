@@ -6,5 +6,5 @@ mod outage;
 mod postgres;
 mod process;
 mod records;
-mod scene;
+pub mod scene;
 mod sql;

@@ -7,6 +7,7 @@
 mod aws;
 mod cluster;
 mod dashboard;
+mod drivers;
 mod faults;
 mod gate;
 mod http_api;

@@ -28,6 +28,18 @@ pub fn python() -> PathBuf {
     server("python3")
 }
 
+/// The Python that has pytest, asyncpg, psycopg and psycopg2.
+#[must_use]
+pub fn drivers_python() -> PathBuf {
+    required("REVOLVE_TEST_DRIVERS_PYTHON")
+}
+
+/// The sources of one of these drivers, with its tests in `tests`.
+#[must_use]
+pub fn driver_source(name: &str) -> PathBuf {
+    required(&format!("REVOLVE_TEST_{}_SOURCE", name.to_uppercase()))
+}
+
 /// The Python that has moto and boto3.
 #[must_use]
 pub fn moto_python() -> PathBuf {

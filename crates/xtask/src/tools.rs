@@ -7,6 +7,7 @@ pub mod catalog;
 mod conda;
 mod maven;
 mod npm;
+mod source;
 mod venv;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ pub use self::apt::{DebianPackage, is_root, on_path};
 pub use self::conda::CondaEnvironment;
 pub use self::maven::MavenJars;
 pub use self::npm::NpmPackages;
+pub use self::source::{SourceOrigin, SourceTree};
 pub use self::venv::Venv;
 use crate::cargo::test_env;
 use crate::releases;
@@ -46,6 +48,8 @@ pub enum Tool {
     /// Environments from conda-forge; the variable receives a list with the given path in each. Setting the variable
     /// beforehand chooses other installations.
     Conda(&'static str, &'static [CondaEnvironment], &'static str),
+    /// The sources of another project; the variable receives their directory. Setting it beforehand chooses another.
+    Source(&'static str, &'static SourceTree),
     /// The binaries of the earlier releases.
     Releases,
     /// The rights of root, and what for.
@@ -99,7 +103,8 @@ impl InstallPlan {
 
     fn add(&mut self, tool: Tool) {
         match tool {
-            Tool::File(variable, _) | Tool::Conda(variable, ..) if std::env::var_os(variable).is_some() => {}
+            Tool::File(variable, _) | Tool::Conda(variable, ..) | Tool::Source(variable, _)
+                if std::env::var_os(variable).is_some() => {}
             Tool::Program(package) | Tool::File(_, package) => {
                 if package.find().is_none() {
                     self.debian.insert(package.name);
@@ -125,6 +130,9 @@ impl InstallPlan {
                     self.problems.extend(conda::missing_installer(variable));
                 }
             }
+            Tool::Source(_, tree) if !tree.is_ready() => {
+                self.local.insert(format!("the sources of {} {}", tree.name, tree.version));
+            }
             Tool::Releases => match releases::pending() {
                 Ok(work) => self.local.extend(work),
                 Err(error) => self.problems.extend([format!("{error:#}")]),
@@ -136,7 +144,7 @@ impl InstallPlan {
                      build files, and run: sudo -E env PATH=\"$PATH\" cargo xtask {arguments}"
                 ));
             }
-            Tool::Python(..) | Tool::Maven(..) | Tool::Root(_) => {}
+            Tool::Python(..) | Tool::Maven(..) | Tool::Source(..) | Tool::Root(_) => {}
         }
     }
 }
@@ -154,7 +162,7 @@ pub fn prepare(tools: &[Tool]) -> Result<Variables> {
     let (mut variables, mut programs) = (Variables::new(), Vec::new());
     for tool in tools {
         match *tool {
-            Tool::File(variable, _) | Tool::Conda(variable, ..)
+            Tool::File(variable, _) | Tool::Conda(variable, ..) | Tool::Source(variable, _)
                 if let Some(chosen) = std::env::var_os(variable) =>
             {
                 for path in std::env::split_paths(&chosen) {
@@ -178,6 +186,9 @@ pub fn prepare(tools: &[Tool]) -> Result<Variables> {
             Tool::Conda(variable, environments, path) => {
                 let paths = environments.iter().map(|it| Ok(it.prepare()?.join(path)));
                 variables.insert(variable, std::env::join_paths(paths.collect::<Result<Vec<_>>>()?)?);
+            }
+            Tool::Source(variable, tree) => {
+                variables.insert(variable, tree.prepare()?.into());
             }
             Tool::Releases => {
                 variables.insert("REVOLVE_TEST_RELEASE_BINARIES", releases::prepare()?.into());

@@ -1,6 +1,6 @@
 //! Every server and tool, with where it comes from. Versions from PyPI, npm and Maven are pinned in `crates/xtask/pins`.
 
-use super::{CondaEnvironment, DebianPackage, MavenJars, NpmPackages, Tool, Venv};
+use super::{CondaEnvironment, DebianPackage, MavenJars, NpmPackages, SourceOrigin, SourceTree, Tool, Venv};
 
 macro_rules! venv {
     ($name:literal) => {
@@ -83,6 +83,32 @@ pub const BROWSER: Tools = &[
 ];
 /// psycopg with its pool.
 pub const PSYCOPG: Tools = &[Tool::Python("REVOLVE_TEST_PSYCOPG_PYTHON", venv!("psycopg"), "python")];
+const DRIVERS_VENV: &Venv = venv!("drivers");
+/// asyncpg and psycopg2 with their own tests, in the versions of `python-drivers.txt`.
+pub const DRIVER_TESTS: Tools = &[
+    Tool::Python("REVOLVE_TEST_DRIVERS_PYTHON", DRIVERS_VENV, "python"),
+    Tool::Source(
+        "REVOLVE_TEST_ASYNCPG_SOURCE",
+        &SourceTree { name: "asyncpg", version: "0.32.0", origin: SourceOrigin::PyPi(DRIVERS_VENV) },
+    ),
+    Tool::Source(
+        "REVOLVE_TEST_PSYCOPG2_SOURCE",
+        &SourceTree { name: "psycopg2", version: "2.9.13", origin: SourceOrigin::PyPi(DRIVERS_VENV) },
+    ),
+];
+/// psycopg 3 with its own tests, which its source distribution does not include.
+pub const PSYCOPG_TESTS: Tools = &[
+    DRIVER_TESTS[0],
+    program("git", "git"),
+    Tool::Source(
+        "REVOLVE_TEST_PSYCOPG_SOURCE",
+        &SourceTree {
+            name: "psycopg",
+            version: "3.3.4",
+            origin: SourceOrigin::Git("https://github.com/psycopg/psycopg.git"),
+        },
+    ),
+];
 /// The JDBC driver for PostgreSQL with the Hikari pool, and a JDK.
 pub const JDBC: Tools = &[
     program("java", "default-jdk-headless"),

@@ -1,0 +1,3 @@
+//! Database drivers that other people wrote.
+
+mod own_tests;

@@ -1,0 +1,124 @@
+//! The drivers' own tests give the same results directly and through a gate whose login keeps rotating.
+
+use std::{collections::BTreeSet, net::SocketAddr, process::Command, time::Duration};
+
+use harness::{Child, surroundings};
+
+use crate::gate::scene::{CREDENTIAL, OLD_PASSWORD, Scene};
+
+const DATABASE: &str = "driver_tests";
+/// The role of the direct run. It is also the gate's fixed user name, so that both runs use the same settings.
+const USER: &str = "app";
+const MIN_ROTATIONS: usize = 3;
+const RUN_WITHIN: Duration = Duration::from_mins(9);
+
+struct Driver {
+    name: &'static str,
+    /// pytest's arguments.
+    arguments: &'static [&'static str],
+    /// Guards against a setup in which almost everything fails both times.
+    min_passed: usize,
+}
+
+#[tokio::test]
+async fn asyncpg_passes_the_same_tests_through_a_rotating_gate() {
+    let arguments = &[
+        "tests",
+        // These start servers of their own, or check asyncpg's source code.
+        "--ignore=tests/test_adversity.py",
+        "--ignore=tests/test_connect.py",
+        "--ignore=tests/test__sourcecode.py",
+        "--ignore=tests/test_subinterpreters.py",
+    ];
+    compare(&Driver { name: "asyncpg", arguments, min_passed: 190 }).await;
+}
+
+#[tokio::test]
+async fn psycopg2_passes_the_same_tests_through_a_rotating_gate() {
+    compare(&Driver { name: "psycopg2", arguments: &["tests"], min_passed: 600 }).await;
+}
+
+mod suite_psycopg {
+    use super::{Driver, compare};
+
+    #[tokio::test]
+    async fn psycopg_passes_the_same_tests_through_a_rotating_gate() {
+        let arguments = &[
+            "tests",
+            "--test-dsn=application_name=tests",
+            // psycopg marks the tests whose result depends on the machine or on chance.
+            "-m=not (slow or timing or flakey or mypy or dns or proxy)",
+            // These test the pool and another database.
+            "--ignore=tests/pool",
+            "--ignore=tests/crdb",
+        ];
+        compare(&Driver { name: "psycopg", arguments, min_passed: 3000 }).await;
+    }
+}
+
+async fn compare(driver: &Driver) {
+    let scene = Scene::start().await;
+    let roles = format!(
+        "ALTER ROLE {USER} PASSWORD '{OLD_PASSWORD}'; ALTER ROLE {USER} SET role = orders;
+         ALTER ROLE app_a SET role = orders; ALTER ROLE app_b SET role = orders"
+    );
+    scene.postgres.admin().await.batch_execute(&roles).await.unwrap();
+    recreate_database(&scene).await;
+    let (direct, output) = run(&scene, driver, scene.postgres.address()).await;
+    assert!(direct.len() >= driver.min_passed, "only {} tests pass directly:\n{output}", direct.len());
+
+    recreate_database(&scene).await;
+    let listener = format!(
+        "listeners:\n  - {{name: tests, listen: '127.0.0.1:0', credential: {CREDENTIAL}, postgres: {{}},
+             password: {{username: {USER}, file: old.password}}}}\n"
+    );
+    let gate = scene.gate(&listener).await;
+    let mut rotations = 0;
+    let rotate = async {
+        loop {
+            scene.rotate().await;
+            rotations += 1;
+        }
+    };
+    let (through_gate, output) = tokio::select! {
+        result = run(&scene, driver, gate.address("tests")) => result,
+        never = rotate => never,
+    };
+
+    println!("{} passed directly, {} during {rotations} rotations", direct.len(), through_gate.len());
+    let differences = Vec::from_iter(direct.symmetric_difference(&through_gate));
+    assert!(differences.is_empty(), "{output}\nthese tests pass only one way: {differences:#?}");
+    assert!(rotations >= MIN_ROTATIONS, "only {rotations} rotations:\n{}", gate.log());
+}
+
+async fn recreate_database(scene: &Scene) {
+    let admin = scene.postgres.admin().await;
+    admin.batch_execute(&format!("DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)")).await.unwrap();
+    admin.batch_execute(&format!("CREATE DATABASE {DATABASE} OWNER orders")).await.unwrap();
+}
+
+/// Returns the names of the tests that passed, and pytest's report on the others.
+async fn run(scene: &Scene, driver: &Driver, server: SocketAddr) -> (BTreeSet<String>, String) {
+    // The source tree has the driver without its compiled parts, so only its tests are put on Python's path.
+    let directory = tempfile::tempdir_in(scene.cluster.folder()).unwrap();
+    let mut copy = Command::new("cp");
+    copy.arg("-R").arg(surroundings::driver_source(driver.name).join("tests")).arg(directory.path());
+    assert!(copy.status().unwrap().success());
+
+    let mut command = Command::new(surroundings::drivers_python());
+    command
+        .args(["-m", "pytest", "--quiet", "--tb=short", "--show-capture=no", "-rp"])
+        .args(driver.arguments);
+    command.current_dir(directory.path()).env("PYTHONHASHSEED", "1");
+    command.env("PGHOST", server.ip().to_string()).env("PGPORT", server.port().to_string());
+    command.env("PGUSER", USER).env("PGPASSWORD", OLD_PASSWORD);
+    command.env("PGDATABASE", DATABASE).env("PSYCOPG2_TESTDB", DATABASE);
+    let mut pytest = Child::spawn("pytest", directory.path(), command);
+    let status = pytest.wait(RUN_WITHIN).await;
+    // 1 means that some tests failed; higher codes mean that the run is incomplete.
+    assert!(matches!(status.code(), Some(0 | 1)), "pytest ended with {status}\n{}", pytest.tail());
+
+    let output = pytest.stdout();
+    let (passed, report): (Vec<_>, Vec<_>) = output.lines().partition(|line| line.starts_with("PASSED "));
+    (passed.into_iter().map(str::to_owned).collect(), report.join("\n"))
+}
