@@ -406,6 +406,9 @@ fn stage_text(rotation: &v1::Rotation, passage: &v1::Passage) -> Option<String> 
         ("drain", None) => Some(format!("drained           {}", passage.note)),
         ("retire", Some(_)) => Some(format!("retired           v{from} at the demo target")),
         ("sever", Some(note)) => Some(format!("severed           {note}")),
+        ("prove-refused", Some(note)) if note.contains(": not reached") => {
+            Some(format!("not yet proven    {note}"))
+        }
         ("prove-refused", Some(_)) => {
             Some(format!("proven refused    a login with v{from} was refused (probe)"))
         }

@@ -129,7 +129,7 @@ pub(super) async fn end(
                 Failure { class: FailureClass::Unreachable, message: format!("{}: {detail}", ending.place) };
             return StepOutcome::Failed { failure, retry_after: RETRY_AFTER };
         }
-        note.push_str(&format!("; at {}: {detail}", ending.place));
+        note.push_str(&format!("; at {}: {}, {detail}", ending.place, found.as_str()));
         places.push(Sight {
             version: ending.version,
             at: AtPlace { place: ending.place.clone(), found, note: detail },
