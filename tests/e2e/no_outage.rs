@@ -10,6 +10,7 @@ mod plan;
 mod scenario;
 mod traffic;
 
+use std::io::Write as _;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Mutex;
@@ -31,8 +32,8 @@ fn no_login_and_no_query_fails_under_rotations_aborts_crashes_scaling_and_a_swit
     let java_classes = fleet::compile_java();
     let (seeds, failed) = (Mutex::new(chosen_seeds()), Mutex::new(Vec::new()));
     let next_seed = || seeds.lock().unwrap().next();
-    // A seed spends most of its time waiting.
-    let parallel_seeds = 2 * thread::available_parallelism().unwrap().get();
+    // The steady traffic keeps a core busy, so more seeds at a time would only make each of them longer.
+    let parallel_seeds = thread::available_parallelism().unwrap().get();
     thread::scope(|scope| {
         for _ in 0..parallel_seeds {
             scope.spawn(|| {
@@ -58,7 +59,6 @@ fn chosen_seeds() -> RangeInclusive<u64> {
 }
 
 /// Runs one seed. The error has the failure and the steps that led to it.
-#[expect(clippy::print_stdout, reason = "the test harness captures it")]
 fn run_seed(seed: u64, skipped: &[&str], java_classes: &Path) -> Result<(), String> {
     let (started, mut journal) = (Instant::now(), Vec::new());
     let run = async {
@@ -75,7 +75,8 @@ fn run_seed(seed: u64, skipped: &[&str], java_classes: &Path) -> Result<(), Stri
     let (seconds, steps) = (started.elapsed().as_secs(), journal.join("\n"));
     match outcome {
         Ok(summary) => {
-            println!("seed {seed} passed in {seconds} s with {summary}\n{steps}");
+            // Unlike `println!`, this is not captured, so a long run shows its progress.
+            writeln!(std::io::stdout(), "seed {seed} passed in {seconds} s with {summary}\n{steps}").unwrap();
             Ok(())
         }
         Err(panic) => Err(format!(

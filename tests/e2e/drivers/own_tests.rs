@@ -1,6 +1,6 @@
 //! The drivers' own tests give the same results directly and through a gate whose login keeps rotating.
 
-use std::{collections::BTreeSet, net::SocketAddr, process::Command, time::Duration};
+use std::{collections::BTreeSet, io::Write as _, net::SocketAddr, process::Command, time::Duration};
 
 use harness::{Child, surroundings};
 
@@ -85,7 +85,10 @@ async fn compare(driver: &Driver) {
         never = rotate => never,
     };
 
-    println!("{} passed directly, {} during {rotations} rotations", direct.len(), through_gate.len());
+    let counts =
+        format!("{} passed directly, {} during {rotations} rotations", direct.len(), through_gate.len());
+    // Unlike `println!`, this is not captured.
+    writeln!(std::io::stdout(), "{}: {counts}", driver.name).unwrap();
     let differences = Vec::from_iter(direct.symmetric_difference(&through_gate));
     assert!(differences.is_empty(), "{output}\nthese tests pass only one way: {differences:#?}");
     assert!(rotations >= MIN_ROTATIONS, "only {rotations} rotations:\n{}", gate.log());
