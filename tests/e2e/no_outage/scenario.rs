@@ -163,9 +163,10 @@ impl Scenario {
             AbortStage::Drain if is_held => self.fleet.agent(Service::Psycopg).pause(),
             AbortStage::Drain => self.fleet.agent(Service::Psycopg).resume(),
             AbortStage::Quarantined => {
-                // The two users must be alike.
+                // The next user must be as good as the current one.
+                let next = if self.revolve.secret().await.username == "app_a" { "app_b" } else { "app_a" };
                 let limit = if is_held { 50 } else { -1 };
-                execute(&self.database.primary, &format!("ALTER ROLE app_b CONNECTION LIMIT {limit}")).await;
+                execute(&self.database.primary, &format!("ALTER ROLE {next} CONNECTION LIMIT {limit}")).await;
             }
         }
     }
