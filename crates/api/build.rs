@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// Messages that carry a secret: their `Debug` is written by hand and leaves it out.
-const SECRET: [&str; 16] = [
+const SECRET: [&str; 17] = [
     "AdmitRequest",
     "AdmitResponse",
     "Target",
@@ -15,6 +15,7 @@ const SECRET: [&str; 16] = [
     "RevealGrantResponse",
     "IssueLeaseResponse",
     "GetSecretResponse",
+    "GetPreviousLoginResponse",
     "CreateJoinTokenResponse",
     "InviteWorkerResponse",
     "EnrollWorkerResponse",

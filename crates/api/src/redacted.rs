@@ -34,6 +34,7 @@ redacted! {
     IssueLeaseResponse { id, username, expires_ms, connection, target, role; password }
     RevealGrantResponse { username, expires_ms, connection; password }
     GetSecretResponse { version, username, connection; password, secrets }
+    GetPreviousLoginResponse { version, username; password }
     Target { name, provider, params, secrets, break_glass_roles, network; admin_password, access }
     Store { name, kind, params; access }
     SignIn { name, issuer, client_id, roles, flow; client_secret }

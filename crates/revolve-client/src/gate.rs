@@ -5,7 +5,9 @@ use api::MESSAGE_BYTES;
 use crate::{
     Client, Error,
     connection::Effect,
-    proto::{self as v1, gate_service_client::GateServiceClient},
+    proto::{
+        self as v1, gate_login_service_client::GateLoginServiceClient, gate_service_client::GateServiceClient,
+    },
 };
 
 impl Client {
@@ -39,6 +41,20 @@ impl Client {
     pub async fn leave(&self, request: v1::LeaveRequest) -> Result<v1::LeaveResponse, Error> {
         self.call(Effect::Idempotent, request, |channel, request| async move {
             GateServiceClient::new(channel).leave(request).await
+        })
+        .await
+    }
+
+    /// Reads the version of a credential that a rotation is replacing.
+    ///
+    /// # Errors
+    /// As [`Client::admit`].
+    pub async fn get_previous_login(
+        &self,
+        request: v1::GetPreviousLoginRequest,
+    ) -> Result<v1::GetPreviousLoginResponse, Error> {
+        self.call(Effect::Read, request, |channel, request| async move {
+            GateLoginServiceClient::new(channel).get_previous_login(request).await
         })
         .await
     }

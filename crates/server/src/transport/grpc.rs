@@ -52,6 +52,7 @@ pub(crate) fn router(
         .add_service(feed::Service::mount_turns(Arc::clone(context)))
         .add_service(feed::Service::mount_instances(Arc::clone(context)))
         .add_service(crate::service::gate::Service::mount(Arc::clone(context)))
+        .add_service(crate::service::gate::Service::mount_logins(Arc::clone(context)))
         .add_service(join::Service::mount(Arc::clone(context), admit))
         .add_service(crate::service::records::Service::mount(Arc::clone(context)))
         .add_service(worker::Service::mount(Arc::clone(context), networks))

@@ -117,6 +117,11 @@ pub trait Kind: Send + Sync {
         self.address(target)
     }
 
+    /// The servers, as `host:port`, that may take over from the one at [`Kind::address`].
+    fn standbys(&self, _: &Target) -> Vec<String> {
+        Vec::new()
+    }
+
     /// How many steps one node may take at a target at the same time.
     fn steps_at_once(&self, _: &Target) -> usize {
         usize::MAX

@@ -1,5 +1,7 @@
 //! Rotations from start to end, aborted, drained and forgotten.
 
+mod gates;
+
 use super::{
     Machine,
     machine::{

@@ -137,6 +137,7 @@ impl State {
             deferred_until: None,
             last_used: None,
             reverting: None,
+            is_closing_gate_connections: false,
         };
         if rotation.retiring.is_empty() && order == Order::OverlapFirst {
             for stage in [Stage::Drain, Stage::Retire, Stage::Sever, Stage::ProveRefused] {
@@ -293,6 +294,7 @@ impl State {
         let (id, stage, credential) = (rotation.id, rotation.stage, rotation.credential.clone());
         if stage == Stage::Drain && !rotation.is_acknowledged {
             rotation.drain_until = Some(self.now().plus(rotation.policy.overlap_max));
+            rotation.is_closing_gate_connections = false;
             rotation.held_until =
                 (rotation.overlap_min > Span(0)).then(|| self.now().plus(rotation.overlap_min));
         }

@@ -11,6 +11,7 @@
 pub mod by_hand;
 pub(super) mod commands;
 mod effects;
+mod gates;
 pub(super) mod inherited;
 mod jobs;
 pub(super) mod overlap;
@@ -87,6 +88,8 @@ pub struct Rotation {
     /// Set while an abort moves consumers back to the previous version: those that it waits for. After the rollback step,
     /// `from` and `to` are swapped until the rotation ends.
     pub reverting: Option<BTreeSet<ConsumerName>>,
+    /// `overlapMax` has passed, and `drain_until` was extended for gates to close what still uses the old version.
+    pub is_closing_gate_connections: bool,
 }
 
 impl Row for Rotation {
@@ -105,6 +108,7 @@ impl Row for Rotation {
             .with(4, &self.deferred_until)
             .with(4, &self.last_used)
             .with(4, &self.reverting)
+            .with(4, &self.is_closing_gate_connections)
     }
 }
 

@@ -47,7 +47,7 @@ impl State {
 
     /// Ends the wait for consumers when all required ones have answered, or when its time is up; never while a job needs it.
     pub(crate) fn check_drain(&mut self, id: RotationId) {
-        if self.wait_for_jobs(id) {
+        if self.wait_for_jobs(id) || self.let_gates_close(id) {
             return;
         }
         let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == Stage::Drain) else { return };

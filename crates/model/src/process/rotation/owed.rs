@@ -62,6 +62,7 @@ impl State {
             inherited: Vec::new(),
             last_used: None,
             reverting: None,
+            is_closing_gate_connections: false,
             ..rotation.clone()
         };
         beside.progress.retry = beside.progress.retry.waiting(self.now(), super::commands::next_round(1));

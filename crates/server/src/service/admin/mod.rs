@@ -25,7 +25,7 @@ mod resource;
 mod revocation;
 mod rotation;
 mod schedule;
-mod secret;
+pub(super) mod secret;
 pub(crate) mod status;
 mod task;
 mod task_receipt;

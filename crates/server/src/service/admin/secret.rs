@@ -31,21 +31,32 @@ pub(super) async fn get(
     let name: CredentialName = api::parse("credential", &request.credential)?;
     let state = call.current_state().await?;
     let credential = find(&state, &call.caller, &name)?;
-    let version = readable(&state, credential)?;
+    read(call, &state, credential, readable(&state, credential)?).await
+}
+
+pub(crate) async fn read(
+    call: &Call,
+    state: &State,
+    credential: &Credential,
+    version: &Version,
+) -> Result<v1::GetSecretResponse, CallError> {
+    let name = &credential.name;
     let no_secret =
         || CallError::refused(Code::NoSecret, format!("version {} of `{name}` is erased", version.number));
     let sealed = version.sealed.as_ref().ok_or_else(no_secret)?;
-    let place = associated::version(&name, version.number);
-    let material = Material::from_text(call.context.keys.open(&state, sealed, &place)?);
+    let place = associated::version(name, version.number);
+    let material = Material::from_text(call.context.keys.open(state, sealed, &place)?);
     let reader = call.caller.consumer.clone().filter(|_| state.level() >= Level::SECOND);
     let is_watched = reader.is_some() && state.level() >= Level::THIRD;
     let address = if is_watched { call.address.clone() } else { String::new() };
     call.propose(RecordRead { credential: name.clone(), version: version.number, reader, address }).await?;
+    let is_gate = call.caller.consumer.as_ref().is_some_and(|consumer| state.check_gate(consumer).is_ok());
+    let connection = if is_gate { address_for_gate } else { address_of };
     Ok(v1::GetSecretResponse {
         version: version.number,
         username: version.principal.clone(),
         password: material.get(PASSWORD).to_owned(),
-        connection: task::target_of(&state, credential).map(|target| address_of(&target)).unwrap_or_default(),
+        connection: task::target_of(state, credential).map(|target| connection(&target)).unwrap_or_default(),
         secrets: beside_password(&material),
     })
 }
@@ -57,6 +68,16 @@ fn beside_password(material: &Material) -> BTreeMap<String, String> {
 
 pub(super) fn connection(state: &State, target: &TargetName) -> BTreeMap<String, String> {
     state.targets().get(target).map(address_of).unwrap_or_default()
+}
+
+/// A gate also gets the standbys, among which it finds the primary after a failover.
+pub(crate) fn address_for_gate(target: &Target) -> BTreeMap<String, String> {
+    let mut address = address_of(target);
+    let standbys = kind(&target.provider).map(|kind| kind.standbys(target)).unwrap_or_default();
+    if !standbys.is_empty() {
+        address.insert("standbys".to_owned(), standbys.join(","));
+    }
+    address
 }
 
 fn address_of(target: &Target) -> BTreeMap<String, String> {
@@ -78,7 +99,11 @@ fn is_about(event: &Event, name: &CredentialName) -> bool {
 }
 
 /// Answers a consumer in the same way for a credential that it may not read and for one that does not exist.
-fn find<'a>(state: &'a State, caller: &Caller, name: &CredentialName) -> Result<&'a Credential, CallError> {
+pub(crate) fn find<'a>(
+    state: &'a State,
+    caller: &Caller,
+    name: &CredentialName,
+) -> Result<&'a Credential, CallError> {
     let credential = state.credentials().get(name);
     if matches!(caller.role, Role::Consumer) {
         let consumer = caller.consumer.as_ref().and_then(|consumer| state.consumers().get(consumer));

@@ -209,7 +209,7 @@ fn response(
         proof: proof_word(proven.caller.token.as_str().starts_with(EXCHANGED)).to_owned(),
         username: lent.username,
         password: lent.password,
-        connection: lent.connection,
+        connection: target.map(crate::service::admin::secret::address_for_gate).unwrap_or_default(),
         expires_ms: lent.expires_ms,
         provider: target.map(|row| row.provider.clone()).unwrap_or_default(),
         used_rows,

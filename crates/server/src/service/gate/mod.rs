@@ -2,6 +2,7 @@
 
 mod admit;
 mod lease;
+mod login;
 mod review;
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,8 @@ use model::{
 use super::own_gate;
 use crate::{
     error::CallError,
-    service::{call::Call, pace::Pace, policy_evaluator},
+    reconcile::task::target_of,
+    service::{admin::secret::address_for_gate, call::Call, pace::Pace, policy_evaluator},
 };
 
 const UNKNOWN: &str = "the session is no longer on record at the cluster";
@@ -148,5 +149,7 @@ fn gate_credential(state: &State, row: &Credential) -> v1::GateCredential {
         target: row.target.to_string(),
         provider: state.targets().get(&row.target).map(|target| target.provider.clone()).unwrap_or_default(),
         strategy: row.strategy.as_str().to_owned(),
+        connection: target_of(state, row).map(|target| address_for_gate(&target)).unwrap_or_default(),
+        overdue_versions: state.overdue_versions_of(row).to_vec(),
     }
 }

@@ -104,6 +104,13 @@ impl Kind for Postgres {
         Settings::parse(&target.params).map(|settings| settings.server())
     }
 
+    /// None behind a pooler or another address for consumers, which has to follow a failover by itself.
+    fn standbys(&self, target: &Target) -> Vec<String> {
+        let direct =
+            Settings::parse(&target.params).ok().filter(|it| it.consumer_endpoint() == it.endpoint());
+        direct.iter().flat_map(|settings| &settings.standbys).map(ToString::to_string).collect()
+    }
+
     fn steps_at_once(&self, target: &Target) -> usize {
         Settings::parse(&target.params).map_or(1, |settings| settings.max_connections)
     }

@@ -1,0 +1,71 @@
+//! The end of an overlap that waits for a gate.
+
+use super::{Machine, TO_PUBLISH, consumer};
+use crate::{
+    command::{PutConsumer, RaiseLevel, Receipt, RetryRotation},
+    level::Level,
+    name::RotationId,
+    process::{attempt::Step, rotation::Stage},
+    time::Span,
+};
+
+const OVERLAP_MAX: Span = Span::hours(1);
+
+/// `edge` is a gate; `others` are not.
+fn draining(level: Level, others: &[&str]) -> (Machine, RotationId) {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: level });
+    machine.ok(PutConsumer { gate: true, ..consumer("edge", true) });
+    for other in others {
+        machine.ok(consumer(other, true));
+    }
+    let id = machine.trigger();
+    machine.perform(id, &TO_PUBLISH);
+    machine.deliver("edge");
+    (machine, id)
+}
+
+fn overdue(machine: &Machine) -> Vec<u32> {
+    machine.state.overdue_versions_of(&machine.credential()).to_vec()
+}
+
+fn replaced(machine: &Machine) -> Option<u32> {
+    machine.state.replaced_version_of(&machine.credential()).map(|version| version.number)
+}
+
+#[test]
+fn a_gate_closes_its_connections_at_overlap_max_and_the_rotation_goes_on() {
+    let (mut machine, id) = draining(Level::FOURTH, &[]);
+    assert_eq!((overdue(&machine), replaced(&machine)), (vec![], Some(1)));
+    machine.wait(OVERLAP_MAX);
+    assert_eq!((machine.stage(id), overdue(&machine)), (Stage::Drain, vec![1]));
+    machine.enforce("edge", 1);
+    assert_eq!(machine.run(id)[0], Step::Watch, "the target is still asked who uses the old login");
+    assert_eq!((machine.stage(id), overdue(&machine), replaced(&machine)), (Stage::Settled, vec![], None));
+}
+
+#[test]
+fn a_silent_gate_extends_each_overlap_once() {
+    let (mut machine, id) = draining(Level::FOURTH, &[]);
+    for _ in 0..2 {
+        machine.wait(OVERLAP_MAX);
+        assert_eq!(machine.stage(id), Stage::Drain);
+        machine.wait(Span::seconds(30));
+        assert_eq!(
+            (machine.stage(id), overdue(&machine), replaced(&machine)),
+            (Stage::Quarantined, vec![1], Some(1))
+        );
+        machine.ok(RetryRotation { id });
+        assert!(overdue(&machine).is_empty());
+    }
+}
+
+#[test]
+fn the_overlap_is_not_extended_where_closing_connections_cannot_end_it() {
+    let mut failed = draining(Level::FOURTH, &[]);
+    failed.0.answer("edge", Receipt::Failed { detail: "no pg_hba.conf entry".into() }, &[(1, 1)]);
+    for (mut machine, id) in [failed, draining(Level::FOURTH, &["core"]), draining(Level::THIRD, &[])] {
+        machine.wait(OVERLAP_MAX);
+        assert_eq!(machine.stage(id), Stage::Quarantined);
+    }
+}

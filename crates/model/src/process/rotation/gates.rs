@@ -1,0 +1,78 @@
+//! Gates during the overlap. A connection that a gate cannot move to the new login stays on the old one until `overlapMax`.
+//! The gate then closes it, and the rotation waits a moment longer for the acknowledgement.
+
+use crate::{
+    State,
+    level::Level,
+    name::RotationId,
+    process::rotation::{Rotation, Stage},
+    resource::{
+        consumer::Consumer,
+        credential::{Credential, Version},
+        schedule::OverlapEnd,
+    },
+    time::Span,
+};
+
+/// How long a rotation waits after `overlapMax` for gates to close connections and acknowledge.
+const GATE_CLOSE_WAIT: Span = Span::seconds(30);
+
+impl State {
+    /// The versions whose connections gates have to close, because `overlapMax` has passed.
+    #[must_use]
+    pub fn overdue_versions_of(&self, credential: &Credential) -> &[u32] {
+        let is_overdue = |rotation: &&Rotation| {
+            rotation.stage == Stage::Drain && rotation.is_closing_gate_connections
+                || is_held_in_drain(rotation) && rotation.drain_until.is_some_and(|end| end <= self.now())
+        };
+        self.open_rotation_of(credential).filter(is_overdue).map_or(&[], |rotation| &rotation.retiring)
+    }
+
+    /// The version that consumers are moving away from, while it may still be used.
+    #[must_use]
+    pub fn replaced_version_of(&self, credential: &Credential) -> Option<&Version> {
+        let rotation = self.open_rotation_of(credential)?;
+        let overlaps = credential.strategy.has_overlap()
+            && (rotation.stage == Stage::Drain || is_held_in_drain(rotation));
+        let number =
+            self.version_in_use(rotation).filter(|it| overlaps && !self.is_held(&credential.name, *it))?;
+        self.versions.get(&(credential.name.clone(), number))
+    }
+
+    /// Extends an overlap that is over, once, if it waits only for gates that can use the new version. Returns whether it did.
+    pub(super) fn let_gates_close(&mut self, id: RotationId) -> bool {
+        let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == Stage::Drain) else {
+            return false;
+        };
+        let can_close = |consumer: &Consumer| {
+            consumer.gate && rotation.published_revision.is_none_or(|it| !consumer.has_failed_instance(it))
+        };
+        let is_due = self.level() >= Level::FOURTH
+            && !rotation.is_closing_gate_connections
+            && rotation.drain_until.is_some_and(|end| end <= self.now())
+            && self.overlap_end_of(rotation) != OverlapEnd::Retire
+            && self.awaited_by(rotation).next().is_some()
+            && self.awaited_by(rotation).all(can_close);
+        if is_due {
+            let mut rotation = rotation.clone();
+            self.note(
+                &mut rotation,
+                "`overlapMax` has passed: gates close the connections that could not move".to_owned(),
+            );
+            rotation.drain_until = Some(self.now().plus(GATE_CLOSE_WAIT));
+            (rotation.is_closing_gate_connections, rotation.is_acknowledged, rotation.held_until) =
+                (true, false, None);
+            rotation.progress.call_off();
+            self.write_rotation(rotation);
+        }
+        is_due
+    }
+
+    fn open_rotation_of(&self, credential: &Credential) -> Option<&Rotation> {
+        self.rotations.get(&credential.rotation?)
+    }
+}
+
+fn is_held_in_drain(rotation: &Rotation) -> bool {
+    rotation.stage == Stage::Quarantined && rotation.order.next(rotation.passed) == Stage::Drain
+}
