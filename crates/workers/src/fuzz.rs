@@ -53,9 +53,10 @@ pub fn envelope(text: &str) {
     }
 }
 
-/// The text of a statement, as `pg_stat_statements` shows it.
+/// The text of a statement, as `pg_stat_statements` or a gate shows it.
 pub fn postgres_statement(text: &str) {
     let _ = target::postgres::statement::Statement::read(text);
+    let _ = target::postgres::statement::Statement::read_recorded(text);
 }
 
 /// Parses target and store parameters, one `name=value` per line.

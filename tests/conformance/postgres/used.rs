@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use harness::{Postgres, eventually};
-use model::usage::{Coverage, Usage};
+use model::usage::{Coverage, ForwardedRequest, GateEvidence, Usage};
 
 use super::shop::{PASSWORD, Shop, may};
 
@@ -24,6 +24,7 @@ async fn the_tables_of_a_login_are_counted_once_the_server_is_set_up_as_told() {
     tables(&shop).await;
     hidden_uses(&shop).await;
     standing_users(&shop).await;
+    lost_statements(&shop).await;
 }
 
 #[tokio::test]
@@ -79,7 +80,7 @@ pub async fn tables(shop: &Shop) {
     }
     let (usage, version) = (shop.provider().used(&name).await.unwrap(), shop.version().await);
     assert_eq!(listed(&usage), "read shop.orders 3, write reports.daily 1");
-    assert_eq!(usage.coverage, if version < 14 { Coverage::Partial } else { Coverage::Whole }, "{usage:?}");
+    assert_eq!(usage.coverage, if version < 15 { Coverage::Partial } else { Coverage::Whole }, "{usage:?}");
     assert!(!format!("{usage:?}").contains("literal"));
 
     session.batch_execute("SELECT count(*) FROM orders t; SELECT count(*) FROM items t").await.unwrap();
@@ -142,6 +143,44 @@ async fn standing_users(shop: &Shop) {
     );
     session.batch_execute("SET ROLE reader; TABLE shop.items").await.unwrap();
     assert_partial(shop, "app", "`SET ROLE`").await;
+}
+
+/// PostgreSQL counts none of these statements, although each has read `shop.items`.
+async fn lost_statements(shop: &Shop) {
+    let may = may(&["shop.orders", "shop.items"], &[]);
+    shop.mend(&may).await;
+    shop.run("INSERT INTO shop.items VALUES (1), (0)").await;
+    let failing = "SELECT 1 / id FROM shop.items";
+    let (name, session) = shop.lease(&may).await;
+    session.batch_execute(&format!("BEGIN; SAVEPOINT s; {failing}")).await.unwrap_err();
+    session.batch_execute("ROLLBACK TO s; COMMIT").await.unwrap();
+    assert_partial(shop, &name, "the login has rolled back").await;
+
+    let (name, session) = shop.lease(&may).await;
+    session.batch_execute("TABLE shop.orders; BEGIN").await.unwrap();
+    session.query("TABLE shop.items", &[]).await.unwrap();
+    assert_partial(shop, &name, "still open").await;
+    drop(session);
+    eventually("the session to end", WITHIN, async || shop.server.sessions(&name).await == 0).await;
+    assert_partial(shop, &name, "has rolled back transactions, and no gate").await;
+
+    let both = "read shop.items 1, read shop.orders 1";
+    let unknown = "read shop.orders 1";
+    for (text, runs, gap, expected) in [
+        (Some("begin; select * from shop.items where id > $?"), 1, None, (Coverage::Whole, both)),
+        (Some("table shop.items"), 1, Some("some are not listed"), (Coverage::Partial, both)),
+        (Some("table shop.items"), 0, None, (Coverage::Partial, unknown)),
+        (None, 1, None, (Coverage::Partial, unknown)),
+    ] {
+        let requests = [(Some("table shop.orders"), 1), (text, runs)].map(|(text, runs)| ForwardedRequest {
+            protocol: "postgres".into(),
+            text: text.map(Into::into),
+            runs,
+        });
+        let evidence = GateEvidence { requests: requests.into(), gap: gap.map(Into::into) };
+        let usage = shop.provider().used_through_gate(&name, &evidence).await.unwrap();
+        assert_eq!((usage.coverage, listed(&usage).as_str()), expected, "{evidence:?}: {usage:?}");
+    }
 }
 
 async fn assert_partial(shop: &Shop, login: &str, gap: &str) {

@@ -25,7 +25,8 @@ async fn a_role_is_narrowed_to_what_its_leases_have_used() {
         access.rights.iter().map(|it| format!("{} {} {}", it.object, it.verdict, it.uses)).collect()
     };
     assert_eq!(verdicts(&reach[0]), ["shop.customers unused 0", "shop.orders used 2"], "{reach:?}");
-    assert_eq!(verdicts(&reach[1]), ["shop.customers used 1", "shop.orders unused 0"], "{reach:?}");
+    assert_eq!(verdicts(&reach[1]), ["shop.customers used 1", "shop.orders unknown 0"], "{reach:?}");
+    assert!(reach[1].gap.contains("rolled back"), "{reach:?}");
 
     let screen = text(stage.cluster.cli(["identity", "reach", &name, "--window", "1h"]).stdout);
     assert!(screen.contains("2 of 2 tasks wholly measured by pg_stat_statements"), "{screen}");
@@ -49,7 +50,7 @@ async fn a_role_is_narrowed_to_what_its_leases_have_used() {
     );
 }
 
-/// A server that counts statements, a standing login that has read one table, and a template for a role with two.
+/// A server that counts statements, a standing login that has read one table and rolled back, and a template for a role with two.
 async fn stage() -> Stage {
     let limits = vec![("watch_every_ms".to_owned(), 1_000)];
     let cluster = harness::Setup { nodes: 1, limits, ..harness::Setup::default() };
@@ -68,6 +69,7 @@ async fn stage() -> Stage {
          SET ROLE app; SELECT * FROM shop.customers"
     );
     admin.batch_execute(&tables).await.unwrap();
+    admin.batch_execute("BEGIN; ROLLBACK").await.unwrap();
     stage.declare(&single_user(), no_overlap()).await;
     let template = v1::LeaseTemplate {
         name: "extract".into(),

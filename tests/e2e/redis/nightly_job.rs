@@ -26,7 +26,7 @@ const STATEMENTS: [&str; 6] = [
 #[tokio::test]
 async fn a_nightly_job_has_the_rights_of_each_step_gets_a_receipt_and_runs_again_with_less() {
     let job = Job::start().await;
-    job.run("night-1").await;
+    job.run("night-1", false).await;
 
     let receipt = job.path("night-1.receipt");
     job.admin(&format!("task receipt night-1 --wait --out {receipt}"));
@@ -43,7 +43,14 @@ async fn a_nightly_job_has_the_rights_of_each_step_gets_a_receipt_and_runs_again
     let narrower = job.admin("template suggest extract --min-tasks 1 --min-age 0s");
     assert!(narrower.contains("shop.orders"), "{narrower}");
     job.apply(&narrower);
-    job.run("night-2").await;
+    job.run("night-2", true).await;
+    // A statement that fails is not counted, so the run that tried everything is no basis for a suggestion.
+    job.admin(&format!("task receipt night-2 --wait --out {receipt}"));
+    let reach = job.admin("identity reach nightly");
+    assert!(
+        reach.contains("1 of 2 tasks wholly measured") && reach.contains("statements that fail"),
+        "{reach}"
+    );
 
     job.declare("night-3");
     let session = job.enter("night-3", "extract").session(&job.stage.postgres).await;
@@ -98,11 +105,13 @@ impl Job {
         documents.join("---\n")
     }
 
-    async fn run(&self, task: &str) {
+    async fn run(&self, task: &str, tries_everything: bool) {
         self.declare(task);
         for (allowed, step) in ["extract", "load"].into_iter().enumerate() {
             let session = self.enter(task, step).session(&self.stage.postgres).await;
-            for (at, statement) in STATEMENTS.iter().enumerate() {
+            for (at, statement) in
+                STATEMENTS.iter().enumerate().filter(|(at, _)| tries_everything || *at == allowed)
+            {
                 let refusal = session.batch_execute(statement).await.err();
                 let code = refusal.as_ref().map(|it| it.code().unwrap().code());
                 assert_eq!(code, (at != allowed).then_some("42501"), "{step}: {statement}: {refusal:?}");

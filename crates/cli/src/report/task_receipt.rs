@@ -7,7 +7,8 @@ use model::{
 };
 use serde::Serialize;
 use server::evidence::task_receipt::{
-    ReceiptCount, ReceiptCoverage, ReceiptLogin, ReceiptOrigin, ReceiptRight, ReceiptUsage, TaskReceipt,
+    ReceiptCount, ReceiptCoverage, ReceiptLogin, ReceiptOrigin, ReceiptRight, ReceiptSubtask, ReceiptUsage,
+    TaskReceipt,
 };
 
 use crate::output::{Cell, Output, Screen, Show, in_line, when};
@@ -39,8 +40,11 @@ impl Screen for TaskReceipt {
         text.field("for", self.on_behalf_of.as_deref().unwrap_or_default());
         text.field("steps", &self.steps.join(", "));
         text.field("part of", self.parent.as_deref().unwrap_or_default());
-        if !self.subtasks.is_empty() {
+        if !self.subtasks.is_empty() && self.subtask_results.is_empty() {
             text.field("subtasks", &format!("{} (see their own receipts)", self.subtasks.join(", ")));
+        }
+        for ReceiptSubtask { task, identity, result, logins, .. } in &self.subtask_results {
+            text.field("subtask", &format!("{task} by {identity}: {}, logins: {logins}", result.as_str()));
         }
         if let Some(until) = self.forgotten_until {
             text.field("records", &format!("those of its identity are whole after {}", instant(until)));

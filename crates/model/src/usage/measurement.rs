@@ -7,6 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::{Coverage, Right, Usage, counted};
 use crate::{apply::clip, caps};
 
+/// Release 0.3 claims whole coverage on this source alone, although it misses statements that do not end normally.
+const UNCONFIRMED_SOURCE: &str = "pg_stat_statements";
+pub(super) const UNCONFIRMED_GAP: &str =
+    "it was measured by Revolve 0.3, which overlooks statements that fail, are cut or are never committed";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measurement {
     pub granted: BTreeSet<Right>,
@@ -62,6 +67,15 @@ impl Measurement {
 }
 
 impl Usage {
+    /// Withdraws the claim of whole coverage from what a node or worker of release 0.3 has measured.
+    #[must_use]
+    pub fn corrected(mut self) -> Self {
+        if self.source == UNCONFIRMED_SOURCE {
+            self.note_gap(UNCONFIRMED_GAP);
+        }
+        self
+    }
+
     /// More may have happened than is listed. A gap that is known already stays the one that is named.
     pub fn note_gap(&mut self, gap: &str) {
         if self.coverage == Coverage::Whole {

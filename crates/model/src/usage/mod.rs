@@ -1,5 +1,6 @@
 //! What a login was granted, and what its target saw it do.
 
+mod gate;
 mod measurement;
 mod record;
 mod suggest;
@@ -9,6 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use gate::{ForwardedRequest, GateEvidence};
 pub use measurement::Measurement;
 pub(crate) use record::listed;
 pub use record::{LoginUsage, RecordUsage, UsageCounters};
@@ -83,7 +85,7 @@ pub enum Coverage {
     Unmeasured,
     /// What is listed has happened, and more may have: no right can be called unused.
     Partial,
-    /// A right that is not listed was not used.
+    /// A right that is not listed was not used: a second source shows that the counters have missed nothing.
     Whole,
 }
 

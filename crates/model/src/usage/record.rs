@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, Coverage, Measurement, Right, Usage, UsageSum};
+use super::{Access, Coverage, Measurement, Right, Usage, UsageSum, measurement::UNCONFIRMED_GAP};
 use crate::{
     State,
     apply::{Apply, clip, refuse},
@@ -150,6 +150,17 @@ impl State {
         }
         let Measurement { granted, unlisted, usage } = run;
         self.login_usages.put(id, LoginUsage { granted, usage, at: self.now(), unlisted });
+    }
+
+    /// Sums from before level 4 include runs that were called whole without a second source.
+    pub(crate) fn discard_unconfirmed_streaks(&mut self) {
+        let claimed = self.usage_sums.iter().filter(|(_, sum)| sum.whole_runs > 0);
+        for key in claimed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.usage_sums.update(&key, |sum| {
+                sum.whole_runs = 0;
+                sum.end_streak(UNCONFIRMED_GAP.to_owned(), sum.at);
+            });
+        }
     }
 
     /// Forgets the sums of templates and credentials that the identity no longer has.

@@ -51,7 +51,11 @@ impl State {
         let sums = row.identities.iter().map(|identity| self.enough_of(identity, name, threshold, now));
         let sums: Vec<&UsageSum> = sums.collect::<Result<_, _>>()?;
         let is_needless = |right: &Right| sums.iter().all(|sum| sum.is_needless(right, threshold, now));
-        let mut notes = Vec::new();
+        let gaps =
+            sums.iter().filter_map(|sum| sum.gap.as_ref().filter(|(_, at)| *at >= sum.remembers_from()));
+        let mut notes = Vec::from_iter(gaps.max_by_key(|(_, at)| *at).map(|(gap, at)| {
+            format!("tasks up to {at} are left out, and may have needed more, because one was not wholly measured: {gap}")
+        }));
         let (had, kept) = match &row.may {
             Some(may) => (may.rights(), may.rights().into_iter().filter(|it| !is_needless(it)).collect()),
             None => narrow_role(row, &sums, is_needless, &mut notes)?,
@@ -84,6 +88,12 @@ impl State {
             return Ok(sum);
         }
         let gap = sum.and_then(|sum| sum.gap.as_ref());
+        if let Some((gap, _)) = gap.filter(|_| runs == 0) {
+            let message = format!(
+                "the last task of `{identity}` by `{template}` was not wholly measured, so any right may be in use: {gap}"
+            );
+            return refuse(Code::NoSuggestion, message);
+        }
         let gap = gap.map(|(gap, _)| format!(" since the last gap ({gap})")).unwrap_or_default();
         let message = format!(
             "`{identity}` has {runs} wholly measured tasks by `{template}` over {age}{gap}, and it takes {needed} over {}: wait, or lower `--min-tasks` and `--min-age`",

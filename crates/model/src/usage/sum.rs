@@ -165,12 +165,17 @@ impl UsageSum {
             self.streak = Some((runs.saturating_add(1), since));
             self.whole_runs = self.whole_runs.saturating_add(1);
         } else {
-            (self.streak, self.gap) = (None, Some((usage.gap, now)));
-            self.rights.values_mut().for_each(|it| it.idle_runs = 0);
+            self.end_streak(usage.gap, now);
         }
         if !usage.source.is_empty() {
             self.source = usage.source;
         }
+    }
+
+    /// Nothing that was measured until `now` counts towards calling a right unused.
+    pub(super) fn end_streak(&mut self, gap: String, now: Time) {
+        (self.streak, self.gap) = (None, Some((gap, now)));
+        self.rights.values_mut().for_each(|it| it.idle_runs = 0);
     }
 
     /// An empty list says that the target did not tell, and a list that was cut does not say what is gone.

@@ -114,9 +114,11 @@ impl StepExecutor for NodeExecutor {
         Box::pin(async move {
             let (user, tools) = (lease.principal.clone().unwrap_or_default(), Arc::clone(&self.tools));
             let measured = match task::check(state, &*self.keys, &lease.target, None) {
-                Ok(check) => workers::steps::measure(check, user, tools, MEASURE_WITHIN)
-                    .await
-                    .map_err(|fault| fault.message),
+                Ok(check) => {
+                    workers::steps::measure(check, user, state.gate_evidence(lease), tools, MEASURE_WITHIN)
+                        .await
+                        .map_err(|fault| fault.message)
+                }
                 Err(error) => Err(error.to_string_with_causes()),
             };
             measured.unwrap_or_else(|cause| {

@@ -93,7 +93,7 @@ impl Worker {
         // Finding a limit parses the target's parameters, and hundreds of steps may wait for one target.
         let mut limits = BTreeMap::new();
         for work in state.owed(*node, now) {
-            if self.busy().contains_key(&work.job) {
+            if self.busy().contains_key(&work.job) || state.awaits_gate_calls(work.job, now) {
                 continue;
             }
             let target = state.target_of_job(work.job).filter(|_| work.step != Step::Prepare);

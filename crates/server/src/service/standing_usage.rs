@@ -94,7 +94,9 @@ async fn look(context: &ServiceContext, state: &State, row: &Credential) -> Resu
     let check = check.map_err(|error| Fault::permanent(error.to_string()))?;
     let mut each = Vec::new();
     for user in users(state, row) {
-        each.push(workers::steps::measure(check.clone(), user, Arc::clone(&context.tools), TIMEOUT).await?);
+        each.push(
+            workers::steps::measure(check.clone(), user, None, Arc::clone(&context.tools), TIMEOUT).await?,
+        );
     }
     // Targets that never tell anything do not fill the log.
     let is_news = |it: &Measurement| {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{
     resource::{credential::Strategy, permissions::Permissions, target::Target},
     time::{Span, Time},
+    usage::GateEvidence,
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
@@ -38,6 +39,7 @@ pub(super) enum Operation {
     CheckPermissions(Permissions),
     Granted(String),
     Used(String),
+    UsedThroughGate(String, GateEvidence),
     Probe(SentLogin),
     ProbeEverywhere(SentLogin),
     ClearFailures(SentLogin),
@@ -167,6 +169,7 @@ impl Operation {
             | Self::CheckPermissions(_)
             | Self::Granted(_)
             | Self::Used(_)
+            | Self::UsedThroughGate(..)
             | Self::Probe(_)
             | Self::ProbeEverywhere(_)
             | Self::ClearFailures(_)
@@ -201,6 +204,7 @@ impl Operation {
             | Self::CheckPermissions(_)
             | Self::Granted(_)
             | Self::Used(_)
+            | Self::UsedThroughGate(..)
             | Self::Issue { .. }
             | Self::Issued { .. }
             | Self::Unseen
@@ -226,6 +230,9 @@ impl Operation {
             Self::CheckPermissions(may) => write(&provider.check_permissions(&may).await),
             Self::Granted(principal) => write(&provider.granted(&principal).await),
             Self::Used(principal) => write(&provider.used(&principal).await),
+            Self::UsedThroughGate(principal, gate) => {
+                write(&provider.used_through_gate(&principal, &gate).await)
+            }
             Self::Probe(login) => success(provider.probe(&Login::from(&login)).await),
             Self::ProbeEverywhere(login) => success(provider.probe_everywhere(&Login::from(&login)).await),
             Self::ClearFailures(login) => {

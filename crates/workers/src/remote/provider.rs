@@ -10,7 +10,7 @@ use model::{
         target::{SecretPolicy, Target},
     },
     time::Time,
-    usage::{Right, Usage},
+    usage::{GateEvidence, Right, Usage},
     watch::Session,
 };
 use serde::de::DeserializeOwned;
@@ -129,6 +129,17 @@ impl Provider for RemoteProvider {
 
     async fn used(&self, principal: &str) -> Result<Usage, Fault> {
         self.call(Operation::Used(principal.to_owned())).await
+    }
+
+    async fn used_through_gate(&self, principal: &str, gate: &GateEvidence) -> Result<Usage, Fault> {
+        match self.call(Operation::UsedThroughGate(principal.to_owned(), gate.clone())).await {
+            // A worker of release 0.3 does not know the call.
+            Err(fault) => {
+                tracing::debug!(%fault, "measuring without the gate's records");
+                self.used(principal).await
+            }
+            usage => usage,
+        }
     }
 
     async fn probe(&self, login: &Login) -> Probe {

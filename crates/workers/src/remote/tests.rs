@@ -174,6 +174,8 @@ async fn permissions_and_their_use_go_through_a_worker_as_they_are() {
     assert_eq!(remote.check_permissions(&may).await.unwrap(), local.check_permissions(&may).await.unwrap());
     assert_eq!(remote.granted("app").await.unwrap(), local.granted("app").await.unwrap());
     assert_eq!(remote.used("app").await.unwrap(), local.used("app").await.unwrap());
+    let gate = model::usage::GateEvidence::default();
+    assert_eq!(remote.used_through_gate("app", &gate).await.unwrap(), local.used("app").await.unwrap());
     assert_eq!(remote.right_to_all_data("app").await, Ok(None));
 
     let read = scene.provider_through(Arc::new(Reader(may.clone())), Some("dmz"));

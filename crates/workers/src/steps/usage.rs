@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use model::usage::Measurement;
+use model::usage::{GateEvidence, Measurement};
 
 use super::Tools;
 use crate::{deadline::timeout, fault::Fault, task::Check, thread_pool};
@@ -11,6 +11,7 @@ use crate::{deadline::timeout, fault::Fault, task::Check, thread_pool};
 pub async fn measure(
     check: Check,
     user: String,
+    gate: Option<GateEvidence>,
     tools: Arc<dyn Tools>,
     within: Duration,
 ) -> Result<Measurement, Fault> {
@@ -18,7 +19,11 @@ pub async fn measure(
     let secrets = check.secrets();
     let ask = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let mut measured = Measurement { usage: provider.used(&user).await?, ..Measurement::default() };
+        let usage = match &gate {
+            Some(evidence) => provider.used_through_gate(&user, evidence).await?,
+            None => provider.used(&user).await?,
+        };
+        let mut measured = Measurement { usage: usage.corrected(), ..Measurement::default() };
         match provider.granted(&user).await {
             Ok(granted) => measured.granted = granted,
             Err(fault) => measured.usage.note_gap(&format!("its rights were not listed: {}", fault.message)),

@@ -8,7 +8,7 @@ use model::{
     process::attempt::Liveness,
     resource::{permissions::Permissions, target::SecretPolicy},
     time::Time,
-    usage::{Right, Usage},
+    usage::{GateEvidence, Right, Usage},
     watch::Session,
 };
 use serde::{Deserialize, Serialize};
@@ -252,6 +252,11 @@ pub trait Provider: Send + Sync {
     /// What a user has done, at all places together. For a temporary user it is asked after its sessions were cut, before it is removed.
     async fn used(&self, _principal: &str) -> Result<Usage, Fault> {
         Ok(Usage::unmeasured("this kind of target does not tell what a login did"))
+    }
+
+    /// The same for a temporary user whose password only a gate had, joined with what that gate has recorded.
+    async fn used_through_gate(&self, principal: &str, _gate: &GateEvidence) -> Result<Usage, Fault> {
+        self.used(principal).await
     }
 
     /// Attempts a login on a connection of its own.

@@ -245,7 +245,7 @@ pub(super) fn any_move(state: &State, a: u8, b: u8) -> Command {
     CommitSegment { gate, after_loss: b > 127, ..segment(number, state.now(), vec![summary]) }.into()
 }
 
-fn machine() -> Machine {
+pub(super) fn machine() -> Machine {
     let mut machine = super::lease::machine();
     machine.ok(PutConsumer { gate: true, ..consumer("gate", false) });
     machine.ok(identity("agent"));
@@ -254,7 +254,7 @@ fn machine() -> Machine {
     machine
 }
 
-fn segment(number: u8, sent: Time, summaries: Vec<CallSummary>) -> CommitSegment {
+pub(super) fn segment(number: u8, sent: Time, summaries: Vec<CallSummary>) -> CommitSegment {
     CommitSegment {
         gate: name("gate"),
         chain: [1; 32],
@@ -268,7 +268,7 @@ fn segment(number: u8, sent: Time, summaries: Vec<CallSummary>) -> CommitSegment
     }
 }
 
-fn summary(task: &str, at: Time) -> CallSummary {
+pub(super) fn summary(task: &str, at: Time) -> CallSummary {
     CallSummary {
         identity: name("report"),
         task: task.into(),
@@ -283,7 +283,7 @@ fn summary(task: &str, at: Time) -> CallSummary {
     }
 }
 
-fn group(what: &str, outcome: CallOutcome, reason: &str) -> CallGroup {
+pub(super) fn group(what: &str, outcome: CallOutcome, reason: &str) -> CallGroup {
     CallGroup {
         listener: "l".into(),
         protocol: "p".into(),

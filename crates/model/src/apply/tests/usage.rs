@@ -1,5 +1,7 @@
 //! What logins did is recorded once and added up; only what was seen to go unused is dropped.
 
+mod gate_evidence;
+
 use super::{
     Machine,
     findings::found,
@@ -93,6 +95,26 @@ fn a_right_is_unused_only_in_a_window_without_a_gap() {
 }
 
 #[test]
+fn what_the_last_release_called_whole_leads_to_no_suggestion() {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::THIRD });
+    machine.ok(identity("report"));
+    machine.ok(template());
+    let mut measured = whole(&["s.a", "s.b"], &[("s.a", 1)]);
+    for _ in 0..3 {
+        run(&mut machine, measured.clone());
+    }
+    machine.ok(RaiseLevel { to: Level::FOURTH });
+    assert!(suggest(&machine, THREE).unwrap_err().message.contains("measured by Revolve 0.3"));
+    let verdicts: Vec<_> = sum(&machine).verdicts(Time(0)).map(|(.., verdict)| verdict.as_str()).collect();
+    assert_eq!(verdicts, ["used", "unknown"]);
+
+    assert_eq!(measured.usage.clone().corrected().coverage, Coverage::Whole);
+    measured.usage.source = "pg_stat_statements".into();
+    assert_eq!(measured.usage.corrected().coverage, Coverage::Partial);
+}
+
+#[test]
 fn a_role_becomes_what_was_used_after_enough_tasks_without_a_gap() {
     let mut machine = machine();
     let usual = || whole(&["s.*", "t.a"], &[("s.orders", 1)]);
@@ -106,6 +128,7 @@ fn a_role_becomes_what_was_used_after_enough_tasks_without_a_gap() {
     let found = suggest(&machine, THREE).unwrap();
     assert_eq!(found.template.may, Some(may(&["s.orders"])));
     assert_eq!(found.dropped, [read("s.*"), read("t.a")].into());
+    assert!(found.notes[0].ends_with("not wholly measured: no answer"), "{:?}", found.notes);
     machine.ok(found.template);
 }
 

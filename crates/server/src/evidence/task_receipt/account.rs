@@ -17,31 +17,34 @@ use model::{
 
 use super::{
     ReceiptCount, ReceiptCoverage, ReceiptLogin, ReceiptOrigin, ReceiptPlace, ReceiptResult, ReceiptRight,
-    ReceiptUsage, TaskReceipt, calls,
-    run::{LOGINS, Run},
+    ReceiptSubtask, ReceiptUsage, TaskReceipt, calls,
+    run::{LOGINS, Run, subtask_runs},
 };
 use crate::evidence::task_calls::TaskCalls;
+
+/// Most gaps of subtasks that a receipt repeats.
+const SUBTASK_GAPS: usize = 100;
 
 pub(super) fn of(state: &State, run: &Run<'_>, now: Time) -> TaskReceipt {
     let now = now.max(state.now());
     let declared = run.declared.as_deref();
-    let logins = || run.logins.iter().take(LOGINS);
-    let mut gaps = Vec::new();
-    if run.has_fixed_end() && now < run.ends {
-        gaps.push(format!("the task goes on, until {} at the latest", run.ends));
+    let (mut result, mut gaps) = own_result(state, run, now);
+    let (mut subtask_results, mut subtask_gaps) = (Vec::new(), Vec::new());
+    for subtask in subtask_runs(state, run) {
+        let (of_subtask, gaps) = own_result(state, &subtask, now);
+        result = result.min(of_subtask);
+        subtask_gaps.extend(gaps.iter().map(|gap| format!("subtask {}: {gap}", subtask.task)));
+        subtask_results.push(ReceiptSubtask {
+            identity: subtask.identity.to_string(),
+            started: date(subtask.started),
+            result: of_subtask,
+            logins: subtask.logins.iter().filter(|login| login.username.is_some()).count() as u64,
+            task: subtask.task,
+        });
     }
-    gaps.extend(logins().flat_map(|login| gaps_of_login(login)));
-    gaps.extend(gaps_in_records(state, run));
-    let of_calls = calls::gaps(state, run);
-    let awaits_calls = of_calls.iter().any(|gap| now < gap.awaited_until);
-    gaps.extend(of_calls.into_iter().map(|gap| gap.text));
-    let result = if now < run.ends || awaits_calls || run.logins.iter().any(|login| !login.is_over) {
-        ReceiptResult::Open
-    } else if gaps.is_empty() {
-        ReceiptResult::Ended
-    } else {
-        ReceiptResult::Unproven
-    };
+    let unlisted = subtask_gaps.len().saturating_sub(SUBTASK_GAPS);
+    gaps.extend(subtask_gaps.into_iter().take(SUBTASK_GAPS));
+    gaps.extend((unlisted > 0).then(|| format!("the receipts of its subtasks have {unlisted} more gaps")));
     TaskReceipt {
         task: run.task.clone(),
         identity: run.identity.to_string(),
@@ -56,10 +59,32 @@ pub(super) fn of(state: &State, run: &Run<'_>, now: Time) -> TaskReceipt {
         steps: declared.map(|task| task.steps.clone()).unwrap_or_default(),
         parent: declared.and_then(|task| task.parent.as_ref()).map(ToString::to_string),
         subtasks: run.subtasks.clone(),
-        logins: logins().map(|it| login(it)).collect(),
+        subtask_results,
+        logins: run.logins.iter().take(LOGINS).map(|it| login(it)).collect(),
         calls: (!run.calls.is_empty()).then(|| TaskCalls::from(calls::calls_of(state, run)).calls),
         forgotten_until: state.receipts_forgotten_until(&run.identity).map(date),
     }
+}
+
+/// The result and the gaps of a run without its subtasks.
+fn own_result(state: &State, run: &Run<'_>, now: Time) -> (ReceiptResult, Vec<String>) {
+    let mut gaps = Vec::new();
+    if run.has_fixed_end() && now < run.ends {
+        gaps.push(format!("the task goes on, until {} at the latest", run.ends));
+    }
+    gaps.extend(run.logins.iter().take(LOGINS).flat_map(|login| gaps_of_login(login)));
+    gaps.extend(gaps_in_records(state, run));
+    let of_calls = calls::gaps(state, run);
+    let awaits_calls = of_calls.iter().any(|gap| now < gap.awaited_until);
+    gaps.extend(of_calls.into_iter().map(|gap| gap.text));
+    let result = if now < run.ends || awaits_calls || run.logins.iter().any(|login| !login.is_over) {
+        ReceiptResult::Open
+    } else if gaps.is_empty() {
+        ReceiptResult::Ended
+    } else {
+        ReceiptResult::Unproven
+    };
+    (result, gaps)
 }
 
 fn gaps_of_login(login: &LoginRecord) -> Vec<String> {
@@ -139,7 +164,7 @@ fn login(login: &LoginRecord) -> ReceiptLogin {
         unlisted: login.unlisted,
         columns: may.columns.into_iter().map(|(table, names)| (table, names.into_iter().collect())).collect(),
         rows: may.rows,
-        usage: login.usage.as_ref().map_or_else(|| usage(&Usage::unmeasured(unread)), usage),
+        usage: usage(&login.usage.clone().map_or_else(|| Usage::unmeasured(unread), Usage::corrected)),
         tried: login.refused.filter(|_| login.username.is_some()).map(date),
         places: login.places.iter().map(place).collect(),
         notes: login.notes.clone(),

@@ -60,6 +60,9 @@ pub struct TaskReceipt {
     pub parent: Option<String>,
     /// Each has a receipt of its own
     pub subtasks: Vec<String>,
+    /// The subtasks at every depth, which `result` and `gaps` include; absent without subtasks, and before release 0.4
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subtask_results: Vec<ReceiptSubtask>,
     pub logins: Vec<ReceiptLogin>,
     /// What it has asked at gates; absent if it has used none
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,8 +71,19 @@ pub struct TaskReceipt {
     pub forgotten_until: Option<Date>,
 }
 
+/// One run of a subtask, without its own subtasks
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReceiptSubtask {
+    pub task: String,
+    pub identity: String,
+    pub started: Date,
+    pub result: ReceiptResult,
+    /// How many logins were made for it
+    pub logins: u64,
+}
+
 /// `open`: the task or a login has not ended; `unproven`: see `gaps`; `ended`: each login was refused at every known place
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ReceiptResult {
     Open,
@@ -180,12 +194,15 @@ impl TaskReceipt {
     /// The result in a sentence.
     #[must_use]
     pub fn verdict(&self) -> &'static str {
+        let had_login = self.logins.iter().any(|it| it.username.is_some())
+            || self.subtask_results.iter().any(|it| it.logins > 0);
         match self.result {
             ReceiptResult::Open => "it has not ended",
             ReceiptResult::Unproven => "it has ended, but that is not proven everywhere",
-            ReceiptResult::Ended if self.logins.iter().all(|it| it.username.is_none()) => {
-                "it has ended, and had no login"
+            ReceiptResult::Ended if !self.subtasks.is_empty() && self.subtask_results.is_empty() => {
+                "it has ended, but this receipt does not cover the logins of its subtasks"
             }
+            ReceiptResult::Ended if !had_login => "it has ended, and had no login",
             ReceiptResult::Ended => "its logins have ended, and are refused at every known place",
         }
     }

@@ -1,6 +1,9 @@
 //! Which logins and calls belong to which run of a task.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use model::{
     State,
@@ -84,6 +87,31 @@ pub(crate) fn runs(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) 
     let mut runs: Vec<Run<'_>> = runs.into_values().chain(days).collect();
     runs.sort_by(|a, b| (b.started, &b.task).cmp(&(a.started, &a.task)));
     runs
+}
+
+/// The runs of the subtasks of `run` at every depth and of every identity, the oldest first.
+pub(super) fn subtask_runs<'a>(state: &'a State, run: &Run<'_>) -> Vec<Run<'a>> {
+    if run.subtasks.is_empty() {
+        return Vec::new();
+    }
+    let mut by_parent: BTreeMap<String, Vec<Cow<'_, TaskRecord>>> = BTreeMap::new();
+    for task in state.task_records() {
+        if let Some(parent) = &task.parent {
+            by_parent.entry(parent.to_string()).or_default().push(task);
+        }
+    }
+    let mut found: BTreeSet<RunKey> = BTreeSet::new();
+    let mut parents = vec![(run.task.clone(), run.started..=run.ends)];
+    while let Some((parent, lifetime)) = parents.pop() {
+        for task in by_parent.get(&parent).into_iter().flatten().filter(|it| lifetime.contains(&it.started)) {
+            if found.insert((task.identity.clone(), task.name.to_string(), task.started)) {
+                parents.push((task.name.to_string(), task.started..=task.ends));
+            }
+        }
+    }
+    let names: BTreeSet<&str> = found.iter().map(|(_, name, _)| name.as_str()).collect();
+    let named = runs(state, |_, name| names.contains(name)).into_iter().rev();
+    named.filter(|it| found.contains(&(it.identity.clone(), it.task.clone(), it.started))).collect()
 }
 
 /// Each with its start, the oldest first.

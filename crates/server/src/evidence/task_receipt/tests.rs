@@ -63,6 +63,40 @@ async fn a_receipt_claims_the_end_only_when_it_was_seen_at_every_place() {
 }
 
 #[tokio::test]
+async fn a_task_has_ended_only_when_the_logins_of_its_subtasks_at_every_depth_have() {
+    let node = node();
+    for (places, expected) in
+        [(&[("pool", PlaceStatus::Works)], ReceiptResult::Unproven), (&REFUSED, ReceiptResult::Ended)]
+    {
+        for (task, parent) in [("job", None), ("part", Some("job")), ("detail", Some("part"))] {
+            start(&node, task, parent);
+            apply(&node, EnterStep { task: task.parse().unwrap(), step: "read".into() });
+        }
+        let id = lease(&node, "detail");
+        end(&node, "job");
+        let ending = receipt(&node, "job").await;
+        assert_eq!(ending.result, ReceiptResult::Open);
+        assert_eq!(
+            ending.gaps,
+            [format!("subtask detail: {id} is ending, and was not seen to be refused yet")]
+        );
+
+        remove(&node, id, places);
+        let over = receipt(&node, "job").await;
+        let subtasks: Vec<_> =
+            over.subtask_results.iter().map(|it| (&*it.task, it.result, it.logins)).collect();
+        assert_eq!(subtasks.len(), 2, "an earlier run has subtasks of its own: {subtasks:?}");
+        assert!(subtasks.contains(&("detail", expected, 1)), "{subtasks:?}");
+        assert_eq!((over.result, receipt(&node, "part").await.result), (expected, expected));
+        node.cluster.advance(Span::seconds(1));
+    }
+    let ended = receipt(&node, "job").await;
+    assert_eq!(ended.verdict(), "its logins have ended, and are refused at every known place");
+    let of_the_last_release = TaskReceipt { subtask_results: Vec::new(), ..ended };
+    assert!(of_the_last_release.verdict().contains("does not cover the logins of its subtasks"));
+}
+
+#[tokio::test]
 async fn each_run_has_its_own_logins_and_subtasks_and_pages_hold_each_run_once() {
     let node = node();
     for pause in [Span::minutes(5), Span::hours(23), Span(0)] {

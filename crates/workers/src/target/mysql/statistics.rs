@@ -25,9 +25,11 @@ const BY_ACCOUNT: &str =
 #[derive(Debug, Default)]
 struct Counters {
     source: &'static str,
-    /// Statements, with those that name no table.
+    /// Statements. Those of `reads` that name no table, such as a driver's greeting, are left out as far as that shows.
     reads: u64,
     writes: u64,
+    /// Executions of prepared statements that may be either.
+    prepared: u64,
     /// Even a write that fails may have read rows.
     has_tried_writing: bool,
     /// Accesses to rows of any table.
@@ -35,6 +37,9 @@ struct Counters {
     /// Only at MySQL: MariaDB counts them together with wrong passwords, which Revolve tries itself.
     refused: u64,
 }
+
+/// The name of a kind of statement, how many ran and failed, and how many rows they sent and changed.
+type StatementEvents = (String, u64, u64, u64, u64);
 
 impl Server {
     pub(super) async fn statistics(&self, name: &str) -> Result<Usage, Fault> {
@@ -101,8 +106,49 @@ impl Counters {
         let all = [
             (read.unwrap_or_else(|| Right::new(Action::Other, "reading statements")), self.reads),
             (write.unwrap_or_else(|| Right::new(Action::Other, "writing statements")), self.writes),
+            (Right::new(Action::Other, "prepared statements"), self.prepared),
         ];
         all.into_iter().filter(|(_, count)| *count > 0).collect()
+    }
+
+    /// `table_locks` is how often the account's statements have opened a table, if the server counts that.
+    fn of_statements(events: &[StatementEvents], table_locks: Option<u64>) -> Self {
+        let mut counters = Self { source: "performance_schema", ..Self::default() };
+        let (mut has_sent_rows, mut has_changed_rows) = (false, false);
+        for (name, count, errors, rows_sent, rows_changed) in events {
+            let succeeded = count.saturating_sub(*errors);
+            match name.to_ascii_lowercase().split('_').next() {
+                Some("select") => counters.reads += succeeded,
+                Some("insert" | "update" | "delete" | "replace") => {
+                    counters.writes += succeeded;
+                    counters.has_tried_writing = true;
+                }
+                Some("execute" | "bulk") => {
+                    counters.prepared += succeeded;
+                    counters.has_tried_writing = true;
+                    has_sent_rows |= *rows_sent > 0;
+                    has_changed_rows |= *rows_changed > 0;
+                }
+                Some("fetch") => has_sent_rows |= *rows_sent > 0,
+                Some(_) | None => {}
+            }
+        }
+        // Prepared statements are counted without their verb, so only their rows tell what they were.
+        let (reads, writes) = match (has_sent_rows, has_changed_rows) {
+            (true, false) => (counters.prepared, 0),
+            (false, true) => (0, counters.prepared),
+            (true, true) => (1, 1),
+            (false, false) => (0, 0),
+        };
+        counters.reads += reads;
+        counters.writes += writes;
+        counters.prepared = counters.prepared.saturating_sub(reads + writes);
+        if let Some(locks) = table_locks {
+            let left = locks.saturating_sub(counters.writes);
+            counters.prepared = counters.prepared.min(left);
+            counters.reads = counters.reads.min(left - counters.prepared);
+        }
+        counters
     }
 }
 
@@ -113,30 +159,25 @@ async fn performance_schema(
 ) -> Result<Option<Counters>, Fault> {
     const ENABLED: &str = "SELECT COUNT(*) FROM performance_schema.setup_instruments \
         WHERE NAME = 'statement/sql/select' AND ENABLED = 'YES'";
-    const STATEMENTS: &str = "SELECT SUBSTRING_INDEX(EVENT_NAME, '/', -1), COUNT_STAR, SUM_ERRORS \
+    const STATEMENTS: &str = "SELECT SUBSTRING_INDEX(EVENT_NAME, '/', -1), COUNT_STAR, SUM_ERRORS, SUM_ROWS_SENT, SUM_ROWS_AFFECTED \
         FROM performance_schema.events_statements_summary_by_account_by_event_name WHERE USER = ? AND COUNT_STAR > 0";
     const ROWS: &str = "SELECT COUNT_STAR FROM performance_schema.events_waits_summary_by_account_by_event_name \
         WHERE USER = ? AND EVENT_NAME = 'wait/io/table/sql/handler'";
+    const TABLE_LOCKS: &str = "SELECT COALESCE((SELECT CAST(SUM(COUNT_STAR) AS UNSIGNED) \
+            FROM performance_schema.events_waits_summary_by_account_by_event_name WHERE USER = ? AND EVENT_NAME = NAME), 0) \
+        FROM performance_schema.setup_instruments WHERE NAME = 'wait/lock/table/sql/handler' AND ENABLED = 'YES'";
     // A table, a column, an administrative statement, a routine.
     const REFUSED: &str = "SELECT SUM_ERROR_RAISED FROM performance_schema.events_errors_summary_by_account_by_error \
         WHERE USER = ? AND ERROR_NUMBER IN (1142, 1143, 1227, 1370)";
     if asked(session.rows::<u64>(ENABLED).await)? != Some(vec![1]) {
         return Ok(None);
     }
-    let Some(statements) = asked(session.rows_for::<(String, u64, u64)>(STATEMENTS, (name,)).await)? else {
+    let Some(statements) = asked(session.rows_for::<StatementEvents>(STATEMENTS, (name,)).await)? else {
         return Ok(None);
     };
-    let mut counters = Counters { source: "performance_schema", ..Counters::default() };
-    for (verb, count, errors) in statements {
-        match verb.split('_').next() {
-            Some("select") => counters.reads += count.saturating_sub(errors),
-            Some("insert" | "update" | "delete" | "replace") => {
-                counters.writes += count.saturating_sub(errors);
-                counters.has_tried_writing = true;
-            }
-            Some(_) | None => {}
-        }
-    }
+    let table_locks =
+        asked(session.rows_for::<u64>(TABLE_LOCKS, (name,)).await)?.into_iter().flatten().next();
+    let mut counters = Counters::of_statements(&statements, table_locks);
     counters.rows = asked(session.rows_for::<u64>(ROWS, (name,)).await)?.into_iter().flatten().sum();
     if dialect == Dialect::MySql {
         counters.refused =
@@ -156,5 +197,33 @@ async fn user_statistics(session: &mut Session, name: &str) -> Result<Option<Cou
     let (has_tried_writing, rows) = (writes > 0, read + changed);
     // It counts refused statements among the others.
     let writes = if changed > 0 { writes } else { 0 };
-    Ok(Some(Counters { source: "USER_STATISTICS", reads, writes, has_tried_writing, rows, refused: 0 }))
+    // A driver's greeting and Revolve's own probes read no row.
+    let reads = reads.min(read);
+    let source = "USER_STATISTICS";
+    Ok(Some(Counters { source, reads, writes, has_tried_writing, rows, ..Counters::default() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prepared_statements_are_told_by_their_rows_and_greetings_are_left_out() {
+        let greetings = ("select", 2, 0, 2, 0);
+        for (event, table_locks, expected) in [
+            (("Quit", 1, 0, 0, 0), Some(0), (0, 0, 0)),
+            (("insert", 4, 1, 0, 3), Some(3), (0, 3, 0)),
+            (("Execute", 3, 0, 0, 3), Some(3), (0, 3, 0)),
+            (("Bulk_execute", 1, 0, 0, 9), Some(1), (0, 1, 0)),
+            (("Execute", 3, 0, 3, 0), Some(3), (3, 0, 0)),
+            (("Execute", 5, 0, 2, 3), Some(5), (1, 1, 3)),
+            (("execute_sql", 2, 0, 0, 0), Some(2), (0, 0, 2)),
+            (("Execute", 3, 0, 0, 3), None, (2, 3, 0)),
+        ] {
+            let events = [greetings, event]
+                .map(|(name, count, errors, sent, changed)| (name.to_owned(), count, errors, sent, changed));
+            let counters = Counters::of_statements(&events, table_locks);
+            assert_eq!((counters.reads, counters.writes, counters.prepared), expected, "{event:?}");
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! Reads what `pg_stat_statements` has counted for a login at one server, and finds what it may have missed.
 
+pub mod rollbacks;
+
 use postgres_protocol::escape::escape_identifier;
 
 use super::{admin_session::AdminSession, answer, catalog::query, label::Label, statement::Statement};
@@ -35,6 +37,9 @@ pub struct Counters {
     /// With how often each ran.
     pub statements: Vec<(Statement, u64)>,
     pub gaps: Vec<String>,
+    pub has_used_other_database: bool,
+    /// Why there may be statements that never ended normally, and so were not counted.
+    pub possible_loss: Option<&'static str>,
 }
 
 impl Extension {
@@ -117,12 +122,21 @@ pub async fn read(client: &AdminSession, login: &str, label: Option<Label>) -> R
         let calls = u64::try_from(row.get::<_, i64>(1)).unwrap_or_default();
         match (row.get::<_, Option<&str>>(0).map(Statement::read), row.get::<_, bool>(2)) {
             (Some(statement), true) => counters.statements.push((statement, calls)),
-            (Some(_), false) => counters.gaps.push("it ran statements in another database".into()),
+            (Some(_), false) => {
+                counters.has_used_other_database = true;
+                counters.gaps.push("it ran statements in another database".into());
+            }
             (None, _) => counters.gaps.push("the text of a statement is lost or too long".into()),
         }
     }
     counters.gaps.extend(lost(client, &extension, label).await?.map(str::to_owned));
     counters.gaps.extend(uncounted(client, &extension, schema, login).await?);
+    // The database does not count rollbacks to a savepoint.
+    counters.possible_loss = if counters.statements.iter().any(|(it, _)| it.is_rollback) {
+        Some("the login has rolled back")
+    } else {
+        rollbacks::possible_loss(client, login, label).await?
+    };
     Ok(counters)
 }
 

@@ -3,7 +3,14 @@
 use postgres_protocol::escape::escape_literal;
 use serde::{Deserialize, Serialize};
 
-use super::{admin_session::AdminSession, catalog::query, counters};
+use super::{
+    admin_session::AdminSession,
+    catalog::query,
+    counters::{
+        self,
+        rollbacks::{RollbackCount, Rollbacks},
+    },
+};
 use crate::fault::Fault;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -15,6 +22,7 @@ pub struct Label {
     pub created_ms: i64,
     /// How often `pg_stat_statements` had dropped entries by then.
     pub evictions: i64,
+    pub rollbacks: Option<RollbackCount>,
 }
 
 impl Label {
@@ -25,7 +33,15 @@ impl Label {
             tracing::warn!(%fault, "`pg_stat_statements_info` cannot be read");
             None
         });
-        Ok(Self { has_may, created_ms: extension.now_ms, evictions: history.map_or(0, |it| it.evictions) })
+        let rollbacks = Rollbacks::read(client).await.map_or_else(
+            |fault| {
+                tracing::warn!(%fault, "the database's rollbacks cannot be read");
+                None
+            },
+            |it| it.counted,
+        );
+        let evictions = history.map_or(0, |it| it.evictions);
+        Ok(Self { has_may, created_ms: extension.now_ms, evictions, rollbacks })
     }
 
     /// `None` if the role has no comment of ours.

@@ -43,7 +43,7 @@ use model::{
         target::{SecretPolicy, Target},
     },
     time::Time,
-    usage::{Right, Usage},
+    usage::{GateEvidence, Right, Usage},
 };
 
 use tokio::sync::Mutex;
@@ -245,7 +245,11 @@ impl Provider for Server {
     }
 
     async fn used(&self, principal: &str) -> Result<Usage, Fault> {
-        self.find_used(principal).await
+        self.find_used(principal, None).await
+    }
+
+    async fn used_through_gate(&self, principal: &str, gate: &GateEvidence) -> Result<Usage, Fault> {
+        self.find_used(principal, Some(gate)).await
     }
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {

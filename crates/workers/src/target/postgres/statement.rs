@@ -82,6 +82,8 @@ pub struct Statement {
     pub is_opaque: bool,
     /// A table goes by another name in it.
     pub has_alias: bool,
+    /// It rolls back a transaction, or to a savepoint.
+    pub is_rollback: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,15 +138,30 @@ struct Reader<'a> {
 
 impl Statement {
     pub fn read(text: &str) -> Self {
-        let opaque = Self { is_opaque: true, ..Self::default() };
-        let Some(tokens) = split(text) else { return opaque };
+        split(text).map_or_else(Self::opaque, |tokens| Self::from_tokens(&tokens))
+    }
+
+    /// Reads a request as a gate records it: any number of statements, with `$?` in place of each number.
+    pub fn read_recorded(text: &str) -> Vec<Self> {
+        let Some(tokens) = split(&text.replace("$?", "$0")) else { return vec![Self::opaque()] };
+        let statements = tokens.split(|token| *token == Token::Mark(';'));
+        statements.filter(|tokens| !tokens.is_empty()).map(Self::from_tokens).collect()
+    }
+
+    fn from_tokens(tokens: &[Token]) -> Self {
         match tokens.iter().find(|token| **token != Token::Mark('(')) {
-            Some(Token::Word(first)) if HARMLESS.contains(&first.as_str()) => Self::default(),
-            Some(Token::Word(first)) if READABLE.contains(&first.as_str()) => {
-                Reader { tokens: &tokens, ..Reader::default() }.read()
+            Some(Token::Word(first)) if HARMLESS.contains(&first.as_str()) => {
+                Self { is_rollback: matches!(first.as_str(), "rollback" | "abort"), ..Self::default() }
             }
-            Some(_) | None => opaque,
+            Some(Token::Word(first)) if READABLE.contains(&first.as_str()) => {
+                Reader { tokens, ..Reader::default() }.read()
+            }
+            Some(_) | None => Self::opaque(),
         }
+    }
+
+    fn opaque() -> Self {
+        Self { is_opaque: true, ..Self::default() }
     }
 }
 
@@ -391,6 +408,17 @@ mod tests {
         assert_eq!(Vec::from_iter(calls), ["f", "g", "h"]);
         assert!(Statement::read("SELECT * FROM t x").has_alias);
         assert!(!Statement::read("SELECT a AS b FROM t JOIN u USING (a) WHERE a").has_alias);
+    }
+
+    #[test]
+    fn a_request_that_a_gate_recorded_is_split_into_its_statements() {
+        let text = "begin; select * from a where b = '?' and c in ($?,$?); table \"d;e\"; rollback to f;";
+        let statements = Statement::read_recorded(text);
+        let tables: Vec<_> =
+            statements.iter().flat_map(|it| listed(it, |it| it == Certainty::Named)).collect();
+        assert_eq!(tables, ["read a", "read d;e"]);
+        let marks: Vec<_> = statements.iter().map(|it| (it.is_opaque, it.is_rollback)).collect();
+        assert_eq!(marks, [(false, false), (false, false), (false, false), (false, true)]);
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! Works out which tables a login has used, from the statements that its servers have counted.
+//! Works out which tables a login has used, from the statements that its servers have counted. Coverage is whole
+//! only if the database's rollback counter shows that they lost none, or a gate has recorded them all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::usage::{Action, Coverage, Right, Usage, counted};
+use model::usage::{Action, Coverage, GateEvidence, Right, Usage, counted};
 
 use super::{
     Server,
@@ -17,7 +18,10 @@ use crate::{
     target::{PlaceKind, TEMPORARY_PREFIX},
 };
 
-const SOURCE: &str = "pg_stat_statements";
+const COUNTERS_ALONE: &str = "pg_stat_statements";
+const WITH_ROLLBACKS: &str = "pg_stat_statements and pg_stat_database";
+const WITH_GATE: &str = "pg_stat_statements and the gate's records";
+const GATE_PROTOCOL: &str = "postgres";
 const GAPS_SHOWN: usize = 5;
 /// From this version on, statements share an entry if their tables have the same name or alias.
 const GROUPED_BY_ALIAS_SINCE: i32 = 180_000;
@@ -38,6 +42,8 @@ struct Tally {
     relations: BTreeMap<String, Vec<Relation>>,
     is_grouped_by_alias: bool,
     used: Vec<(Right, u64)>,
+    /// The gate saw the same statements, so these counts are not added to those of `used`.
+    used_at_gate: Vec<(Right, u64)>,
     /// Rights that may have been used.
     doubted: BTreeSet<Right>,
     read: BTreeSet<u32>,
@@ -46,19 +52,22 @@ struct Tally {
 }
 
 impl Server {
-    pub async fn find_used(&self, login: &str) -> Result<Usage, Fault> {
+    pub async fn find_used(&self, login: &str, gate: Option<&GateEvidence>) -> Result<Usage, Fault> {
         let client = self.administer().await?;
         let is_temporary = login.starts_with(TEMPORARY_PREFIX);
         let label = if is_temporary { Label::of(&client, login).await? } else { None };
         let seen = self.everywhere(|there| async move { counters::read(&there, login, label).await }).await?;
         let places: Vec<String> = seen.iter().map(|(place, _)| place.clone()).collect();
         let (mut statements, mut gaps, mut is_measured) = (Vec::new(), BTreeSet::new(), false);
+        let (mut possible_loss, mut has_used_other_database) = (None, false);
         for (at, (place, counters)) in seen.into_iter().enumerate() {
             match counters {
                 Ok(counters) => {
                     let prefix = if at == 0 { String::new() } else { format!("{place}: ") };
                     gaps.extend(counters.gaps.iter().map(|gap| format!("{prefix}{gap}")));
                     statements.extend(counters.statements);
+                    possible_loss = possible_loss.or(counters.possible_loss);
+                    has_used_other_database |= counters.has_used_other_database;
                     is_measured |= counters.is_measured;
                 }
                 Err(fault) if at == 0 => return Err(fault),
@@ -77,14 +86,47 @@ impl Server {
             let unasked = unasked.filter(|it| it.kind == PlaceKind::Server && !places.contains(&it.name));
             gaps.extend(unasked.map(|it| format!("{} was not asked: name it in `standbys`", it.name)));
         }
-        let mut tally = Tally::new(&client, login, &statements).await?;
+        let (mut source, mut recorded) = (WITH_ROLLBACKS, Vec::new());
+        if let Some(reason) = possible_loss {
+            recorded = gate.map(recorded_statements).unwrap_or_default();
+            source = if recorded.is_empty() { COUNTERS_ALONE } else { WITH_GATE };
+            match gate.map_or(Some("no gate recorded its statements"), gap_at_gate) {
+                Some(missing) => drop(gaps.insert(format!(
+                    "statements that fail, are cut or are never committed may be missing: {reason}, and {missing}"
+                ))),
+                None => source = WITH_GATE,
+            }
+        }
+        let all: Vec<&Statement> = statements.iter().chain(&recorded).map(|(it, _)| it).collect();
+        let mut tally = Tally::new(&client, login, &all).await?;
         tally.gaps.extend(gaps);
         for (statement, calls) in &statements {
-            tally.add(statement, *calls);
+            tally.add_counted(statement, *calls);
         }
-        tally.look_behind(&client, &statements).await?;
-        Ok(tally.into_usage())
+        for (statement, runs) in &recorded {
+            // A gate's summary does not say in which database a statement ran.
+            tally.add_recorded(statement, if has_used_other_database { 0 } else { *runs });
+        }
+        tally.look_behind(&client, &all).await?;
+        Ok(tally.into_usage(source))
     }
+}
+
+/// The statements that a gate has forwarded, with how often each certainly ran.
+fn recorded_statements(gate: &GateEvidence) -> Vec<(Statement, u64)> {
+    let requests = gate.requests.iter().filter(|it| it.protocol == GATE_PROTOCOL);
+    let texts = requests.filter_map(|it| Some((it.text.as_deref()?, it.runs)));
+    texts
+        .flat_map(|(text, runs)| Statement::read_recorded(text).into_iter().map(move |it| (it, runs)))
+        .collect()
+}
+
+/// Why the gate's records are no substitute for the statements that a server has lost.
+fn gap_at_gate(gate: &GateEvidence) -> Option<&str> {
+    let has_unknown_text = gate.requests.iter().any(|it| it.protocol == GATE_PROTOCOL && it.text.is_none());
+    gate.gap.as_deref().or(has_unknown_text.then_some(
+        "the gate's summary lacks a statement's text, which it has only for short statements under a policy on queries",
+    ))
 }
 
 impl Relation {
@@ -94,7 +136,7 @@ impl Relation {
 }
 
 impl Tally {
-    async fn new(client: &AdminSession, login: &str, statements: &[(Statement, u64)]) -> Result<Self, Fault> {
+    async fn new(client: &AdminSession, login: &str, statements: &[&Statement]) -> Result<Self, Fault> {
         let text = format!(
             "{HELD} SELECT held.relname, class.oid, nspname, \
                 {IS_DATA} OR class.oid IN ('pg_authid'::regclass, 'pg_shadow'::regclass), reads, writes, \
@@ -102,7 +144,7 @@ impl Tally {
              FROM held JOIN pg_class AS class USING (oid) WHERE held.relname = ANY($2::text[])"
         );
         let names: BTreeSet<&str> =
-            statements.iter().flat_map(|(it, _)| &it.mentions).map(|it| it.table.as_str()).collect();
+            statements.iter().flat_map(|it| &it.mentions).map(|it| it.table.as_str()).collect();
         let mut tally = Self::default();
         for row in query(client, &text, &[&login, &Vec::from_iter(names)]).await? {
             let (oid, schema, is_data) = (row.get(1), row.get(2), row.get(3));
@@ -113,13 +155,23 @@ impl Tally {
         Ok(tally)
     }
 
-    fn add(&mut self, statement: &Statement, calls: u64) {
+    fn add_counted(&mut self, statement: &Statement, calls: u64) {
+        let rights = self.rights_used_by(statement, true, self.is_grouped_by_alias && calls > 1);
+        self.used.extend(rights.into_iter().map(|right| (right, calls)));
+    }
+
+    fn add_recorded(&mut self, statement: &Statement, runs: u64) {
+        let rights = self.rights_used_by(statement, runs > 0, false);
+        self.used_at_gate.extend(rights.into_iter().map(|right| (right, runs)));
+    }
+
+    /// Returns the rights that `statement` has certainly used, and notes those that it may have.
+    fn rights_used_by(&mut self, statement: &Statement, has_run: bool, is_grouped: bool) -> BTreeSet<Right> {
         if statement.is_opaque {
             self.gaps.insert(
                 "it ran statements that do not show their tables, such as `DO`, `CALL` or `CREATE`".into(),
             );
         }
-        let is_grouped = self.is_grouped_by_alias && calls > 1;
         let mut rights = BTreeSet::new();
         for Mention { schema, table, action, certainty } in &statement.mentions {
             let named = self.relations.get(table).map_or(&[][..], Vec::as_slice);
@@ -131,6 +183,7 @@ impl Tally {
             let touched = if *action == Action::Write { &mut self.written } else { &mut self.read };
             touched.extend(fitting.iter().map(|it| it.oid));
             let held = |it: &&Relation| it.is_data && it.allows(*action);
+            let certainty = if has_run { *certainty } else { Certainty::Possible };
             match (certainty, &fitting[..]) {
                 (Certainty::Named, []) => {
                     self.gaps.insert(
@@ -143,7 +196,7 @@ impl Tally {
                     self.doubted.extend(all.iter().copied().filter(held).map(right));
                 }
             }
-            if is_grouped && *certainty == Certainty::Named {
+            if is_grouped && certainty == Certainty::Named {
                 self.doubted.extend(named.iter().filter(held).map(right));
             }
         }
@@ -153,15 +206,11 @@ impl Tally {
                     .into(),
             );
         }
-        self.used.extend(rights.into_iter().map(|right| (right, calls)));
+        rights
     }
 
     /// Finds code that runs with the login's rights, and whose tables no statement names.
-    async fn look_behind(
-        &mut self,
-        client: &AdminSession,
-        statements: &[(Statement, u64)],
-    ) -> Result<(), Fault> {
+    async fn look_behind(&mut self, client: &AdminSession, statements: &[&Statement]) -> Result<(), Fault> {
         let text = format!(
             "{BEHIND}, code AS NOT MATERIALIZED (SELECT oid, proname FROM pg_proc WHERE CASE \
                     WHEN oid < 16384 THEN proname ~ '^((query|table|schema|database|cursor)_to_xml|ts_stat$|ts_rewrite$)' \
@@ -189,7 +238,7 @@ impl Tally {
         );
         let all: Vec<u32> = self.read.union(&self.written).copied().collect();
         let written: Vec<u32> = self.written.iter().copied().collect();
-        let calls: BTreeSet<&String> = statements.iter().flat_map(|(it, _)| &it.functions).collect();
+        let calls: BTreeSet<&String> = statements.iter().flat_map(|it| &it.functions).collect();
         for row in query(client, &text, &[&all, &written, &Vec::from_iter(calls)]).await? {
             self.gaps
                 .insert(format!("{} may have used tables that no statement names", row.get::<_, &str>(0)));
@@ -197,15 +246,18 @@ impl Tally {
         Ok(())
     }
 
-    fn into_usage(mut self) -> Usage {
-        let used = counted(self.used);
-        for Right { action, object } in
-            self.doubted.iter().filter(|it| !used.iter().any(|(right, _)| right == *it))
-        {
+    fn into_usage(mut self, source: &str) -> Usage {
+        let mut used = BTreeMap::from_iter(counted(self.used));
+        for (right, runs) in counted(self.used_at_gate) {
+            let count = used.entry(right).or_default();
+            *count = runs.max(*count);
+        }
+        for Right { action, object } in self.doubted.iter().filter(|it| !used.contains_key(it)) {
             self.gaps.insert(format!("a statement may have needed to {} `{object}`", action.as_str()));
         }
         let coverage = if self.gaps.is_empty() { Coverage::Whole } else { Coverage::Partial };
-        Usage { coverage, source: SOURCE.into(), gap: summary(self.gaps), used, refused: Vec::new() }
+        let used = used.into_iter().collect();
+        Usage { coverage, source: source.into(), gap: summary(self.gaps), used, refused: Vec::new() }
     }
 }
 

@@ -11,8 +11,12 @@ use crate::fault::Fault;
 
 /// Newest entries of `ACL LOG` to read; by default a server keeps 128.
 const ENTRIES: &str = "1024";
-/// Clients send these on their own, and go on when they are refused.
-const GREETINGS: [&str; 3] = ["client|setinfo", "command", "command|docs"];
+/// Drivers send these by themselves, to introduce the connection and to learn about the server. None of them touches a key.
+const GREETINGS: &str = "hello ping echo info role readonly config|get command command|docs command|info \
+    client|setinfo client|setname client|getname client|id client|info client|maint_notifications \
+    cluster|info cluster|nodes cluster|slots cluster|shards cluster|myid";
+/// How the key and the channel begin with which the .NET driver looks for a primary.
+const DRIVER_NAME_PREFIX: &str = "__Booksleeve_";
 /// Longest beginning of a key that is kept.
 const PREFIX_BYTES: usize = 32;
 
@@ -79,8 +83,10 @@ fn refusal(entry: &BTreeMap<String, Value>, name: &str) -> Option<(Right, u64)> 
     };
     let object = text("object").filter(|_| text("username").as_deref() == Some(name))?;
     let object = match text("reason")?.as_str() {
-        "command" if !GREETINGS.contains(&object.as_str()) => format!("command {object}"),
-        reason @ ("key" | "channel") => format!("{reason} {}", family(&object)),
+        "command" if !GREETINGS.split(' ').any(|it| it == object) => format!("command {object}"),
+        reason @ ("key" | "channel") if !object.starts_with(DRIVER_NAME_PREFIX) => {
+            format!("{reason} {}", family(&object))
+        }
         _ => return None,
     };
     Some((Right::new(Action::Other, object), from_redis_value_ref(entry.get("count")?).ok()?))

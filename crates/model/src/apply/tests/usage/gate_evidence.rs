@@ -1,0 +1,91 @@
+//! A gate's summary is evidence for a lease only as far as it is complete, and is about that lease.
+
+use crate::apply::tests::{
+    Machine,
+    calls::{group, machine, segment, summary},
+    lease::{ask, by_task, done, issue, lease, make},
+    name,
+};
+use crate::{
+    calls::{CallGroup, CallOutcome, CallSummary, CallTotals},
+    caps,
+    command::{IssueLease, ShowLease},
+    name::GrantId,
+    process::attempt::{Job, Step},
+    time::Span,
+    usage::GateEvidence,
+};
+
+#[test]
+fn the_measurement_waits_briefly_for_the_last_calls_of_a_gate() {
+    let mut machine = machine();
+    let (reported, silent) = (refused_lease(&mut machine, "reported"), refused_lease(&mut machine, "silent"));
+    let awaits = |machine: &Machine, id| machine.state.awaits_gate_calls(Job::Grant(id), machine.now);
+    assert!(awaits(&machine, reported) && awaits(&machine, silent));
+    commit(&mut machine, 1, reported, Vec::new(), 0);
+    assert!(!awaits(&machine, reported) && awaits(&machine, silent));
+    machine.wait(Span::seconds(3));
+    assert!(!awaits(&machine, silent));
+    assert!(evidence(&machine, silent).gap.unwrap().contains("has not committed"));
+
+    let direct = ask(&mut machine, issue("direct"));
+    assert_eq!(machine.state.gate_evidence(&lease(&machine, direct)), None);
+}
+
+#[test]
+fn only_what_certainly_ran_with_this_login_counts_as_run() {
+    let mut machine = machine();
+    let first = refused_lease(&mut machine, "t");
+    let groups = vec![
+        CallGroup { count: 3, ..group("done", CallOutcome::Done, "") },
+        group("cut with rows", CallOutcome::Cut, "limit"),
+        CallGroup { rows: 0, ..group("failed", CallOutcome::Failed, "42501") },
+        group("refused", CallOutcome::Refused, "policy"),
+        group(&"x".repeat(caps::CALL_TEXT_BYTES + 1), CallOutcome::Done, ""),
+        group("shortened…", CallOutcome::Done, ""),
+        group("", CallOutcome::Passed, ""),
+    ];
+    commit(&mut machine, 1, first, groups, 0);
+    let found = evidence(&machine, first);
+    let requests: Vec<_> = found.requests.iter().map(|it| (it.text.as_deref(), it.runs)).collect();
+    let known = [(Some("done"), 3), (Some("cut with rows"), 1), (Some("failed"), 0)];
+    assert_eq!(requests, [known, [(None, 1), (None, 1), (None, 0)]].concat());
+    assert_eq!(found.gap, None);
+
+    let second = refused_lease(&mut machine, "t");
+    commit(&mut machine, 2, second, Vec::new(), 1);
+    let shared = evidence(&machine, second);
+    assert_eq!(shared.requests.iter().map(|it| it.runs).collect::<Vec<_>>(), [0; 6]);
+    assert!(shared.gap.unwrap().contains("lists only"));
+}
+
+/// A lease of the gate that is proven to be refused, and not yet removed.
+fn refused_lease(machine: &mut Machine, task: &str) -> GrantId {
+    let id = ask(machine, IssueLease { gate: Some(name("gate")), ..issue(task) });
+    make(machine, id);
+    machine.ok(ShowLease { id });
+    machine.ok(by_task(task));
+    for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
+        machine.attempt(Job::Grant(id), step, done());
+    }
+    id
+}
+
+/// Commits the end of the lease's session, with `unlisted` more calls than `requests` has.
+fn commit(machine: &mut Machine, number: u8, id: GrantId, requests: Vec<CallGroup>, unlisted: u64) {
+    let count = |is_refused| -> u64 {
+        requests
+            .iter()
+            .filter(|it| (it.outcome == CallOutcome::Refused) == is_refused)
+            .map(|it| it.count)
+            .sum()
+    };
+    let totals = CallTotals { done: count(false) + unlisted, refused: count(true), ..CallTotals::default() };
+    let (task, now) = (lease(machine, id).lease.unwrap().task, machine.now);
+    let ended = CallSummary { lease: Some(id), totals, requests, has_ended: true, ..summary(&task, now) };
+    machine.ok(segment(number, now, vec![ended]));
+}
+
+fn evidence(machine: &Machine, id: GrantId) -> GateEvidence {
+    machine.state.gate_evidence(&lease(machine, id)).unwrap()
+}

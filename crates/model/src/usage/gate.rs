@@ -1,0 +1,104 @@
+//! What a gate saw of a lease. It is a second source beside the target's counters, which miss some statements.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    calls::{CallGroup, CallOutcome, TaskCalls},
+    caps,
+    process::{Job, grant::Grant},
+    time::{Span, Time},
+};
+
+/// How long the measurement of a lease waits for its gate's last calls. The login is already refused by then.
+const CALLS_AWAITED_FOR: Span = Span::seconds(3);
+
+/// The requests that a gate forwarded for the task of a lease. It is sent to workers and never stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateEvidence {
+    pub requests: Vec<ForwardedRequest>,
+    /// Why the login may have made requests that are not listed.
+    pub gap: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForwardedRequest {
+    pub protocol: String,
+    /// Without literals; `None` if the gate did not read it, or its summary has only a part of it.
+    pub text: Option<String>,
+    /// How often it certainly ran with this login. With 0 it may have: it failed, or another login of the task may have sent it.
+    pub runs: u64,
+}
+
+impl State {
+    /// `None` unless the lease was issued to a gate, which is then the only holder of its password.
+    #[must_use]
+    pub fn gate_evidence(&self, grant: &Grant) -> Option<GateEvidence> {
+        let (gate, lease) = (self.gate_of(grant.id)?, grant.lease.as_ref()?);
+        let Some((started, calls)) = self.committed_calls(grant) else {
+            let gap = format!("gate `{gate}` has not committed the end of the session");
+            return Some(GateEvidence { requests: Vec::new(), gap: Some(gap) });
+        };
+        // A summary does not say which lease of the task made a request.
+        let is_sibling = |other: &Grant| {
+            other.id != grant.id
+                && other
+                    .lease
+                    .as_ref()
+                    .is_some_and(|it| it.identity == lease.identity && it.task == lease.task)
+                && other.ended.as_ref().is_none_or(|(_, at)| *at >= started)
+                && self.gate_of(other.id).is_some()
+        };
+        let is_shared = calls.closed.len() > 1 || self.grants.values().any(is_sibling);
+        let forwarded =
+            || calls.requests.iter().filter(|it| it.outcome != CallOutcome::Refused && it.count > 0);
+        let listed = forwarded().map(|it| it.count).fold(calls.totals.refused, u64::saturating_add);
+        let forgotten = self.calls_forgotten_until(&lease.identity);
+        let gap = if listed < calls.totals.calls() {
+            Some(format!("the gate's summary lists only {} distinct requests", caps::CALL_GROUPS))
+        } else if forgotten.is_some_and(|until| started.since(until) <= caps::RUN_PAUSE) {
+            Some("the cluster may have dropped some of the gate's summaries".to_owned())
+        } else {
+            None
+        };
+        let requests = forwarded().map(|group| ForwardedRequest::new(group, is_shared)).collect();
+        Some(GateEvidence { requests, gap })
+    }
+
+    /// Whether the lease of `job` is due to be measured, but its gate is about to commit its last calls.
+    #[must_use]
+    pub fn awaits_gate_calls(&self, job: Job, now: Time) -> bool {
+        self.lease_to_measure(job).is_some_and(|grant| {
+            grant.revealed.is_some()
+                && self.gate_of(grant.id).is_some()
+                && grant.refused.is_some_and(|at| now.since(at) < CALLS_AWAITED_FOR)
+                && self.committed_calls(grant).is_none()
+        })
+    }
+
+    /// The run that has all calls of the lease, and when it started.
+    fn committed_calls(&self, grant: &Grant) -> Option<(Time, &TaskCalls)> {
+        let lease = grant.lease.as_ref()?;
+        let key = |started| (lease.identity.clone(), lease.task.clone(), started);
+        let mut runs = self.task_calls.range(key(Time(0))..=key(Time::MAX)).rev();
+        runs.find(|(_, row)| row.closed.contains(&grant.id)).map(|(key, row)| (key.2, row))
+    }
+}
+
+impl ForwardedRequest {
+    fn new(group: &CallGroup, is_shared: bool) -> Self {
+        // The gate marks a text that it has shortened. The summary does not, and cuts at a character boundary.
+        let is_clipped =
+            group.what.ends_with('…') || group.what.len() + char::MAX.len_utf8() > caps::CALL_TEXT_BYTES;
+        let was_read = group.outcome == CallOutcome::Done || !group.what.is_empty();
+        let runs = match group.outcome {
+            _ if is_shared => 0,
+            CallOutcome::Done => group.count,
+            // Of several that were stopped, only one may have returned the rows.
+            CallOutcome::Failed | CallOutcome::Cut => u64::from(group.rows > 0),
+            CallOutcome::Refused | CallOutcome::Passed => 0,
+        };
+        let text = (was_read && !is_clipped).then(|| group.what.clone());
+        Self { protocol: group.protocol.clone(), text, runs }
+    }
+}
