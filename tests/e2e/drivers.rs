@@ -1,3 +1,4 @@
 //! Database drivers that other people wrote.
 
 mod own_tests;
+mod usage;

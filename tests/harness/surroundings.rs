@@ -40,6 +40,24 @@ pub fn driver_source(name: &str) -> PathBuf {
     required(&format!("REVOLVE_TEST_{}_SOURCE", name.to_uppercase()))
 }
 
+/// The Python that has psycopg and its pool.
+#[must_use]
+pub fn psycopg_python() -> PathBuf {
+    required("REVOLVE_TEST_PSYCOPG_PYTHON")
+}
+
+/// The directory with the JDBC driver for PostgreSQL and the Hikari pool.
+#[must_use]
+pub fn jdbc_jars() -> PathBuf {
+    required("REVOLVE_TEST_JDBC_JARS")
+}
+
+/// The directory of Node.js packages that has ioredis and mysql2.
+#[must_use]
+pub fn driver_modules() -> PathBuf {
+    required("REVOLVE_TEST_DRIVER_MODULES")
+}
+
 /// The Python that has moto and boto3.
 #[must_use]
 pub fn moto_python() -> PathBuf {

@@ -118,6 +118,8 @@ pub const JDBC: Tools = &[
         &MavenJars { name: "jdbc", artifacts: include_str!("../../pins/maven-jdbc.txt") },
     ),
 ];
+/// ioredis and mysql2.
+pub const NODE_DRIVERS: Tools = &[NODE[0], Tool::Npm("REVOLVE_TEST_DRIVER_MODULES", npm!("drivers"))];
 /// The libraries with which partners verify webhooks, shared signals and status lists.
 pub const WEBHOOK_LIBRARIES: Tools = &[
     Tool::Python("REVOLVE_TEST_WEBHOOKS_PYTHON", venv!("webhooks"), "python"),
