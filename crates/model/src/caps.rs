@@ -152,7 +152,15 @@ pub const ADDRESSES: usize = 32;
 pub const GROUP_BYTES: usize = 2 * 1_024;
 /// Findings that are kept; of more, the oldest is forgotten.
 pub const FINDINGS: usize = 1_000;
-pub const DEPARTURES: usize = 10_000;
+/// Names of owners who have left.
+pub const DEPARTURES: usize = 200_000;
+pub const DEPARTURES_BELOW_LEVEL_4: usize = 10_000;
+/// Users that a directory reports, including deleted ones until their room is needed.
+pub const DIRECTORY_USERS: usize = 50_000;
+/// The longest `userName` or `externalId` of a directory user, in bytes.
+pub const DIRECTORY_TEXT_BYTES: usize = 256;
+/// Earlier names that are kept of one directory user.
+pub const EARLIER_NAMES: usize = 16;
 /// How long after its owner has left an identity still has leases.
 pub const ORPHANED_FOR: Span = Span::days(14);
 /// After this time without a sign of use, an identity is found to be unused.

@@ -282,6 +282,7 @@ crate::resource::commands_with_resources! {
     212 "identity.review" ReviewIdentity in resource::activity;
     213 "identity.risk" SetRisk in resource::activity;
     214 "owner.leave" RecordDeparture in access::departure;
+    218 "owner.sync" ChangeDirectoryUser in access::directory;
     215 "job.start" StartJob in process::consumer_job;
     216 "job.renew" RenewJob in process::consumer_job;
     217 "job.end" EndJob in process::consumer_job;

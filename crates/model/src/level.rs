@@ -80,6 +80,9 @@ impl Apply for RaiseLevel {
         if self.to <= state.level() {
             return Ok(CommandEffect::Unchanged);
         }
+        if state.level() < Level::FOURTH && self.to >= Level::FOURTH {
+            state.enter_departures_in_ledger();
+        }
         state.levels.put(0, FeatureLevel { level: self.to, since: state.now() });
         Ok(CommandEffect::Changed)
     }

@@ -198,6 +198,8 @@ crate::resource::tables_with_resources! {
     /// By their names in lower case.
     pub departures: Departure;
     people: Person;
+    /// By id, including deleted ones.
+    pub directory_users: crate::access::directory::DirectoryUser;
     pub findings: RecordedFinding;
     /// Recently evaluated requests, by hour.
     pub asked: RecordedRequest;

@@ -46,6 +46,13 @@ pub fn period(text: &str) {
     }
 }
 
+pub fn scim_filter(text: &str) {
+    if let Ok(filter) = crate::transport::http::scim::filter::Filter::parse(text) {
+        let user = model::access::directory::DirectoryUser::new("id".to_owned(), text.to_owned());
+        filter.matches(&model::State::default(), &user);
+    }
+}
+
 /// Panics when a text passes for a receipt of a key that has signed none.
 pub fn task_receipt(text: &str) {
     let mut keys = crate::evidence::task_receipt::TrustedKeys::default();
@@ -74,6 +81,12 @@ mod tests {
         let plain = JoinToken::generate("rack.7".parse().unwrap(), None).to_text();
         let whole = [pinned.expose_secret(), plain.expose_secret(), "rvj_a.", "rvj_é.AAAA.-"];
         survives_text(INPUTS, &whole, join_token);
+    }
+
+    #[test]
+    fn scim_filters_of_any_content_are_read_or_refused() {
+        let whole = r#"userName eq "é\"\u00e9" and active ne true or externalId pr"#;
+        survives_text(INPUTS, &[whole], scim_filter);
     }
 
     #[test]

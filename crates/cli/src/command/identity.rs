@@ -196,7 +196,18 @@ pub async fn owner(app: &App, verb: Owner) -> Outcome {
         Owner::Return { name, reason } => (name, true, reason),
     };
     let client = app.client()?;
-    client.record_departure(RecordDepartureRequest { owner: owner.clone(), returned, reason }).await?;
+    let request = RecordDepartureRequest { owner: owner.clone(), returned, reason };
+    let response = client.record_departure(request).await?;
+    if !response.revoked_tokens.is_empty() {
+        app.output.note(&format!("revoked tokens: {}", response.revoked_tokens.join(", ")));
+    }
+    if !response.kept_tokens.is_empty() {
+        app.output.note(&format!(
+            "left alone as machine or spare tokens: {}; if `{owner}` holds one, have an admin run \
+             `revolve token revoke NAME`",
+            response.kept_tokens.join(", ")
+        ));
+    }
     let all = list::all(&client, Kind::Identity).await?.into_iter().filter_map(|it| it.kind);
     let is_theirs = |it: &Wire| matches!(it, Wire::Identity(identity) if identity.owner.to_lowercase() == owner.to_lowercase());
     let own = all.filter(is_theirs).count();

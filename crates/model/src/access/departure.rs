@@ -1,15 +1,14 @@
 //! People who leave: their tokens and break-glass logins end, and the secrets that they know are rotated.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    access::token::Token,
+    access::{directory::is_same_name, leaver::Leaver, token::Token},
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
+    growth::AddedFields,
     level::Level,
     name::{CredentialName, TokenName},
     outcome::{CommandEffect, Outcome},
@@ -23,21 +22,54 @@ use crate::{
     time::Time,
 };
 
+/// The reason of every departure that a directory reports. Below level 4, nothing else marks them.
+pub const DIRECTORY_REASON: &str = "the directory says so";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
     pub owner: String,
     pub at: Time,
     pub by: String,
     pub reason: String,
+    pub source: DepartureSource,
+}
+
+/// Who recorded a departure, which decides who may lift it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DepartureSource {
+    /// It was recorded below level 4.
+    #[default]
+    Unrecorded,
+    Person,
+    /// A directory deactivated or deleted the user with this id.
+    Directory {
+        user: String,
+    },
 }
 
 impl Row for Departure {
     /// The owner in lower case.
     type Key = String;
     const TAG: u8 = 76;
+    const IN_LEDGER: bool = true;
+
+    fn added_fields(&self) -> AddedFields {
+        AddedFields::default().with(4, &self.source)
+    }
 }
 
-/// Says that an owner has left, or is back, under every name with which they have signed in.
+impl Departure {
+    #[must_use]
+    pub fn is_from_directory(&self) -> bool {
+        match self.source {
+            DepartureSource::Unrecorded => self.reason == DIRECTORY_REASON,
+            DepartureSource::Person => false,
+            DepartureSource::Directory { .. } => true,
+        }
+    }
+}
+
+/// Says that an owner has left, or is back, under every name that they are known to have had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDeparture {
     pub owner: String,
@@ -59,72 +91,163 @@ impl Apply for RecordDeparture {
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         check::text("owner", &self.owner, Code::OwnerRequired)?;
         check::text("reason", &self.reason, Code::TextRequired)?;
-        let mut names = state.names_of(&self.owner);
-        names.retain(|name| state.has_left(name) != self.has_left);
-        if names.is_empty() {
-            return Ok(CommandEffect::Unchanged);
-        }
+        let leaver = state.leaver(&self.owner, state.directory_user_known_as(&self.owner));
         if !self.has_left {
-            for name in names {
-                state.departures.remove(&name.to_lowercase());
-            }
-            return Ok(CommandEffect::Changed);
+            return Ok(state.record_return(&leaver, |_| true));
         }
-        check::count("owners who have left", state.departures.len() + names.len(), caps::DEPARTURES)?;
-        if state.level() >= Level::THIRD {
-            state.shut_out(&self.owner, &names, actor)?;
-        }
-        for owner in names {
-            let (key, reason) = (owner.to_lowercase(), self.reason.clone());
-            state.departures.put(key, Departure { owner, at: state.now(), by: actor.to_owned(), reason });
-        }
-        let exposed = state.credentials.values().filter(|row| state.exposed_to(row).is_some());
-        // What is being rotated for an earlier leaver keeps its overlap.
-        let is_idle = |row: &&Credential| {
-            row.rotation.and_then(|id| state.rotations.get(&id)).is_none_or(|it| it.cause != Cause::Departure)
+        let source = if state.level() >= Level::FOURTH {
+            DepartureSource::Person
+        } else {
+            DepartureSource::Unrecorded
         };
-        for name in exposed.filter(is_idle).map(|row| row.name.clone()).collect::<Vec<_>>() {
-            state.rotate_if_exposed(&name);
-        }
-        Ok(CommandEffect::Changed)
+        let (owner, reason) = (self.owner.clone(), self.reason.clone());
+        let departure = Departure { owner, at: state.now(), by: actor.to_owned(), reason, source };
+        state.record_departure(&leaver, &departure)
     }
 }
 
 impl State {
     #[must_use]
     pub fn has_left(&self, principal: &str) -> bool {
-        !self.departures.is_empty() && self.departures.contains(&principal.to_lowercase())
+        !self.departures.is_empty() && self.departure_of(principal).is_some()
     }
 
-    /// Ends the tokens of a person, and the break-glass logins that they have asked for.
-    fn shut_out(&mut self, person: &str, aliases: &[String], actor: &str) -> Result<(), Refusal> {
-        let now = self.now();
-        let is_them = |state: &Self, name: &str| aliases.iter().any(|it| state.is_same_person(name, it));
-        let is_theirs = |token: &Token| token.is_live(now) && is_them(self, &token.principal);
-        let names: BTreeSet<TokenName> =
-            self.tokens.values().filter(|row| is_theirs(row)).map(|row| row.name.clone()).collect();
+    #[must_use]
+    pub fn departure_of(&self, principal: &str) -> Option<&Departure> {
+        self.departures.get(&principal.to_lowercase())
+    }
+
+    /// Whether an owner has left, and no person has recorded that under any name with which they have signed in.
+    #[must_use]
+    pub fn has_left_by_directory_alone(&self, owner: &str) -> bool {
+        let is_from_directory =
+            |name: &String| self.departure_of(name).is_none_or(Departure::is_from_directory);
+        self.has_left(owner) && self.names_of(owner).iter().all(is_from_directory)
+    }
+
+    /// Records `departure` under each name of the leaver, and ends their access. A refusal changes nothing.
+    pub(super) fn record_departure(&mut self, leaver: &Leaver, departure: &Departure) -> Outcome {
+        let content = self.content_digest();
+        let new_names: Vec<String> = leaver.names.iter().filter(|it| !self.has_left(it)).cloned().collect();
+        let is_new = !new_names.is_empty();
+        let is_fourth_level = self.level() >= Level::FOURTH;
+        if is_new {
+            let limit = if is_fourth_level { caps::DEPARTURES } else { caps::DEPARTURES_BELOW_LEVEL_4 };
+            check::count("owners who have left", self.departures.len() + new_names.len(), limit)?;
+        }
+        if is_fourth_level {
+            self.shut_out(leaver, departure, is_new)?;
+            self.take_over_from_directory(leaver, departure);
+        } else if is_new && self.level() >= Level::THIRD {
+            self.shut_out(&Leaver::with_names(new_names.clone()), departure, is_new)?;
+        }
+        for owner in new_names {
+            self.departures.put(owner.to_lowercase(), Departure { owner, ..departure.clone() });
+        }
+        if is_new {
+            self.rotate_exposed();
+        }
+        Ok(if self.content_digest() == content { CommandEffect::Unchanged } else { CommandEffect::Changed })
+    }
+
+    /// Lifts those departures of the leaver that `may_lift` accepts.
+    pub(super) fn record_return(
+        &mut self,
+        leaver: &Leaver,
+        may_lift: impl Fn(&Departure) -> bool,
+    ) -> CommandEffect {
+        let mut effect = CommandEffect::Unchanged;
+        for name in &leaver.names {
+            if self.departure_of(name).is_some_and(&may_lift) {
+                self.departures.remove(&name.to_lowercase());
+                effect = CommandEffect::Changed;
+            }
+        }
+        effect
+    }
+
+    /// A later departure replaces a directory's, so that the directory cannot lift what a person has confirmed.
+    fn take_over_from_directory(&mut self, leaver: &Leaver, departure: &Departure) {
+        for name in &leaver.names {
+            let replaced = self.departure_of(name).filter(|it| it.is_from_directory());
+            if let Some(old) = replaced.filter(|it| it.source != departure.source) {
+                let row = Departure { owner: old.owner.clone(), at: old.at, ..departure.clone() };
+                self.departures.put(name.to_lowercase(), row);
+            }
+        }
+    }
+
+    /// Writes all departures again, which enters them in the ledger. Below level 4 it has none.
+    pub(crate) fn enter_departures_in_ledger(&mut self) {
+        for (key, row) in self.departures.clone().iter() {
+            self.departures.put(key.clone(), row.clone());
+        }
+    }
+
+    fn rotate_exposed(&mut self) {
+        let exposed = self.credentials.values().filter(|row| self.exposed_to(row).is_some());
+        // What is being rotated for an earlier leaver keeps its overlap.
+        let is_idle = |row: &&Credential| {
+            row.rotation.and_then(|id| self.rotations.get(&id)).is_none_or(|it| it.cause != Cause::Departure)
+        };
+        for name in exposed.filter(is_idle).map(|row| row.name.clone()).collect::<Vec<_>>() {
+            self.rotate_if_exposed(&name);
+        }
+    }
+
+    /// Splits the tokens under a leaver's names into those that end and those that are left alone.
+    fn tokens_to_end(&self, leaver: &Leaver, departure: &Departure) -> (Vec<TokenName>, Vec<TokenName>) {
+        let is_directory_itself = |token: &Token| {
+            departure.is_from_directory()
+                && token.acts_under_own_name()
+                && is_same_name(&token.principal, &departure.by)
+        };
+        let (mut ending, mut kept) = (Vec::new(), Vec::new());
+        for token in leaver.live_tokens(self) {
+            if self.level() < Level::FOURTH || self.is_personal_token(token) && !is_directory_itself(token) {
+                ending.push(token.name.clone());
+            } else if !token.is_exchanged_by_workload() {
+                kept.push(token.name.clone());
+            }
+        }
+        (ending, kept)
+    }
+
+    /// Ends the tokens of a person, and the break-glass logins that they have asked for. A repeated departure is
+    /// reported only if it ends something.
+    fn shut_out(&mut self, leaver: &Leaver, departure: &Departure, is_new: bool) -> Result<(), Refusal> {
+        let (now, person) = (self.now(), &departure.owner);
+        let (ending, kept) = self.tokens_to_end(leaver, departure);
         let lasts = |row: &Token| row.is_lasting_admin(now);
-        let stays = self.tokens.values().any(|row| lasts(row) && !names.contains(&row.name));
+        let stays = self.tokens.values().any(|row| lasts(row) && !ending.contains(&row.name));
         if !stays && self.tokens.values().any(lasts) {
             let message = format!("`{person}` has the last admin token that does not expire");
             return refuse(Code::LastAdmin, message);
         }
-        for name in &names {
+        for name in &ending {
             self.tokens.update(name, |token| token.revoked = Some(now));
         }
         // Whoever sealed an envelope has never seen its login.
-        let asked = |row: &&Grant| row.lease.is_none() && !row.is_sealed() && is_them(self, &row.requester);
+        let asked = |row: &&Grant| {
+            row.lease.is_none() && !row.is_sealed() && leaver.acted_as(self, &row.requester, row.requested)
+        };
         let grants: Vec<Grant> = self.grants.values().filter(asked).cloned().collect();
-        let end = GrantEnd::Ended { by: actor.to_owned() };
+        let end = GrantEnd::Ended { by: departure.by.clone() };
         // Fails only if the grant has already ended.
         let ended = grants.into_iter().filter_map(|grant| self.finish_early(grant, end.clone()).ok()).count();
-        let is_seen = |row: &&Token| row.is_live(now) && is_them(self, &row.issued_by);
+        let is_seen = |row: &&Token| row.is_live(now) && leaver.acted_as(self, &row.issued_by, row.issued);
         let issued: Vec<&str> = self.tokens.values().filter(is_seen).map(|row| row.name.as_str()).collect();
-        if names.len() + ended + issued.len() > 0 {
+        if ending.len() + ended > 0 || is_new && kept.len() + issued.len() > 0 {
             let mut text = format!(
                 "{person} has left; tokens ended: {}, break-glass grants ended: {ended}",
-                names.len()
+                ending.len()
             );
+            if !kept.is_empty() {
+                let kept = kept.iter().map(TokenName::as_str).collect::<Vec<_>>().join(", ");
+                text = format!(
+                    "{text}; left alone as machine or spare tokens, revoke any that they hold: {kept}"
+                );
+            }
             if !issued.is_empty() {
                 text = format!(
                     "{text}; replace the tokens that they issued, which work on: {}",

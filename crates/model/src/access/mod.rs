@@ -3,6 +3,8 @@
 pub mod certificate;
 pub mod decision;
 pub mod departure;
+pub mod directory;
+mod leaver;
 pub mod origin;
 pub mod person;
 mod record;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::directory::is_same_name;
 use crate::{
     State,
     apply::{check, refuse},
@@ -67,7 +68,12 @@ impl State {
     /// The name under which the person of this account has left, if they have.
     #[must_use]
     pub fn left_as(&self, account: &ProviderAccount) -> Option<String> {
+        // A successor's departure under an earlier address does not concern this person.
+        let user = self.directory_user_known_as(&account.address);
+        let is_passed_on =
+            |name: &str| user.and_then(|it| it.earlier_name(name)).is_some_and(|it| it.is_taken);
         let known = self.people.values().filter(|row| row.has(account)).map(Person::name);
+        let known = known.filter(|name| !is_passed_on(name));
         known.chain([account.address.clone(), self.principal_of(account)]).find(|name| self.has_left(name))
     }
 
@@ -98,6 +104,25 @@ impl State {
             .iter()
             .filter(|(own, row)| **own != key && meant.iter().any(|one| one.shares_account_with(row)));
         std::iter::once(name.to_owned()).chain(others.map(|(_, row)| row.name())).collect()
+    }
+
+    /// The addresses with which people have signed in.
+    pub fn sign_in_addresses(&self) -> impl Iterator<Item = &str> {
+        self.people.values().map(|row| row.address.as_str())
+    }
+
+    /// Whether `address` was used after `since` by an account that is known not to be that of `person`.
+    pub(super) fn has_other_account_signed_in(&self, address: &str, since: Time, person: &str) -> bool {
+        let last_holder = |address: &str| {
+            let holders = self.people.values().filter(|row| is_same_name(&row.address, address));
+            holders.max_by_key(|row| row.holder)
+        };
+        last_holder(address).filter(|row| row.seen > since).is_some_and(|row| match last_holder(person) {
+            Some(own) => {
+                !own.shares_account_with(row) && own.accounts.keys().any(|it| row.accounts.contains_key(it))
+            }
+            None => row.holder > 1,
+        })
     }
 
     /// Binds `principal` to the account that signs in with it.

@@ -23,7 +23,12 @@ pub enum Scope<'a> {
     Declared(&'a Identity),
     /// A consumer as it is to be: it has an owner, and no environment.
     Consumer(&'a PutConsumer),
+    /// The users of a directory.
+    Directory,
 }
+
+/// A token that is limited to this environment, and to no owners, may change the users of a directory.
+const DIRECTORY_ENVIRONMENT: &str = "scim";
 
 impl Token {
     /// Whether it changes everything that its role may change.
@@ -86,6 +91,11 @@ impl State {
             }
             Scope::Consumer(put) => (!is_in(&token.owners, &put.owner))
                 .then(|| format!("consumer `{}` of {}", put.name, put.owner)),
+            Scope::Directory => (!token.owners.is_empty()
+                || !is_in(&token.environments, DIRECTORY_ENVIRONMENT))
+            .then(|| {
+                format!("directory users, which needs a token with `--environment {DIRECTORY_ENVIRONMENT}`")
+            }),
         }
     }
 

@@ -4,6 +4,7 @@ use super::{Cursor, LedgerEntry, LedgerFact, LedgerHead, ResourceKind, Statement
 use crate::{
     State, caps,
     command::{StampedCommand, who},
+    level::Level,
     process::{attempt::Progress, grant::Grant},
     resource::{consumer::Consumer, credential::Version},
 };
@@ -75,6 +76,7 @@ impl State {
                 whats.push(LedgerFact::TokenRevoked(name));
             }
         }
+        self.departures_and_users(&mut whats);
         // Consumers have more to state than their removal.
         for kind in ResourceKind::ALL.into_iter().filter(|kind| *kind != ResourceKind::Consumer) {
             whats.extend(self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }));
@@ -87,6 +89,20 @@ impl State {
             }
         }
         whats
+    }
+
+    fn departures_and_users(&mut self, whats: &mut Vec<LedgerFact>) {
+        let (owners, users) = (self.departures.take_displaced(), self.directory_users.take_displaced());
+        if self.level() < Level::FOURTH {
+            return;
+        }
+        for (owner, _) in owners {
+            let departure = self.departures.get(&owner).cloned();
+            whats.push(departure.map_or(LedgerFact::Returned { owner }, LedgerFact::Departure));
+        }
+        for (id, _) in users {
+            whats.extend(self.directory_users.get(&id).cloned().map(LedgerFact::DirectoryUser));
+        }
     }
 
     fn currents(&mut self, whats: &mut Vec<LedgerFact>) {

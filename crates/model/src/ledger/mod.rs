@@ -11,6 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::resource::ResourceKind;
 use crate::{
+    access::{departure::Departure, directory::DirectoryUser},
     feed::event::{Event, ReasonCode, Revocation},
     growth::{self, AddedFields},
     name::{ConsumerName, CredentialName, TokenName},
@@ -138,7 +139,10 @@ impl Statement {
             LedgerFact::Version(row) => row.added_fields(),
             LedgerFact::Revocation(row) => row.added_fields(),
             LedgerFact::Grant(row) => row.added_fields(),
+            LedgerFact::Departure(row) => row.added_fields(),
+            LedgerFact::DirectoryUser(row) => row.added_fields(),
             LedgerFact::Current { .. }
+            | LedgerFact::Returned { .. }
             | LedgerFact::TokenRevoked(_)
             | LedgerFact::Removed { .. }
             | LedgerFact::Cursors(_)
@@ -176,6 +180,14 @@ pub enum LedgerFact {
         /// The first revision after the restore.
         next_revision: u64,
     },
+    /// An owner has left under this name. From level 4 on, like the next two.
+    Departure(Departure),
+    /// The departure under this name, in lower case, was lifted.
+    Returned {
+        owner: String,
+    },
+    /// A directory has created, changed or deleted this user.
+    DirectoryUser(DirectoryUser),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -204,6 +216,8 @@ impl LedgerFact {
             Self::Removed { kind, name } => format!("{}/{name}", kind.as_str()),
             Self::Cursors(cursors) => format!("{} consumers", cursors.len()),
             Self::Restored { .. } => "cluster".to_owned(),
+            Self::Departure(Departure { owner, .. }) | Self::Returned { owner } => format!("owner/{owner}"),
+            Self::DirectoryUser(user) => format!("directory-user/{}", user.id),
         }
     }
 
@@ -222,6 +236,10 @@ impl LedgerFact {
             Self::Removed { .. } => "removed".to_owned(),
             Self::Cursors(_) => "moved".to_owned(),
             Self::Restored { next_revision, .. } => format!("restored, on from revision {next_revision}"),
+            Self::Departure(_) => "left".to_owned(),
+            Self::Returned { .. } => "returned".to_owned(),
+            Self::DirectoryUser(user) if user.deleted.is_some() => "deleted".to_owned(),
+            Self::DirectoryUser(user) => format!("named {}", user.name),
         }
     }
 
@@ -237,6 +255,9 @@ impl LedgerFact {
             | Self::TokenRevoked(_)
             | Self::Removed { .. }
             | Self::Cursors(_)
+            | Self::Departure(_)
+            | Self::Returned { .. }
+            | Self::DirectoryUser(_)
             | Self::Restored { .. } => None,
         }
     }
@@ -252,6 +273,9 @@ impl LedgerFact {
             | Self::TokenRevoked(_)
             | Self::Removed { .. }
             | Self::Cursors(_)
+            | Self::Departure(_)
+            | Self::Returned { .. }
+            | Self::DirectoryUser(_)
             | Self::Restored { .. } => None,
         }
     }

@@ -251,6 +251,9 @@ impl State {
             LedgerFact::Removed { kind, name } => self.remove_again(kind, &name, touched),
             LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.move_cursor(cursor)),
             LedgerFact::Restored { next_revision, .. } => self.go_on_from(next_revision),
+            LedgerFact::Departure(row) => self.departures.put(row.owner.to_lowercase(), row),
+            LedgerFact::Returned { owner } => drop(self.departures.remove(&owner)),
+            LedgerFact::DirectoryUser(row) => self.directory_users.put(row.id.clone(), row),
         }
     }
 

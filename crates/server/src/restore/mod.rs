@@ -297,6 +297,9 @@ fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u64, Restore
             | LedgerFact::Grant(_)
             | LedgerFact::TokenRevoked(_)
             | LedgerFact::Removed { .. }
+            | LedgerFact::Departure(_)
+            | LedgerFact::Returned { .. }
+            | LedgerFact::DirectoryUser(_)
             | LedgerFact::Cursors(_) => {}
         }
     }

@@ -11,6 +11,7 @@ mod conditions;
 mod declare;
 mod declared_task;
 mod departure;
+mod directory;
 mod envelope;
 mod feed;
 mod findings;

@@ -27,7 +27,7 @@ fn machine() -> Machine {
     machine
 }
 
-fn account(subject: &str, address: &str) -> ProviderAccount {
+pub(super) fn account(subject: &str, address: &str) -> ProviderAccount {
     ProviderAccount { provider: "corp".into(), subject: subject.into(), address: address.into() }
 }
 
@@ -39,7 +39,7 @@ fn issue(machine: &Machine, account: ProviderAccount) -> IssueToken {
     }
 }
 
-fn sign_in(machine: &mut Machine, account: ProviderAccount) -> String {
+pub(super) fn sign_in(machine: &mut Machine, account: ProviderAccount) -> String {
     let command = issue(machine, account);
     machine.ok(command.clone());
     command.principal
@@ -50,7 +50,7 @@ fn request(machine: &mut Machine, by: &str) {
     machine.ok_by(by, RequestGrant { target: name("db"), role, duration: Span::hours(1), ticket, reason });
 }
 
-fn departure(owner: &str, has_left: bool) -> RecordDeparture {
+pub(super) fn departure(owner: &str, has_left: bool) -> RecordDeparture {
     RecordDeparture { owner: owner.into(), has_left, reason: "why".into() }
 }
 

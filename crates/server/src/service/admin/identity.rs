@@ -61,6 +61,15 @@ pub(super) async fn record_departure(
 ) -> Result<v1::RecordDepartureResponse, CallError> {
     call.note_object("owner", &request.owner);
     let v1::RecordDepartureRequest { owner, returned, reason } = request;
-    call.propose(RecordDeparture { owner, has_left: !returned, reason }).await?;
-    Ok(v1::RecordDepartureResponse {})
+    let before = call.current_state().await?;
+    call.propose(RecordDeparture { owner: owner.clone(), has_left: !returned, reason }).await?;
+    let (after, mut response) = (call.local_state(), v1::RecordDepartureResponse::default());
+    for token in before.tokens_named_after(&owner).into_iter().filter(|_| !returned) {
+        match after.tokens().get(&token.name) {
+            Some(row) if row.revoked.is_some() => response.revoked_tokens.push(row.name.to_string()),
+            Some(row) if row.is_live(call.now()) => response.kept_tokens.push(row.name.to_string()),
+            Some(_) | None => {}
+        }
+    }
+    Ok(response)
 }

@@ -9,7 +9,7 @@ mod openapi;
 pub(crate) mod operation;
 mod operations;
 pub(crate) mod problem;
-mod scim;
+pub(crate) mod scim;
 mod sign_in;
 pub(crate) mod signals;
 mod status_list;

@@ -260,6 +260,7 @@ fn identities() -> Vec<Command> {
         ReviewIdentity { name: identity(), answers, next: Time(START.0 + 9) }.into(),
         SetRisk { name: identity(), risk: Risk::High, reason: reason() }.into(),
         RecordDeparture { owner: "ann".into(), has_left: true, reason: reason() }.into(),
+        super::super::directory::rename("1", "ann", "anne").into(),
         CloseFinding { id: FindingId(3), reason: reason() }.into(),
         crate::command::RecordUsage { credential: name("c"), measured: crate::apply::tests::usage::golden() }
             .into(),

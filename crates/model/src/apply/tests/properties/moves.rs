@@ -105,6 +105,7 @@ impl Move {
             33 if state.level() >= Level::THIRD => {
                 crate::apply::tests::calls::any_move(state, self.a, self.b)
             }
+            37 if state.level() >= Level::FOURTH => crate::apply::tests::directory::any_move(self.a, self.b),
             0..42 => self.work(state, now),
             42..50 => self.clock(state, now),
             50..58 => self.declare(state),

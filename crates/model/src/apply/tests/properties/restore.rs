@@ -143,6 +143,8 @@ fn check_the_rest(truth: &State, backup: &State, state: &State) {
     for (name, token) in truth.tokens().iter().filter(|(_, token)| token.revoked.is_some()) {
         assert!(state.tokens().get(name).is_none_or(|it| it.revoked.is_some()), "`{name}`: {token:?}");
     }
+    assert!(truth.departures().iter().eq(state.departures().iter()), "departures");
+    assert!(truth.directory_users().iter().eq(state.directory_users().iter()), "directory users");
     assert!(truth.revocations().iter().eq(state.revocations().iter()), "revocations and holds");
     gone(truth.identities(), backup.identities(), state.identities());
     gone(truth.targets(), backup.targets(), state.targets());

@@ -208,25 +208,45 @@ fn directory() -> Vec<Route> {
         let route = route(method, "Users/{id}", name, summary, refusals.with(scim::unknown_user()));
         route.parameter("path", "id", true, text("The `id` of a user"))
     };
-    let (read, write) = (|| Refusals::of_read(&[]), || Refusals::of_write(&[LastAdmin]));
+    let (read, write) =
+        (|| Refusals::of_read(&[]), || Refusals::of_write(&[LastAdmin, AlreadyExists, Conflict]));
     let (form, user) = (scim::MEDIA_TYPE, || reference("ScimUser"));
+    let describing = |path: &str, name, summary, refusals| {
+        route("GET", path, name, summary, refusals).answers(OK, form, json!({ "type": "object" }))
+    };
+    let describing_one = |path, name, summary| {
+        let route = describing(path, name, summary, read().with(Problem::unknown_path()));
+        route.parameter("path", "id", true, text("Its `id` in the list"))
+    };
+    let search = |path, name, summary| {
+        let route = route("POST", path, name, summary, read()).body(form, false, reference("ScimSearch"));
+        route.answers(OK, form, reference("ScimUsers"))
+    };
+    let number = |about: &str| json!({ "type": "integer", "description": about });
     vec![
-        route("GET", "ServiceProviderConfig", "get_scim_features", "Get the supported parts of SCIM", read())
-            .answers(OK, form, json!({ "type": "object" })),
-        route("GET", "Users", "list_scim_users", "List the owners, or find one", read())
+        describing("ServiceProviderConfig", "get_scim_features", "Get the supported parts of SCIM", read()),
+        describing("ResourceTypes", "list_scim_resource_types", "List the SCIM resource types", read()),
+        describing_one("ResourceTypes/{id}", "get_scim_resource_type", "Get a SCIM resource type"),
+        describing("Schemas", "list_scim_schemas", "List the SCIM schemas", read()),
+        describing_one("Schemas/{id}", "get_scim_schema", "Get a SCIM schema"),
+        route("GET", "Users", "list_scim_users", "List or find users", read())
             .parameter("query", "filter", false, text("Such as `userName eq \"ada@example.com\"`"))
+            .parameter("query", "startIndex", false, number("The first user to return, counted from 1"))
+            .parameter("query", "count", false, number("How many users to return, at most 1,000"))
             .answers(OK, form, reference("ScimUsers")),
-        route("POST", "Users", "create_scim_user", "Report an owner, who gets no access by that", write())
+        search("Users/.search", "search_scim_users", "Find users, with the parameters in the body"),
+        search(".search", "search_scim_resources", "Find resources of any type, which are all users"),
+        route("POST", "Users", "create_scim_user", "Create a user, who gets no access by that", write())
             .body(form, true, user())
             .answers(StatusCode::CREATED, form, user()),
-        of_user("GET", "get_scim_user", "Get whether an owner has left", read()).answers(OK, form, user()),
-        of_user("PUT", "replace_scim_user", "Report by `active` that an owner has left or returned", write())
+        of_user("GET", "get_scim_user", "Get a user", read()).answers(OK, form, user()),
+        of_user("PUT", "replace_scim_user", "Rename, deactivate or reactivate a user", write())
             .body(form, true, user())
             .answers(OK, form, user()),
-        of_user("PATCH", "update_scim_user", "Report the same by a patch", write())
+        of_user("PATCH", "update_scim_user", "Do the same by a patch", write())
             .body(form, true, reference("ScimPatch"))
             .answers(OK, form, user()),
-        of_user("DELETE", "remove_scim_user", "Report that an owner has left", write())
+        of_user("DELETE", "remove_scim_user", "Delete a user, who has then left", write())
             .answers_empty(StatusCode::NO_CONTENT),
     ]
 }

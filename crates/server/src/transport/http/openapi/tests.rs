@@ -44,8 +44,7 @@ async fn the_description_has_the_routes_of_the_router_and_no_others() {
     let mut served: BTreeSet<_> = paths(&node::handlers()).into_iter().map(|path| ("GET", path)).collect();
     for path in paths(&http::api(&api.node.context)) {
         for method in METHODS {
-            // A valid id for SCIM, which looks at it before the method.
-            let response = api.respond("admin", method, &filled(&path, "YWRh"), None, &[]).await;
+            let response = api.respond("admin", method, &filled(&path, "nothing"), None, &[]).await;
             if response.status() != StatusCode::METHOD_NOT_ALLOWED {
                 served.insert((method, path.clone()));
             }

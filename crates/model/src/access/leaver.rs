@@ -1,0 +1,134 @@
+//! What a departure covers: which names are the leaver's, and which tokens under them are a person's.
+
+use std::collections::BTreeSet;
+
+use super::{
+    directory::{DirectoryUser, EarlierName, is_same_name},
+    token::{Role, Terms, Token},
+};
+use crate::{State, time::Time};
+
+/// The names of one person.
+pub(super) struct Leaver {
+    /// The name that was reported comes first.
+    pub(super) names: Vec<String>,
+    /// Names that are somebody else's now, each with the time until which it was the leaver's.
+    passed_on: Vec<(String, Time)>,
+}
+
+impl Leaver {
+    pub(super) const fn with_names(names: Vec<String>) -> Self {
+        Self { names, passed_on: Vec::new() }
+    }
+
+    /// Whether the leaver is who acted as `name` at that time.
+    pub(super) fn acted_as(&self, state: &State, name: &str, at: Time) -> bool {
+        match self.passed_on.iter().find(|(passed_on, _)| is_same_name(passed_on, name)) {
+            Some((_, until)) => at <= *until,
+            None => self.names.iter().any(|own| state.is_same_person(name, own)),
+        }
+    }
+
+    pub(super) fn live_tokens<'a>(&self, state: &'a State) -> Vec<&'a Token> {
+        let is_theirs = |token: &&Token| {
+            token.is_live(state.now()) && self.acted_as(state, &token.principal, token.issued)
+        };
+        state.tokens.values().filter(is_theirs).collect()
+    }
+}
+
+impl State {
+    /// The working tokens that act under any name of this owner, whether a person or a machine holds them. Those
+    /// that workloads get for their own proof are left out.
+    #[must_use]
+    pub fn tokens_named_after(&self, owner: &str) -> Vec<&Token> {
+        let mut tokens = self.leaver(owner, self.directory_user_known_as(owner)).live_tokens(self);
+        tokens.retain(|token| !token.is_exchanged_by_workload());
+        tokens
+    }
+
+    pub(super) fn live_tokens_of(&self, principal: &str) -> Vec<&Token> {
+        let is_theirs =
+            |token: &&Token| token.is_live(self.now()) && is_same_name(&token.principal, principal);
+        self.tokens.values().filter(is_theirs).collect()
+    }
+
+    /// Collects the names that belong to `name` by sign-in, and by the renames of its directory user.
+    pub(super) fn leaver(&self, name: &str, user: Option<&DirectoryUser>) -> Leaver {
+        let mut own = vec![name];
+        let mut passed_on = Vec::new();
+        if let Some(user) = user {
+            own.push(&user.name);
+            for earlier in &user.earlier_names {
+                if self.has_successor(user, earlier) {
+                    passed_on.push((earlier.name.clone(), earlier.until));
+                } else {
+                    own.push(&earlier.name);
+                }
+            }
+            // Sign-ins link an address to all its holders, but the directory knows a predecessor to be somebody else.
+            let is_predecessor = |row: &&DirectoryUser| {
+                row.id != user.id && own.iter().any(|name| row.earlier_name(name).is_some())
+            };
+            let predecessors = self.existing_directory_users().filter(is_predecessor);
+            passed_on.extend(predecessors.flat_map(DirectoryUser::names).map(|it| (it.to_owned(), Time(0))));
+            passed_on.retain(|(other, _)| !own.iter().any(|name| is_same_name(name, other)));
+        }
+        let mut seen: BTreeSet<String> = passed_on.iter().map(|(name, _)| name.to_lowercase()).collect();
+        let mut names: Vec<String> = own.iter().flat_map(|name| self.names_of(name)).collect();
+        names.retain(|name| seen.insert(name.to_lowercase()));
+        Leaver { names, passed_on }
+    }
+
+    pub(super) fn has_successor(&self, user: &DirectoryUser, earlier: &EarlierName) -> bool {
+        earlier.is_taken || self.has_other_account_signed_in(&earlier.name, earlier.until, &user.name)
+    }
+
+    /// Whether a token is a person's, and so ends when they leave. People and machines share names, and a token's
+    /// principal is its own name unless one was given.
+    pub(super) fn is_personal_token(&self, token: &Token) -> bool {
+        let principal = token.principal.as_str();
+        match token.role {
+            Role::Operator | Role::Approver | Role::Auditor => true,
+            // The first token of a cluster and a spare one act under their own names, and use does not renew them.
+            Role::Admin => {
+                !token.acts_under_own_name()
+                    || token.terms != Terms::Fixed
+                    || self.has_known_person(token)
+                    || self.identities.values().any(|row| is_same_name(&row.owner, principal))
+            }
+            Role::Consumer | Role::Workload | Role::Backup => {
+                let names_machine = token.acts_under_own_name()
+                    || token.is_exchanged()
+                    || token.consumer.as_ref().is_some_and(|it| is_same_name(it.as_str(), principal))
+                    || token.identity.as_ref().is_some_and(|it| is_same_name(it.as_str(), principal));
+                !names_machine && self.has_known_person(token)
+            }
+            Role::Worker => false,
+        }
+    }
+
+    /// Whether something other than the token itself shows that its principal is a person.
+    fn has_known_person(&self, token: &Token) -> bool {
+        let principal = token.principal.as_str();
+        let is_their_other_token = |other: &Token| {
+            other.name != token.name
+                && matches!(other.role, Role::Admin | Role::Operator | Role::Approver | Role::Auditor)
+                && is_same_name(&other.principal, principal)
+        };
+        principal.contains('@')
+            || self.people.contains(&principal.to_lowercase())
+            || self.tokens.values().any(is_their_other_token)
+            || self.grants.values().any(|row| row.lease.is_none() && is_same_name(&row.requester, principal))
+    }
+}
+
+impl Token {
+    pub(super) fn acts_under_own_name(&self) -> bool {
+        is_same_name(&self.principal, self.name.as_str())
+    }
+
+    pub(super) fn is_exchanged_by_workload(&self) -> bool {
+        self.role == Role::Workload && self.is_exchanged()
+    }
+}

@@ -1,0 +1,91 @@
+//! Reads what the body of a request changes. Attributes that are not stored are ignored.
+
+use model::access::directory::{ActiveChange, UserChanges};
+use serde_json::{Map, Value};
+
+use super::{attribute_name, error::ScimError};
+
+/// Reads a whole user, which replaces the stored attributes. Only an explicit `active` changes a departure.
+pub(super) fn from_resource(body: &Map<String, Value>) -> Result<UserChanges, ScimError> {
+    let mut changes = UserChanges { external_id: Some(String::new()), ..UserChanges::default() };
+    body.iter().try_for_each(|(name, value)| set(&mut changes, name, value))?;
+    Ok(changes)
+}
+
+/// A replacement needs `userName`, unless it is a deactivation or a script's bare `{"active": …}`.
+pub(super) fn from_replacement(body: &Map<String, Value>) -> Result<UserChanges, ScimError> {
+    let changes = from_resource(body)?;
+    if changes.name.is_some() {
+        Ok(changes)
+    } else if changes.active == ActiveChange::Deactivate || field(body, "schemas").is_none() {
+        Ok(UserChanges { active: changes.active, ..UserChanges::default() })
+    } else {
+        Err(missing_user_name())
+    }
+}
+
+/// Reads the operations of a patch in order (RFC 7644 section 3.5.2).
+pub(super) fn from_patch(body: &Map<String, Value>) -> Result<UserChanges, ScimError> {
+    let malformed = |detail: &str| ScimError::bad_request("invalidSyntax", detail);
+    let operations = field(body, "Operations").and_then(Value::as_array);
+    let mut changes = UserChanges::default();
+    for operation in operations.ok_or_else(|| malformed("`Operations` is missing"))? {
+        let operation = operation.as_object().ok_or_else(|| malformed("an operation must be an object"))?;
+        let text = |name| field(operation, name).and_then(Value::as_str);
+        let path = text("path").unwrap_or_default();
+        match text("op").unwrap_or("replace").to_ascii_lowercase().as_str() {
+            "add" | "replace" => set(&mut changes, path, field(operation, "value").unwrap_or(&Value::Null))?,
+            "remove" => remove(&mut changes, path)?,
+            _ => return Err(malformed("`op` must be `add`, `replace` or `remove`")),
+        }
+    }
+    Ok(changes)
+}
+
+pub(super) fn missing_user_name() -> ScimError {
+    invalid_value("`userName` is missing")
+}
+
+fn set(changes: &mut UserChanges, path: &str, value: &Value) -> Result<(), ScimError> {
+    match (attribute_name(path).as_str(), value) {
+        ("", Value::Object(attributes)) => {
+            attributes.iter().try_for_each(|(name, value)| set(changes, name, value))?;
+        }
+        ("", _) => return Err(invalid_value("without a `path`, `value` must be an object of attributes")),
+        ("username", Value::String(name)) if !name.trim().is_empty() => {
+            changes.name = Some(name.trim().to_owned());
+        }
+        ("username", _) => return Err(invalid_value("`userName` must be a string that is not empty")),
+        ("externalid", Value::String(id)) => changes.external_id = Some(id.clone()),
+        ("externalid", Value::Null) => changes.external_id = Some(String::new()),
+        ("externalid", _) => return Err(invalid_value("`externalId` must be a string")),
+        ("active", value) => {
+            // Entra writes it as text.
+            let is_active = value.as_bool().or_else(|| value.as_str()?.to_ascii_lowercase().parse().ok());
+            let is_active = is_active.ok_or_else(|| invalid_value("`active` is `true` or `false`"))?;
+            changes.active = if is_active { ActiveChange::Activate } else { ActiveChange::Deactivate };
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn remove(changes: &mut UserChanges, path: &str) -> Result<(), ScimError> {
+    match attribute_name(path).as_str() {
+        "" => return Err(ScimError::bad_request("noTarget", "`remove` needs a `path`")),
+        "username" => return Err(ScimError::bad_request("mutability", "`userName` cannot be removed")),
+        "externalid" => changes.external_id = Some(String::new()),
+        "active" if changes.active != ActiveChange::Deactivate => changes.active = ActiveChange::Remove,
+        _ => {}
+    }
+    Ok(())
+}
+
+/// SCIM ignores the case of names.
+fn field<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+    object.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+fn invalid_value(detail: &str) -> ScimError {
+    ScimError::bad_request("invalidValue", detail)
+}
