@@ -3,6 +3,7 @@
 mod notifications;
 mod outbound;
 mod pipelines;
+mod scim;
 mod shared_signals;
 mod sign_in;
 mod webhooks;

@@ -94,6 +94,12 @@ pub fn mail_python() -> PathBuf {
     required("REVOLVE_TEST_MAIL")
 }
 
+/// The Python that has `scim2-tester`.
+#[must_use]
+pub fn scim_python() -> PathBuf {
+    required("REVOLVE_TEST_SCIM_PYTHON")
+}
+
 /// What makes up requests from the description of an HTTP API.
 #[must_use]
 pub fn schemathesis() -> PathBuf {

@@ -31,7 +31,10 @@ async fn owner_leave_names_the_tokens_that_it_revoked_and_those_that_it_left_alo
     let output = cluster.cli(["owner", "leave", "billing", "--reason", "left"]);
     let notes = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{notes}");
-    assert!(notes.contains("revoked tokens: laptop\n") && notes.contains("spare tokens: billing;"), "{notes}");
+    assert!(
+        notes.contains("revoked tokens: laptop\n") && notes.contains("spare tokens: billing;"),
+        "{notes}"
+    );
 }
 
 async fn start_at_level_4() -> Cluster {

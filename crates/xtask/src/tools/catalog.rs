@@ -125,6 +125,7 @@ pub const WEBHOOK_LIBRARIES: Tools = &[
     Tool::Python("REVOLVE_TEST_WEBHOOKS_PYTHON", venv!("webhooks"), "python"),
     Tool::Npm("REVOLVE_TEST_NODE_MODULES", npm!("webhooks")),
 ];
+pub const SCIM_TESTER: Tools = &[Tool::Python("REVOLVE_TEST_SCIM_PYTHON", venv!("scim"), "python")];
 pub const SCHEMATHESIS: Tools =
     &[Tool::Python("REVOLVE_TEST_SCHEMATHESIS", venv!("schemathesis"), "schemathesis")];
 /// An OpenAPI validator and client generators, with ruff and the TypeScript compiler.
