@@ -16,5 +16,5 @@ pub mod session;
 pub mod sql;
 
 pub use refusal::{Cause, Refusal};
-pub use request::{Caller, Request, Statement};
+pub use request::{Caller, Database, Request, SqlDepth, Statement};
 pub use run::{Gate, GateError};

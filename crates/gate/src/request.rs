@@ -30,12 +30,38 @@ pub struct Caller {
 #[derive(Clone, Copy, Debug)]
 pub enum Request<'a> {
     /// One text, of any number of statements.
-    Query(&'a Arc<Statement>),
+    Query(&'a Arc<Statement>, Database<'a>),
     /// The path is normalised, and the upstream gets that same path.
     Http { method: &'a str, path: &'a str },
     /// `method` is that of MCP, such as `tools/call`; `name` is the tool, the prompt or the URI. Arguments are by their paths, such
-    /// as `filter.country`. `sql` is what those of them say that hold SQL.
-    Mcp { method: &'a str, name: &'a str, arguments: &'a BTreeMap<String, String>, sql: &'a [Arc<Statement>] },
+    /// as `filter.country`. `sql` is what those of them say that hold SQL, which runs in the target's `database`.
+    Mcp {
+        method: &'a str,
+        name: &'a str,
+        arguments: &'a BTreeMap<String, String>,
+        sql: &'a [Arc<Statement>],
+        database: &'a str,
+    },
+}
+
+/// Where SQL runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Database<'a> {
+    pub name: &'a str,
+    /// Whether it is the one that the login names: the credential's own database, or else the target's.
+    pub is_default: bool,
+}
+
+/// How closely a text of SQL is read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SqlDepth {
+    /// Only its literals are removed, which is enough for records.
+    Stripped,
+    /// It is parsed, but its names are not looked up. That is enough to tell whether it is opaque.
+    Parsed,
+    /// Its names are looked up in the catalog.
+    #[default]
+    Resolved,
 }
 
 /// What a text of SQL does.
@@ -43,7 +69,8 @@ pub enum Request<'a> {
 pub struct Statement {
     /// Unique in this process, for caches.
     pub id: u64,
-    /// Without literals and comments.
+    pub depth: SqlDepth,
+    /// Without literals and comments. It ends with `…` if it is truncated, because it is long or does not parse.
     pub text: Arc<str>,
     /// Of every statement in it, also nested ones: `select`, `insert`, `update`, `delete`, `merge`, `copy`, `truncate`, `explain`,
     /// `ddl`, `grant`, `maintenance`, `transaction`, `session`, `code`.

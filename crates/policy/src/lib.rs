@@ -3,6 +3,7 @@
 mod names;
 mod request;
 mod ruling;
+mod sql_names;
 mod syntax;
 
 use std::{
@@ -22,6 +23,7 @@ use syntax::Outline;
 pub use model::{access::decision::Verdict, caps::APPROVAL_CALL_BYTES, time::Time};
 pub use request::{Action, Kind, PolicyContext, PolicyEntity, PolicyRequest};
 pub use ruling::{Denial, Ruling};
+pub use sql_names::{OTHER_DATABASE_REMEDY, SCHEMA_CATALOGS};
 
 /// The entities, actions and context that policies can use.
 pub const SCHEMA: &str = include_str!("schema.cedarschema");
@@ -152,6 +154,9 @@ impl Policies {
     /// The feature level from which all nodes can read these policies. A node that cannot denies everything.
     #[must_use]
     pub fn level(&self) -> Level {
+        if self.set.policies().any(syntax::uses_fourth_level) {
+            return Level::FOURTH;
+        }
         let is_new = |policy: &Policy| !fits_released(policy) || syntax::uses_third_level(policy);
         if self.set.policies().any(is_new) { Level::THIRD } else { Level::SECOND }
     }

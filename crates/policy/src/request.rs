@@ -135,6 +135,11 @@ pub struct PolicyContext {
     pub listener: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub approved: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub database: String,
+    /// The database is not the target's. Policies cannot read this; it decides what their `schema.table` means.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub other_database: bool,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub statements: BTreeSet<String>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -206,13 +211,15 @@ impl PolicyRequest {
         let it = &self.context;
         let [is_query, is_request, is_call] =
             [Action::Query, Action::Request, Action::Call].map(|action| action == self.action);
-        let is_at_gate = is_query || is_request || is_call || self.action == Action::Execute;
+        let is_sql = is_query || self.action == Action::Execute;
+        let is_at_gate = is_sql || is_request || is_call;
         let text = |name, has: bool, text: &str| (has || !text.is_empty()).then(|| (name, json!(text)));
         let set = |name, set: &BTreeSet<String>| (is_query || !set.is_empty()).then(|| (name, json!(set)));
         let server = if is_call && it.server.is_empty() { &it.listener } else { &it.server };
         let fields = [
             text("listener", is_at_gate, &it.listener),
             (is_at_gate || it.approved).then(|| ("approved", json!(it.approved))),
+            text("database", is_sql, &it.database),
             set("statements", &it.statements),
             set("tables", &it.tables),
             set("writes", &it.writes),

@@ -9,7 +9,9 @@ use cedar_policy::{
 use serde_json::json;
 
 use super::{
-    Action, PASSWORD_PROOF, Policies, PolicyEntity, PolicyError, PolicyRequest, names, request::ARGUMENTS,
+    Action, OTHER_DATABASE_REMEDY, PASSWORD_PROOF, Policies, PolicyEntity, PolicyError, PolicyRequest, names,
+    request::ARGUMENTS,
+    sql_names::{SqlView, with_qualified_names},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +31,17 @@ pub struct Denial {
     pub remedy: Option<String>,
     /// An argument that a policy reads and the call lacks.
     pub lacking: Option<String>,
+    /// The same query would be allowed in the target's database.
+    pub is_for_other_database: bool,
+}
+
+/// The statements that match a request. If a `forbid` does, the permits may be incomplete.
+#[derive(Default)]
+struct Matches {
+    permits: BTreeSet<PolicyId>,
+    forbids: BTreeSet<PolicyId>,
+    /// The arguments that statements read and the call lacks, each with whether the statement is a `permit`.
+    lacking: Vec<(bool, String)>,
 }
 
 impl Denial {
@@ -46,7 +59,9 @@ impl Denial {
         let verb =
             if self.forbidden_by.is_empty() { format!("to {} ", action.as_str()) } else { String::new() };
         let lacking = self.lacking.as_ref().map(|name| format!(" without the argument `{name}`"));
-        let remedy = self.remedy.as_ref().map(|remedy| format!(": {remedy}"));
+        let remedy =
+            if self.is_for_other_database { Some(OTHER_DATABASE_REMEDY) } else { self.remedy.as_deref() };
+        let remedy = remedy.map(|remedy| format!(": {remedy}"));
         format!("{} {verb}it{}{}", self.rule(), lacking.unwrap_or_default(), remedy.unwrap_or_default())
     }
 }
@@ -54,41 +69,34 @@ impl Denial {
 impl Policies {
     /// Fails if the request does not fit the schema or cannot be evaluated.
     pub fn rule(&self, question: &PolicyRequest) -> Result<Ruling, PolicyError> {
-        let response = self.evaluate(&self.set, question)?;
-        let is_allowed = response.decision() == Decision::Allow;
-        let reasons: BTreeSet<&PolicyId> = response.diagnostics().reason().collect();
-        let (permits, mut forbids) =
-            if is_allowed { (reasons, BTreeSet::new()) } else { (BTreeSet::new(), reasons) };
-        // Cedar skips a statement that fails. For a `forbid` that would let a caller pass by leaving an argument out.
-        let mut lacking = Vec::new();
-        for error in response.diagnostics().errors() {
-            let AuthorizationError::PolicyEvaluationError(failed) = error;
-            let argument = lacking_argument(failed.inner()).ok_or_else(|| PolicyError::new(error))?;
-            let id = failed.policy_id();
-            let is_permit = self.set.policy(id).is_some_and(|it| it.effect() == Effect::Permit);
-            if !is_permit {
-                forbids.insert(id);
+        if question.action != Action::Query || !SqlView::matters(&question.context) {
+            return self.decide(question, self.matches(&self.set, question)?);
+        }
+        let views = &self.outline()?.by_view;
+        let mut all = Matches::default();
+        for (view, set) in views {
+            let Matches { permits, forbids, .. } = self.matches(set, &view.without_catalogs(question))?;
+            all.permits.extend(permits);
+            all.forbids.extend(forbids);
+        }
+        if question.context.other_database && self.is_allowed(question, &all)? {
+            // A statement has to allow the tables under both names, so that it opens no other database and still guards them all.
+            let qualified = with_qualified_names(question);
+            for (_, set) in views.iter().filter(|(view, _)| !view.reads_database) {
+                let Matches { permits, forbids, .. } = self.matches(set, &qualified)?;
+                all.permits.retain(|id| set.policy(id).is_none() || permits.contains(id));
+                all.forbids.extend(forbids);
             }
-            lacking.push((is_permit, argument));
+            if !self.is_allowed(question, &all)? {
+                return Ok(Ruling::Denied(Denial { is_for_other_database: true, ..self.denial(all) }));
+            }
         }
-        // By opaque SQL an agent could give its login a password that it knows, and go round the gate.
-        let needs_own_permit = question.action == Action::Execute
-            && (question.context.proof != PASSWORD_PROOF || self.outline()?.reads_sql);
-        let is_permitted = if needs_own_permit {
-            permits.iter().any(|id| self.set.policy(id).is_some_and(|it| names(it, Action::Execute)))
-        } else {
-            is_allowed || !self.permitted.contains(&question.action)
-        };
-        let texts = |ids: &BTreeSet<&PolicyId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>();
-        if is_permitted && forbids.is_empty() {
-            return Ok(Ruling::Allowed { by: named(&texts(&permits)) });
-        }
-        let lacking = lacking.into_iter().filter(|(is_permit, _)| *is_permit == forbids.is_empty());
-        Ok(Ruling::Denied(Denial {
-            forbidden_by: texts(&forbids),
-            remedy: forbids.iter().find_map(|id| self.set.annotation(id, "remedy")).map(str::to_owned),
-            lacking: lacking.map(|(_, argument)| argument).min(),
-        }))
+        self.decide(question, all)
+    }
+
+    /// For `query` and `execute`: false only if this caller is allowed any SQL, in any database and at any time.
+    pub fn may_deny_sql(&self, question: &PolicyRequest) -> Result<bool, PolicyError> {
+        Ok(!self.is_allowed(question, &self.matches(&self.outline()?.strict, question)?)?)
     }
 
     /// False only if a call is denied whatever its arguments are.
@@ -99,6 +107,61 @@ impl Policies {
         let is_unsure = response.diagnostics().errors().next().is_some();
         Ok(response.decision() == Decision::Allow
             || !is_forbidden && (is_unsure || !self.permitted.contains(&question.action)))
+    }
+
+    fn matches(&self, set: &PolicySet, question: &PolicyRequest) -> Result<Matches, PolicyError> {
+        let response = self.evaluate(set, question)?;
+        let mut found = Matches::default();
+        let decisive =
+            if response.decision() == Decision::Allow { &mut found.permits } else { &mut found.forbids };
+        decisive.extend(response.diagnostics().reason().cloned());
+        // Cedar skips a statement that fails. For a `forbid` that would let a caller pass by leaving an argument out.
+        for error in response.diagnostics().errors() {
+            let AuthorizationError::PolicyEvaluationError(failed) = error;
+            let argument = lacking_argument(failed.inner()).ok_or_else(|| PolicyError::new(error))?;
+            let id = failed.policy_id();
+            let is_permit = set.policy(id).is_some_and(|it| it.effect() == Effect::Permit);
+            if !is_permit {
+                found.forbids.insert(id.clone());
+            }
+            found.lacking.push((is_permit, argument));
+        }
+        Ok(found)
+    }
+
+    fn decide(&self, question: &PolicyRequest, matches: Matches) -> Result<Ruling, PolicyError> {
+        Ok(if self.is_allowed(question, &matches)? {
+            Ruling::Allowed { by: named(&texts(&matches.permits)) }
+        } else {
+            Ruling::Denied(self.denial(matches))
+        })
+    }
+
+    fn is_allowed(&self, question: &PolicyRequest, matches: &Matches) -> Result<bool, PolicyError> {
+        let Matches { permits, forbids, .. } = matches;
+        let is_permitted = if question.action == Action::Execute && self.needs_execute_permit(question)? {
+            permits.iter().any(|id| self.set.policy(id).is_some_and(|it| names(it, Action::Execute)))
+        } else {
+            !permits.is_empty() || !self.permitted.contains(&question.action)
+        };
+        Ok(is_permitted && forbids.is_empty())
+    }
+
+    /// By opaque SQL an agent could give its login a password that it knows, and any caller could get around a rule on `query`.
+    fn needs_execute_permit(&self, question: &PolicyRequest) -> Result<bool, PolicyError> {
+        Ok(question.context.proof != PASSWORD_PROOF
+            || self.outline()?.reads_sql
+                && self.may_deny_sql(&PolicyRequest { action: Action::Query, ..question.clone() })?)
+    }
+
+    fn denial(&self, Matches { forbids, lacking, .. }: Matches) -> Denial {
+        let lacking = lacking.into_iter().filter(|(is_permit, _)| *is_permit == forbids.is_empty());
+        Denial {
+            forbidden_by: texts(&forbids),
+            remedy: forbids.iter().find_map(|id| self.set.annotation(id, "remedy")).map(str::to_owned),
+            lacking: lacking.map(|(_, argument)| argument).min(),
+            is_for_other_database: false,
+        }
     }
 
     fn evaluate(&self, set: &PolicySet, question: &PolicyRequest) -> Result<Response, PolicyError> {
@@ -135,6 +198,10 @@ fn lacking_argument(error: &EvaluationError) -> Option<String> {
     let text = matches!(error, EvaluationError::EntityAttrDoesNotExist(_)).then(|| error.to_string())?;
     let name = text.strip_prefix("`Arguments::\"\"` does not have the tag `")?.strip_suffix('`')?;
     Some(name.to_owned())
+}
+
+fn texts(ids: &BTreeSet<PolicyId>) -> Vec<String> {
+    ids.iter().map(ToString::to_string).collect()
 }
 
 fn named(ids: &[String]) -> String {

@@ -1,14 +1,18 @@
 //! Inspects and rewrites statements in Cedar's JSON form (docs.cedarpolicy.com/policies/json-format.html).
 
+use std::collections::BTreeMap;
+
 use cedar_policy::{Effect, EntityUid, Policy, PolicySet};
 use serde_json::{Value, json};
 
-use super::{Action, PolicyError, speaks_of};
+use super::{Action, PolicyError, speaks_of, sql_names::SqlView};
 
 const OF_SQL: [&str; 5] = ["statements", "tables", "writes", "columns", "functions"];
 /// With those of SQL, the attributes that feature level 3 has added.
 const OF_THIRD_LEVEL: [&str; 10] =
     ["groups", "address", "gate", "listener", "approved", "method", "path", "server", "tool", "arguments"];
+/// With those of SQL, the attributes that differ between the statements of one caller.
+const OF_ONE_REQUEST: [&str; 4] = ["now", "weekday", "approved", "database"];
 
 /// What a gate needs to know of the policies as a whole.
 pub(crate) struct Outline {
@@ -17,11 +21,23 @@ pub(crate) struct Outline {
     pub(crate) reads_sql: bool,
     /// The statements on calls, with every test of an argument decided in favour of the caller.
     pub(crate) lenient: PolicySet,
+    /// The statements on SQL, with every test of the request itself decided against the caller.
+    pub(crate) strict: PolicySet,
+    /// The statements on `query`, by what they see of it.
+    pub(crate) by_view: BTreeMap<SqlView, PolicySet>,
 }
 
 impl Outline {
     pub(crate) fn of(set: &PolicySet) -> Result<Self, PolicyError> {
-        let mut outline = Self { reads_time: false, reads_sql: false, lenient: PolicySet::new() };
+        let mut outline = Self {
+            reads_time: false,
+            reads_sql: false,
+            lenient: PolicySet::new(),
+            strict: PolicySet::new(),
+            by_view: BTreeMap::new(),
+        };
+        let add = |set: &mut PolicySet, policy| set.add(policy).map_err(|error| PolicyError::new(&error));
+        let varying = [&OF_SQL[..], &OF_ONE_REQUEST[..]].concat();
         let is_query =
             |uid: &EntityUid| uid.type_name().basename() == "Action" && uid.id().unescaped() == "query";
         for policy in set.policies() {
@@ -30,8 +46,16 @@ impl Outline {
             let is_at_gate = is_at_gate.into_iter().any(|action| speaks_of(policy, action));
             outline.reads_time |= is_at_gate && reads(&json, &["now", "weekday"]);
             outline.reads_sql |= reads(&json, &OF_SQL) || policy.entity_literals().iter().any(is_query);
+            if speaks_of(policy, Action::Query) {
+                let view = SqlView::new(&strings(&json["conditions"]), reads(&json, &["database"]));
+                add(outline.by_view.entry(view).or_default(), policy.clone())?;
+            }
+            let is_permit = policy.effect() == Effect::Permit;
+            if speaks_of(policy, Action::Query) || speaks_of(policy, Action::Execute) {
+                add(&mut outline.strict, without_attributes(policy, json.clone(), &varying, !is_permit)?)?;
+            }
             if speaks_of(policy, Action::Call) {
-                outline.lenient.add(lenient(policy, json)?).map_err(|error| PolicyError::new(&error))?;
+                add(&mut outline.lenient, without_attributes(policy, json, &["arguments"], is_permit)?)?;
             }
         }
         Ok(outline)
@@ -44,6 +68,10 @@ pub(crate) fn uses_third_level(policy: &Policy) -> bool {
     policy
         .to_json()
         .is_ok_and(|json| reads(&json, &OF_THIRD_LEVEL) || reads(&json, &OF_SQL) || any(&json, &is_ip))
+}
+
+pub(crate) fn uses_fourth_level(policy: &Policy) -> bool {
+    policy.to_json().is_ok_and(|json| reads(&json, &["database"]))
 }
 
 /// For the validator alone, which wants a `hasTag` before each `getTag`. Evaluation deals with lacking arguments itself.
@@ -69,36 +97,42 @@ fn guard(node: &mut Value) {
     }
 }
 
-fn lenient(policy: &Policy, mut json: Value) -> Result<Policy, PolicyError> {
-    if !reads(&json, &["arguments"]) {
+/// The statement with every test of the `unknown` attributes decided so that it matches, or so that it does not.
+fn without_attributes(
+    policy: &Policy,
+    mut json: Value,
+    unknown: &[&str],
+    should_match: bool,
+) -> Result<Policy, PolicyError> {
+    if !reads(&json, unknown) {
         return Ok(policy.clone());
     }
-    let should_match = policy.effect() == Effect::Permit;
     for clause in json["conditions"].as_array_mut().into_iter().flatten() {
         let is_when = clause["kind"] == "when";
-        clause["body"] = leaning(&clause["body"], should_match == is_when);
+        clause["body"] = leaning(&clause["body"], unknown, should_match == is_when);
     }
     from_json(policy, json)
 }
 
-/// A condition without arguments that is `wanted` whenever some arguments make `condition` so.
-fn leaning(condition: &Value, wanted: bool) -> Value {
-    let join = |operator: &str, left: &Value, right: &Value| json!({ operator: { "left": leaning(left, wanted), "right": leaning(right, wanted) } });
-    if !reads(condition, &["arguments"]) {
+/// A condition without the `unknown` attributes that is `wanted` whenever some values of them make `condition` so.
+fn leaning(condition: &Value, unknown: &[&str], wanted: bool) -> Value {
+    let lean = |part: &Value| leaning(part, unknown, wanted);
+    let join = |operator: &str, left: &Value, right: &Value| json!({ operator: { "left": lean(left), "right": lean(right) } });
+    if !reads(condition, unknown) {
         return condition.clone();
     }
     if let Some(operands) = condition.get("!") {
-        return json!({ "!": { "arg": leaning(&operands["arg"], !wanted) } });
+        return json!({ "!": { "arg": leaning(&operands["arg"], unknown, !wanted) } });
     }
     if let Some((operator, operands)) = ["&&", "||"].into_iter().find_map(|it| Some((it, condition.get(it)?)))
     {
         return join(operator, &operands["left"], &operands["right"]);
     }
     let Some(parts) = condition.get("if-then-else") else { return json!({ "Value": wanted }) };
-    if reads(&parts["if"], &["arguments"]) {
+    if reads(&parts["if"], unknown) {
         return join(if wanted { "||" } else { "&&" }, &parts["then"], &parts["else"]);
     }
-    let (then, otherwise) = (leaning(&parts["then"], wanted), leaning(&parts["else"], wanted));
+    let (then, otherwise) = (lean(&parts["then"]), lean(&parts["else"]));
     json!({ "if-then-else": { "if": parts["if"], "then": then, "else": otherwise } })
 }
 
@@ -110,6 +144,15 @@ fn reads(json: &Value, attributes: &[&str]) -> bool {
             .is_some_and(|it| is_one(it) || it.as_array().is_some_and(|path| path.iter().any(is_one)))
     };
     any(json, &is_read)
+}
+
+fn strings(node: &Value) -> Vec<&str> {
+    match node {
+        Value::String(text) => vec![text],
+        Value::Object(fields) => fields.values().flat_map(strings).collect(),
+        Value::Array(items) => items.iter().flat_map(strings).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => Vec::new(),
+    }
 }
 
 fn any(node: &Value, is_it: &dyn Fn(&Value) -> bool) -> bool {

@@ -5,10 +5,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::{SinkExt, TryStreamExt};
 use gate::{
     Statement,
-    sql::{Catalog, Reader},
+    sql::{Catalog, CatalogQuery, Reader},
 };
 use harness::{Postgres, eventually, postgres::connect};
-use tokio_postgres::{Client, SimpleQueryMessage, error::SqlState};
+use tokio_postgres::{Client, error::SqlState, types::Type};
 
 use super::scene::{CREDENTIAL, OLD_PASSWORD, Scene, WITHIN, said};
 
@@ -99,6 +99,25 @@ async fn the_catalog_shows_what_stands_behind_a_name_whatever_the_search_path() 
 }
 
 #[tokio::test]
+async fn looking_up_a_texts_own_names_gives_the_same_as_the_whole_catalog() {
+    let postgres = Postgres::start().await;
+    let (admin, stale, whole) = (postgres.admin().await, Reader::watched(), Reader::watched());
+    read(&stale, &admin, "TABLE pg_type").await;
+    admin.batch_execute(include_str!("sql/schema.sql")).await.unwrap();
+    for text in [
+        "SELECT 1 FROM monday",
+        "TABLE doubled",
+        "TABLE exported",
+        "SELECT s.rank_of FROM staff s, notes",
+        "DROP INDEX customers_card_key",
+        "TRUNCATE customers, staff CASCADE",
+    ] {
+        let (found, expected) = (read(&stale, &admin, text).await, read(&whole, &admin, text).await);
+        assert_eq!(Statement { id: expected.id, ..(*found).clone() }, *expected);
+    }
+}
+
+#[tokio::test]
 async fn a_new_policy_reaches_what_was_prepared_or_declared_before() {
     let scene = Scene::start().await;
     let password = "{username: orders, file: old.password}";
@@ -136,12 +155,10 @@ async fn start() -> (Postgres, Client) {
 }
 
 async fn read(reader: &Reader, client: &Client, text: &str) -> Arc<Statement> {
-    let load = || async {
-        let rows = client.simple_query(Catalog::QUERY).await.unwrap().into_iter().filter_map(|message| {
-            let SimpleQueryMessage::Row(row) = message else { return None };
-            Some((0..row.len()).map(|at| row.get(at).unwrap().to_owned()).collect())
-        });
-        Ok(Catalog::from_rows(rows.collect()))
+    let load = |query: CatalogQuery| async move {
+        let parameters: Vec<_> = query.parameters.iter().map(|it| (it as _, Type::TEXT)).collect();
+        let rows = client.query_typed(query.sql, &parameters).await.unwrap();
+        Ok(Catalog::from_rows(rows.iter().map(|row| vec![row.get(0), row.get(1)]).collect()))
     };
     reader.read(text, load).await.unwrap()
 }

@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use crate::Refusal;
+use crate::{Refusal, SqlDepth};
 
 /// Sessions on different threads seldom wait for the same lock.
 const SHARDS: usize = 16;
@@ -43,6 +43,21 @@ impl Verdicts {
         }
         verdicts.insert(key, Verdict { second, refusal: outcome.clone().err().map(Box::new) });
         outcome
+    }
+}
+
+/// By session.
+#[derive(Default)]
+pub(super) struct SqlDepths([Mutex<HashMap<u64, SqlDepth>>; SHARDS]);
+
+impl SqlDepths {
+    pub(super) fn get_or_find(&self, session: u64, find: impl FnOnce() -> SqlDepth) -> SqlDepth {
+        let shard = &self.0[usize::from(session.to_le_bytes()[0]) % SHARDS];
+        let mut depths = shard.lock().unwrap_or_else(PoisonError::into_inner);
+        if depths.len() >= VERDICTS_OF_SHARD {
+            depths.clear();
+        }
+        *depths.entry(session).or_insert_with(find)
     }
 }
 

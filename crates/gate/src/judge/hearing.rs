@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::v1;
 use policy::{Action, Denial, Kind, PolicyContext, PolicyEntity, PolicyRequest, Ruling, Time};
 
-use crate::{Caller, Cause, Refusal, Request, Statement};
+use crate::{Caller, Cause, Database, Refusal, Request, SqlDepth, Statement};
 
 /// Most names that are tried one by one, to say which of them a policy minds.
 const NAMES_TRIED: usize = 16;
@@ -25,7 +25,7 @@ pub(super) struct Hearing<'a> {
 impl Hearing<'_> {
     pub(super) fn hear(&self, request: &Request<'_>) -> Result<(), Refusal> {
         match *request {
-            Request::Query(statement) => self.hear_sql(statement),
+            Request::Query(statement, database) => self.hear_sql(statement, database),
             Request::Http { method, path } => {
                 let denial =
                     self.denial(Action::Request, |it| (it.method, it.path) = (method.into(), path.into()))?;
@@ -33,14 +33,15 @@ impl Hearing<'_> {
                     || format!("this `{}` of {}", clipped(method, NAME_BYTES), clipped(path, NAME_BYTES));
                 denial.map_or(Ok(()), |denial| Err(refusal(Action::Request, &denial, &what())))
             }
-            Request::Mcp { method, name, arguments, sql } => {
+            Request::Mcp { method, name, arguments, sql, database } => {
                 let denial = self.denial(Action::Call, |it| {
                     (it.method, it.tool, it.arguments) = (method.into(), name.into(), arguments.clone());
                 })?;
                 if let Some(denial) = denial {
                     return Err(refusal(Action::Call, &denial, &format!("this `{}`", called(method, name))));
                 }
-                sql.iter().try_for_each(|statement| self.hear_sql(statement))
+                let database = Database { name: database, is_default: true };
+                sql.iter().try_for_each(|statement| self.hear_sql(statement, database))
             }
         }
     }
@@ -54,25 +55,44 @@ impl Hearing<'_> {
         self.policies.may_allow(&question).unwrap_or(false)
     }
 
+    pub(super) fn sql_depth(&self) -> SqlDepth {
+        // What cannot be evaluated is refused, and the refusal of the statement says why.
+        let may_deny = |action| self.policies.may_deny_sql(&self.question(action, |_| {})).unwrap_or(true);
+        if may_deny(Action::Query) {
+            SqlDepth::Resolved
+        } else if may_deny(Action::Execute) {
+            SqlDepth::Parsed
+        } else {
+            SqlDepth::Stripped
+        }
+    }
+
     /// Opaque SQL needs no `permit` of `query`, whose sets would tell only a part. A `forbid` applies to that part.
-    fn hear_sql(&self, statement: &Statement) -> Result<(), Refusal> {
+    fn hear_sql(&self, statement: &Statement, database: Database<'_>) -> Result<(), Refusal> {
         if let Some(why) = &statement.opaque
-            && let Some(denial) = self.denial(Action::Execute, |_| {})?
+            && let Some(denial) =
+                self.denial(Action::Execute, |it| database.name.clone_into(&mut it.database))?
         {
             let mut refusal = refusal(Action::Execute, &denial, "SQL whose effect the gate cannot tell");
             refusal.remedy = format!("{}; {}", clipped(why, NAME_BYTES), refusal.remedy);
             return Err(refusal);
         }
-        match self.denial(Action::Query, |it| describe(it, statement))? {
+        match self.denial(Action::Query, |it| describe(it, statement, database))? {
             Some(denial) if statement.opaque.is_none() || !denial.forbidden_by.is_empty() => {
                 let kinds = statement.kinds.iter().copied().collect::<Vec<_>>().join(", ");
                 let what = if kinds.is_empty() { "this query".to_owned() } else { format!("this `{kinds}`") };
-                let names = self.minded(statement).join(", ");
-                let what = if names.is_empty() {
+                // The names in a text that does not parse may be values.
+                let is_doubtful = statement.opaque.is_some() && statement.text.ends_with('…');
+                let names =
+                    if is_doubtful { String::new() } else { self.minded(statement, database).join(", ") };
+                let mut what = if names.is_empty() {
                     what
                 } else {
                     format!("{what} with {}", clipped(&names, NAME_BYTES))
                 };
+                if !database.is_default {
+                    what = format!("{what} in database `{}`", clipped(database.name, NAME_BYTES));
+                }
                 Err(refusal(Action::Query, &denial, &what))
             }
             Some(_) | None => Ok(()),
@@ -80,7 +100,7 @@ impl Hearing<'_> {
     }
 
     /// The functions, columns or tables without which a refused statement would pass; failing that, all its tables.
-    fn minded<'s>(&self, statement: &'s Statement) -> Vec<&'s str> {
+    fn minded<'s>(&self, statement: &'s Statement, database: Database<'_>) -> Vec<&'s str> {
         type Narrow = fn(&mut PolicyContext, Option<&str>);
         let ways: [(&BTreeSet<String>, Narrow); 3] = [
             (&statement.functions, |it, only| it.functions.retain(|name| Some(name.as_str()) == only)),
@@ -94,7 +114,7 @@ impl Hearing<'_> {
         for (names, narrow) in ways {
             let passes = |only: Option<&str>| {
                 let narrowed = |it: &mut PolicyContext| {
-                    describe(it, statement);
+                    describe(it, statement, database);
                     narrow(it, only);
                 };
                 self.denial(Action::Query, narrowed) == Ok(None)
@@ -164,7 +184,9 @@ pub(super) fn called(method: &str, name: &str) -> String {
     format!("{} {}", clipped(method, NAME_BYTES), clipped(name, NAME_BYTES)).trim_end().to_owned()
 }
 
-fn describe(context: &mut PolicyContext, statement: &Statement) {
+fn describe(context: &mut PolicyContext, statement: &Statement, database: Database<'_>) {
+    database.name.clone_into(&mut context.database);
+    context.other_database = !database.is_default;
     context.statements = statement.kinds.iter().map(|kind| (*kind).to_owned()).collect();
     context.tables.clone_from(&statement.tables);
     context.writes.clone_from(&statement.writes);
@@ -177,6 +199,7 @@ fn refusal(action: Action, denial: &Denial, what: &str) -> Refusal {
         denial.lacking.as_ref().map(|name| format!(" without the argument `{}`", clipped(name, NAME_BYTES)));
     let message = format!("{} {what}{}", clipped(&denial.rule(), REMEDY_BYTES), lacking.unwrap_or_default());
     let remedy = match (&denial.remedy, denial.forbidden_by.first()) {
+        _ if denial.is_for_other_database => policy::OTHER_DATABASE_REMEDY.to_owned(),
         (Some(remedy), _) => clipped(remedy, REMEDY_BYTES),
         (None, Some(statement)) => {
             format!(

@@ -11,8 +11,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use api::v1;
 use policy::Action;
 
-use self::{cache::Verdicts, hearing::Hearing};
-use crate::{Caller, Cause, Refusal, Request};
+use self::{
+    cache::{SqlDepths, Verdicts},
+    hearing::Hearing,
+};
+use crate::{Caller, Cause, Refusal, Request, SqlDepth, Statement};
 
 pub struct Policies {
     read: Result<policy::Policies, Refusal>,
@@ -45,12 +48,13 @@ pub struct Rules {
     policies: Arc<Policies>,
     identities: BTreeMap<String, v1::GateIdentity>,
     verdicts: Verdicts,
+    sql_depths: SqlDepths,
 }
 
 impl Rules {
     #[must_use]
     pub fn new(policies: Arc<Policies>, identities: BTreeMap<String, v1::GateIdentity>) -> Self {
-        Self { policies, identities, verdicts: Verdicts::default() }
+        Self { policies, identities, verdicts: Verdicts::default(), sql_depths: SqlDepths::default() }
     }
 
     #[must_use]
@@ -72,9 +76,15 @@ impl Rules {
         approved: bool,
         now_ms: u64,
     ) -> Result<(), Refusal> {
-        let hear = |approved| self.hearing(caller, approved, now_ms)?.hear(request);
+        let hear = |approved| {
+            let hearing = self.hearing(caller, approved, now_ms)?;
+            self.check_depth(session, caller, request)?;
+            hearing.hear(request)
+        };
         match request {
-            Request::Query(statement) if !approved => {
+            Request::Query(..) if self.sql_depth(session, caller) == SqlDepth::Stripped => Ok(()),
+            // A statement belongs to one database, so that is no part of the key.
+            Request::Query(statement, _) if !approved => {
                 let second = if self.policies.depend_on_time { now_ms / 1_000 } else { 0 };
                 self.verdicts.get_or_judge((session, statement.id), second, || hear(false))
             }
@@ -86,7 +96,21 @@ impl Rules {
                 // It names the rule that no approval gets past.
                 Err(refusal) => refusal,
             }),
-            Request::Query(_) | Request::Http { .. } | Request::Mcp { .. } => hear(approved),
+            Request::Query(..) | Request::Http { .. } | Request::Mcp { .. } => hear(approved),
+        }
+    }
+
+    /// How closely the caller's SQL has to be read for a verdict. `session` stands for `caller` in the cache.
+    #[must_use]
+    pub fn sql_depth(&self, session: u64, caller: &Caller) -> SqlDepth {
+        match self.hearing(caller, false, 0) {
+            // Every request is refused.
+            Err(_) => SqlDepth::Parsed,
+            Ok(hearing) if hearing.policies.governs(Action::Execute) => {
+                self.sql_depths.get_or_find(session, || hearing.sql_depth())
+            }
+            Ok(_) if caller.proof == policy::PASSWORD_PROOF => SqlDepth::Stripped,
+            Ok(_) => SqlDepth::Parsed,
         }
     }
 
@@ -96,6 +120,20 @@ impl Rules {
         let may_allow =
             |approved| self.hearing(caller, approved, now_ms).is_ok_and(|it| it.may_allow(method, name));
         may_allow(false) || may_allow(true)
+    }
+
+    /// The sets of a statement that was read under earlier rules may lack what the current ones forbid.
+    fn check_depth(&self, session: u64, caller: &Caller, request: &Request<'_>) -> Result<(), Refusal> {
+        let statements: &[Arc<Statement>] = match *request {
+            Request::Query(statement, _) => std::slice::from_ref(statement),
+            Request::Mcp { sql, .. } => sql,
+            Request::Http { .. } => &[],
+        };
+        if statements.iter().all(|it| it.depth >= self.sql_depth(session, caller)) {
+            return Ok(());
+        }
+        let message = "a policy now applies to this caller, and the statement was sent before it did";
+        Err(Refusal::new(Cause::Ended, message, "connect again, and repeat the statement"))
     }
 
     fn hearing<'a>(

@@ -4,11 +4,12 @@ use std::{
 };
 
 use super::*;
-use crate::Statement;
+use crate::Database;
 
 /// Monday, 2026-12-21, 03:00 UTC.
 const NIGHT_MS: u64 = 1_797_822_000_000;
 const QUERY: &str = r#"(principal, action == Action::"query", resource)"#;
+const SHOP: Database<'static> = Database { name: "shop", is_default: true };
 const CALL: &str = r#"(principal, action == Action::"call", resource)"#;
 
 #[test]
@@ -59,7 +60,7 @@ fn policies_see_the_caller_its_identity_and_the_request() {
 fn opaque_sql_needs_its_own_permit_and_gets_past_no_forbid() {
     let opaque = |tables| Statement { opaque: Some("it runs code".into()), ..select(tables) };
     let (application, code) = (Caller { proof: "password".into(), ..caller() }, Arc::new(opaque(&[])));
-    assert_eq!(rules(&[]).judge(1, &application, &Request::Query(&code), false, NIGHT_MS), Ok(()));
+    assert_eq!(rules(&[]).judge(1, &application, &Request::Query(&code, SHOP), false, NIGHT_MS), Ok(()));
     assert!(query(&rules(&[]), opaque(&[])).unwrap_err().message.starts_with("no policy permits SQL"));
     let forbid = format!(r#"forbid {QUERY} when {{ context.tables.contains("shop.customers") }};"#);
     let refusal = query(&rules(&[&forbid]), opaque(&[])).unwrap_err();
@@ -78,7 +79,7 @@ fn a_cached_verdict_holds_for_one_session_and_ends_with_its_second() {
     );
     let (rules, statement) = (rules(&[&text]), Arc::new(select(&[])));
     let passes = |session, caller: &Caller, now_ms| {
-        rules.judge(session, caller, &Request::Query(&statement), false, now_ms).is_ok()
+        rules.judge(session, caller, &Request::Query(&statement, SHOP), false, now_ms).is_ok()
     };
     assert!(passes(1, &caller(), NIGHT_MS + 999));
     assert!(!passes(2, &Caller { task: "other".into(), ..caller() }, NIGHT_MS + 999));
@@ -96,7 +97,13 @@ fn a_call_needs_approval_only_if_that_is_all_it_lacks() {
     ]);
     let call = |name, table, approved| {
         let sql = [Arc::new(select(&[table]))];
-        let request = Request::Mcp { method: "tools/call", name, arguments: &BTreeMap::new(), sql: &sql };
+        let request = Request::Mcp {
+            method: "tools/call",
+            name,
+            arguments: &BTreeMap::new(),
+            sql: &sql,
+            database: "shop",
+        };
         rules.judge(1, &caller(), &request, approved, NIGHT_MS).map_err(|it| (it.cause, it.message))
     };
     let needed = "policy `p0` forbids this `tools/call sql` unless a person approves it";
@@ -119,8 +126,13 @@ fn a_tool_is_listed_if_arguments_or_an_approval_would_allow_it() {
     let listed =
         ["search", "refund", "drop"].map(|tool| rules.may_list(&caller(), "tools/call", tool, NIGHT_MS));
     assert_eq!(listed, [true, true, false]);
-    let request =
-        Request::Mcp { method: "tools/call", name: "search", arguments: &BTreeMap::new(), sql: &[] };
+    let request = Request::Mcp {
+        method: "tools/call",
+        name: "search",
+        arguments: &BTreeMap::new(),
+        sql: &[],
+        database: "",
+    };
     let refusal = rules.judge(1, &caller(), &request, false, NIGHT_MS).unwrap_err();
     assert_eq!(refusal.message, "no policy permits this `tools/call search` without the argument `country`");
 }
@@ -144,6 +156,49 @@ fn what_cannot_be_judged_is_refused() {
     let locked = [("agent".to_owned(), v1::GateIdentity { locked: true, ..Default::default() })];
     let locked = Rules::new(Arc::clone(rules(&[]).policies()), locked.into());
     assert_eq!(query(&locked, select(&[])).unwrap_err().cause, Cause::Ended);
+}
+
+#[test]
+fn sql_is_read_only_as_closely_as_the_callers_own_rules_need() {
+    let application = Caller { proof: "password".into(), listener: "orders".into(), ..caller() };
+    let for_agents = format!(
+        r#"forbid {QUERY} when {{ context.listener == "shop" }} unless {{ context.writes.isEmpty() }};"#
+    );
+    let for_all = format!("forbid {QUERY} unless {{ context.writes.isEmpty() }};");
+    for (text, expected) in [
+        (format!("forbid {CALL};"), [SqlDepth::Stripped, SqlDepth::Parsed]),
+        (r#"permit (principal, action == Action::"execute", resource);"#.into(), [SqlDepth::Stripped; 2]),
+        (for_agents, [SqlDepth::Stripped, SqlDepth::Resolved]),
+        (for_all, [SqlDepth::Resolved; 2]),
+    ] {
+        let rules = rules(&[&text]);
+        assert_eq!([rules.sql_depth(2, &application), rules.sql_depth(1, &caller())], expected, "{text}");
+        for depth in [SqlDepth::Stripped, SqlDepth::Parsed, SqlDepth::Resolved] {
+            assert_eq!(
+                query(&rules, Statement { depth, ..select(&[]) }).is_ok(),
+                depth >= expected[1],
+                "{text}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_refusal_names_another_database_and_nothing_of_a_text_that_does_not_parse() {
+    let execute = r#"permit (principal, action == Action::"execute", resource);"#;
+    let rules = rules(&[
+        &format!(r#"forbid {QUERY} unless {{ ["shop.orders"].containsAll(context.tables) }};"#),
+        execute,
+    ]);
+    let orders = Arc::new(select(&["shop.orders"]));
+    let request = Request::Query(&orders, Database { name: "globex", is_default: false });
+    let refusal = rules.judge(1, &caller(), &request, false, NIGHT_MS).unwrap_err();
+    assert_eq!(refusal.message, "policy `p0` forbids this `select` with shop.orders in database `globex`");
+    assert!(refusal.remedy.contains("`context.database`"), "{refusal:?}");
+
+    let broken =
+        Statement { text: "SELECT…".into(), opaque: Some("grammar".into()), ..select(&["?.hunter2"]) };
+    assert_eq!(query(&rules, broken).unwrap_err().message, "policy `p0` forbids this `select`");
 }
 
 /// The policies are called `p0`, `p1` and so on.
@@ -184,5 +239,5 @@ fn select(tables: &[&str]) -> Statement {
 }
 
 fn query(rules: &Rules, statement: Statement) -> Result<(), Refusal> {
-    rules.judge(1, &caller(), &Request::Query(&Arc::new(statement)), false, NIGHT_MS)
+    rules.judge(1, &caller(), &Request::Query(&Arc::new(statement), SHOP), false, NIGHT_MS)
 }

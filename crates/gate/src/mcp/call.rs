@@ -27,7 +27,7 @@ use super::{
     wording,
 };
 use crate::{
-    Cause, Refusal, Statement, judge, postgres,
+    Cause, Refusal, Statement, judge,
     record::{self, Outcome},
     session::Session,
 };
@@ -48,6 +48,7 @@ struct Call<'a> {
     began: Instant,
     exchange: Option<Exchange>,
     statements: Vec<Arc<Statement>>,
+    database: Option<Arc<str>>,
     bytes: u64,
     approval: Option<Approval>,
 }
@@ -78,6 +79,7 @@ pub async fn run(
         began: Instant::now(),
         exchange: None,
         statements: Vec::new(),
+        database: None,
         bytes: 0,
         approval: None,
     };
@@ -186,17 +188,11 @@ impl Call<'_> {
             return Err(Refusal::new(Cause::Malformed, message, "send fewer at a time"));
         }
         for (path, text) in texts {
-            let load = || async {
-                let login = session.login().await?.expect("`sql` is refused without a login");
-                postgres::catalog(&server.settings.postgres, &login, None).await
-            };
-            let statement = match server.sql.known(text) {
-                Some(statement) => statement,
-                None => server.sql.read(text, load).await?,
-            };
+            let (statement, database) = sql_tools::read(server, session, text).await?;
             if named.is_some() || !sql_tools::is_prose(path, &statement) {
                 self.statements.push(Arc::clone(&statement));
                 subject.sql.push(statement);
+                (subject.database, self.database) = (Arc::clone(&database), Some(database));
             }
         }
         Ok(())
@@ -339,7 +335,7 @@ impl Call<'_> {
             approved_by: self.approval.take().map(|approval| approval.by),
             ..described
         };
-        self.conversation.session.record(call);
+        self.conversation.session.record_in(self.database.take(), call);
         answer
     }
 

@@ -67,6 +67,7 @@ struct Server {
     entrance: Entrance,
     settings: Settings,
     sql: sql::Reader,
+    catalogs: crate::postgres::CatalogConnections,
     /// Why no tool is called, while the server lacks one that `sql` names.
     misnamed: Mutex<Option<Refusal>>,
     routing: headers::Routing,
@@ -81,6 +82,7 @@ impl Server {
             entrance,
             settings,
             sql: sql::Reader::default(),
+            catalogs: crate::postgres::CatalogConnections::default(),
             misnamed: Mutex::default(),
             routing: headers::Routing::default(),
             tasks: TaskTracker::new(),

@@ -1,6 +1,9 @@
 //! Keeps a wrong name in the setting `sql` from letting SQL pass unjudged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde_json::Value;
 
@@ -9,7 +12,7 @@ use super::{
     conversation::{Conversation, lock},
     message::Invocation,
 };
-use crate::{Cause, Refusal, Statement};
+use crate::{Cause, Refusal, Statement, postgres::database_of, session::Session};
 
 /// Follows one caller through the pages of the list of tools.
 #[derive(Default)]
@@ -82,6 +85,25 @@ pub fn suspects<'a>(sql: &'a BTreeMap<String, String>, request: &'a Invocation) 
     found
 }
 
+/// What a text does, and the database in which it runs. A catalog is loaded only if a policy on `query` applies to the caller.
+pub async fn read(
+    server: &Server,
+    session: &Session,
+    text: &str,
+) -> Result<(Arc<Statement>, Arc<str>), Refusal> {
+    let database: Arc<str> =
+        database_of(&session.login().await?.expect("`sql` is refused without a login")).into();
+    let (reader, needs_catalog) = (&server.sql, session.needs_sql_catalog());
+    let known = if needs_catalog { reader.known(text) } else { reader.known_parsed(text) };
+    let load = |query| server.catalogs.load(&server.settings.postgres, session, &database, query);
+    let statement = match known {
+        Some(statement) => statement,
+        None if needs_catalog => reader.read(text, load).await?,
+        None => reader.parse(text).await?,
+    };
+    Ok((statement, database))
+}
+
 /// Tools that search take plain words at paths such as `query`.
 pub fn is_prose(path: &str, statement: &Statement) -> bool {
     !path.to_ascii_lowercase().contains("sql") && statement.kinds.is_empty() && statement.tables.is_empty()
@@ -121,7 +143,7 @@ mod tests {
             ("query", "COMMIT", false),
             ("rawSql", "red shoes", false),
         ] {
-            let statement = Reader::default().read(text, || async { panic!("{text}") }).await.unwrap();
+            let statement = Reader::default().parse(text).await.unwrap();
             assert_eq!(is_prose(path, &statement), expected, "{statement:?}");
         }
     }

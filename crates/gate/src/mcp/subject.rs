@@ -37,6 +37,8 @@ pub struct Subject {
     pub name: String,
     pub arguments: BTreeMap<String, String>,
     pub sql: Vec<Arc<Statement>>,
+    /// Where `sql` runs.
+    pub database: Arc<str>,
 }
 
 impl Subject {
@@ -74,7 +76,13 @@ impl Subject {
     }
 
     pub fn request(&self) -> Request<'_> {
-        Request::Mcp { method: &self.method, name: &self.name, arguments: &self.arguments, sql: &self.sql }
+        Request::Mcp {
+            method: &self.method,
+            name: &self.name,
+            arguments: &self.arguments,
+            sql: &self.sql,
+            database: &self.database,
+        }
     }
 
     fn with(mut self, arguments: Option<&JsonObject>) -> Result<Self, Refusal> {

@@ -213,7 +213,7 @@ async fn enter(
     };
     let database = Arc::<str>::from(database);
     let (login, upstream) = connect(shared, &session, first, &database, startup).await?;
-    let visit = Visit { shared: Arc::clone(shared), session, reader: shared.reader(&database), database };
+    let visit = Visit::new(shared, session, database, &login);
     if shared.settings.judge
         && let Err(error) = judge_parameters(&visit, startup).await
     {

@@ -3,6 +3,7 @@
 
 mod buffer;
 mod carry;
+mod catalog;
 mod connection;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -19,12 +20,12 @@ mod wire;
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 
 use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::task::TaskTracker;
 
+pub(crate) use self::catalog::CatalogConnections;
 pub use self::settings::{Settings, SslMode};
 use self::{
     scram::{Keys, Salt},
@@ -35,14 +36,13 @@ use crate::{
     Cause, Refusal,
     config::Callers,
     session::{Entrance, Login, Session},
-    sql::{Catalog, Reader},
+    sql::Reader,
 };
 
 /// Connections of one listener that move at the same time; each has two upstream connections meanwhile.
 const MOVES: usize = 8;
 /// Databases whose statements a listener keeps.
 const DATABASES: usize = 64;
-const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns after the gate is stopping, once its connections have finished.
 pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) {
@@ -61,36 +61,6 @@ pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) 
     connections.wait().await;
 }
 
-/// Reads the catalog of a database, by default the login's, by a connection of its own.
-///
-/// # Errors
-///
-/// When the upstream cannot be reached or refuses.
-pub async fn catalog(settings: &Settings, login: &Login, database: Option<&str>) -> Result<Catalog, Refusal> {
-    let read = async {
-        let database = database.unwrap_or_else(|| database_of(login));
-        let parameters = [("application_name", "revolve gate"), ("client_encoding", "UTF8")];
-        let parameters = parameters.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let route = settings.route(login).map_err(std::io::Error::other)?;
-        let mut upstream =
-            Upstream::connect(route, &SaltedPasswords::default(), login, database, &parameters).await?;
-        upstream.peer.output.message(b'Q', &[Catalog::QUERY.as_bytes(), &[0]]);
-        let rows = upstream.answer().await?;
-        upstream.close().await;
-        Ok::<_, UpstreamError>(rows)
-    };
-    let rows = tokio::time::timeout(CATALOG_TIMEOUT, read).await;
-    let rows = rows.unwrap_or_else(|late| Err(UpstreamError::Io(late.into()))).map_err(|error| {
-        Refusal::new(
-            Cause::Unavailable,
-            format!("the gate cannot read the database's catalog: {error}"),
-            "try again",
-        )
-    })?;
-    let text = |value: &Vec<u8>| String::from_utf8_lossy(value).into_owned();
-    Ok(Catalog::from_rows(rows.into_iter().map(|row| row.iter().map(text).collect()).collect()))
-}
-
 /// What the connections of one listener share.
 struct Shared {
     entrance: Entrance,
@@ -99,6 +69,7 @@ struct Shared {
     fixed: Option<(String, Keys)>,
     salted: SaltedPasswords,
     readers: Mutex<HashMap<String, Arc<Reader>>>,
+    catalogs: CatalogConnections,
     /// By the keys that callers were given.
     cancellers: Mutex<HashMap<Vec<u8>, Canceller>>,
     moves: Semaphore,
@@ -113,8 +84,18 @@ impl Shared {
             }
             Callers::Proven { .. } => None,
         };
-        let (salted, readers, cancellers, logged) = Default::default();
-        Self { entrance, settings, fixed, salted, readers, cancellers, moves: Semaphore::new(MOVES), logged }
+        let (salted, readers, catalogs, cancellers, logged) = Default::default();
+        Self {
+            entrance,
+            settings,
+            fixed,
+            salted,
+            readers,
+            catalogs,
+            cancellers,
+            moves: Semaphore::new(MOVES),
+            logged,
+        }
     }
 
     async fn connect(
@@ -147,7 +128,7 @@ async fn login(session: &Session) -> Result<Login, Refusal> {
     session.login().await?.ok_or_else(missing)
 }
 
-fn database_of(login: &Login) -> &str {
+pub(crate) fn database_of(login: &Login) -> &str {
     login.field("dbname").unwrap_or("postgres")
 }
 

@@ -2,8 +2,13 @@
 
 use std::sync::Arc;
 
-use super::{Shared, catalog, login, relay::Guard};
-use crate::{Refusal, Request, Statement, record::Call, session::Session, sql::Reader};
+use super::{Shared, database_of, relay::Guard};
+use crate::{
+    Database, Refusal, Request, Statement,
+    record::Call,
+    session::{Login, Session},
+    sql::Reader,
+};
 
 /// A session in one database.
 #[derive(Clone)]
@@ -11,30 +16,46 @@ pub(super) struct Visit {
     pub shared: Arc<Shared>,
     pub session: Session,
     pub database: Arc<str>,
+    is_default_database: bool,
     pub reader: Arc<Reader>,
 }
 
 impl Visit {
+    pub fn new(shared: &Arc<Shared>, session: Session, database: Arc<str>, login: &Login) -> Self {
+        let (reader, is_default_database) = (shared.reader(&database), *database == *database_of(login));
+        Self { shared: Arc::clone(shared), session, database, is_default_database, reader }
+    }
+
+    /// Reads a text for a verdict. It loads a catalog only if a policy on `query` applies to the caller.
     pub async fn read(&self, text: &str) -> Result<Arc<Statement>, Refusal> {
-        let load = || async {
-            catalog(&self.shared.settings, &login(&self.session).await?, Some(&self.database)).await
-        };
-        self.reader.read(text, load).await
+        let Self { shared, session, database, reader, .. } = self;
+        if !session.needs_sql_catalog() {
+            return reader.parse(text).await;
+        }
+        reader.read(text, |query| shared.catalogs.load(&shared.settings, session, database, query)).await
+    }
+
+    fn request<'a>(&'a self, statement: &'a Arc<Statement>) -> Request<'a> {
+        Request::Query(statement, Database { name: &self.database, is_default: self.is_default_database })
     }
 }
 
 impl Guard for Visit {
     fn known(&self, text: &str) -> Option<Arc<Statement>> {
-        self.reader.known(text)
+        if self.session.needs_sql_catalog() {
+            self.reader.known(text)
+        } else {
+            self.reader.known_parsed(text)
+        }
     }
 
     fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal> {
-        self.session.judge(&Request::Query(statement))
+        self.session.judge(&self.request(statement))
     }
 
     fn check(&self, statement: Option<&Arc<Statement>>) -> Result<(), Refusal> {
         match statement {
-            Some(statement) => self.session.check(&Request::Query(statement)),
+            Some(statement) => self.session.check(&self.request(statement)),
             None => self.session.count_request(),
         }
     }
@@ -44,6 +65,6 @@ impl Guard for Visit {
     }
 
     fn record(&self, call: Call) {
-        self.session.record(call);
+        self.session.record_sql(&self.database, call);
     }
 }

@@ -57,6 +57,8 @@ struct Sealed {
     id: String,
     last: u64,
     hash: String,
+    /// Those of the last segment, if the writer still had them.
+    summaries: Option<Vec<v1::CallSummary>>,
 }
 
 pub(super) async fn run(
@@ -127,7 +129,7 @@ impl<'a> Committer<'a> {
 
     /// Returns how far the chain is committed.
     pub(super) async fn commit_own(&mut self, cluster: &impl Cluster) -> Result<u64, CommitError> {
-        let own = self.own().await?;
+        let mut own = self.own().await?;
         match own.commit(cluster, &mut self.known).await {
             Err(error @ CommitError::Forked) => {
                 tracing::error!(
@@ -165,7 +167,11 @@ impl<'a> Committer<'a> {
 
     async fn own(&self) -> io::Result<Sealed> {
         let shared = Arc::clone(self.shared);
-        blocking(move || Ok(Sealed::of(lock(&shared.writer).chain()))).await
+        blocking(move || {
+            let mut writer = lock(&shared.writer);
+            Ok(Sealed { summaries: writer.take_summaries(), ..Sealed::of(writer.chain()) })
+        })
+        .await
     }
 }
 
@@ -196,11 +202,11 @@ async fn sweep_other(cluster: &impl Cluster, folder: PathBuf, keep: Duration) ->
 impl Sealed {
     fn of(chain: &Chain) -> Self {
         let (id, hash) = (chain.id().to_owned(), chain.hash().to_owned());
-        Self { folder: chain.folder().to_owned(), id, last: chain.last(), hash }
+        Self { folder: chain.folder().to_owned(), id, last: chain.last(), hash, summaries: None }
     }
 
     /// Returns how far it is committed, and raises `known` on the way.
-    async fn commit(&self, cluster: &impl Cluster, known: &mut u64) -> Result<u64, CommitError> {
+    async fn commit(&mut self, cluster: &impl Cluster, known: &mut u64) -> Result<u64, CommitError> {
         let v1::GetChainResponse { mut number, mut hash } = cluster.head(&self.id).await?;
         if number == 0 {
             NO_HASH.clone_into(&mut hash);
@@ -217,7 +223,8 @@ impl Sealed {
         let owed = number + 1..=self.last;
         for next in numbers.into_iter().filter(|it| owed.contains(it)) {
             let (folder, id) = (self.folder.clone(), self.id.clone());
-            let Some(mut request) = blocking(move || request_for(&folder, &id, next)).await? else {
+            let ready = self.summaries.take_if(|_| next == self.last).map(|it| (self.hash.clone(), it));
+            let Some(mut request) = blocking(move || request_for(&folder, &id, next, ready)).await? else {
                 continue;
             };
             (request.after_loss, request.sent_ms) = (next > number + 1, now_ms());
@@ -238,13 +245,19 @@ impl Sealed {
     }
 }
 
-/// None if the segment is lost.
-fn request_for(folder: &Path, id: &str, number: u64) -> io::Result<Option<v1::CommitSegmentRequest>> {
+/// None if the segment is lost. `ready` are summaries that were made while writing, with the hash of their segment.
+fn request_for(
+    folder: &Path,
+    id: &str,
+    number: u64,
+    ready: Option<(String, Vec<v1::CallSummary>)>,
+) -> io::Result<Option<v1::CommitSegmentRequest>> {
     let path = chain::path_of(folder, number);
     let Some(bytes) = chain::found(chain::read(folder, number))? else { return Ok(None) };
     let sealed = path.metadata()?.modified()?.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let read = || {
         let Segment { header, seal, body } = Segment::verify(&bytes, id, number)?;
+        let ready = ready.filter(|(hash, _)| *hash == seal.hash);
         Ok::<_, Damage>(v1::CommitSegmentRequest {
             chain: header.chain,
             number,
@@ -252,7 +265,7 @@ fn request_for(folder: &Path, id: &str, number: u64) -> io::Result<Option<v1::Co
             hash: seal.hash,
             signature: seal.signature,
             sealed_ms: millis(sealed),
-            summaries: summaries(body)?,
+            summaries: ready.map_or_else(|| summaries(body), |(_, summaries)| Ok(summaries))?,
             ..Default::default()
         })
     };

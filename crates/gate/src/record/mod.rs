@@ -38,6 +38,8 @@ use crate::{Caller, Cause, Refusal};
 const FOLDER: &str = "records";
 /// How long a call waits to be written.
 const TICK: Duration = Duration::from_millis(100);
+/// The SQLSTATEs of a syntax error, and of invalid bytes and escapes.
+const SYNTAX_ERRORS: [&str; 5] = ["42601", "22021", "22025", "22P05", "22P06"];
 
 #[derive(Debug)]
 pub struct Call {
@@ -66,6 +68,22 @@ pub enum Outcome {
     Passed(u64),
 }
 
+impl Call {
+    /// PostgreSQL could not split the text into tokens or parse it.
+    pub(crate) fn is_syntax_error(&self) -> bool {
+        matches!(&self.outcome, Outcome::Failed(code) if SYNTAX_ERRORS.contains(&code.as_str()))
+    }
+
+    /// PostgreSQL parses a whole text before it runs any of it.
+    pub(crate) fn was_parsed_upstream(&self) -> bool {
+        match self.outcome {
+            Outcome::Done | Outcome::Passed(_) => true,
+            Outcome::Failed(_) => !self.is_syntax_error(),
+            Outcome::Refused(_) | Outcome::Cut(_) => self.rows > 0,
+        }
+    }
+}
+
 #[derive(Clone)]
 pub struct Recorder(Arc<Shared>);
 
@@ -91,7 +109,12 @@ impl Recorder {
 
     /// Only queues it.
     pub fn record(&self, caller: &Arc<Caller>, call: Call) {
-        self.0.queue.push(caller, call);
+        self.record_in(caller, None, call);
+    }
+
+    /// With the database in which its SQL runs.
+    pub fn record_in(&self, caller: &Arc<Caller>, database: Option<Arc<str>>, call: Call) {
+        self.0.queue.push(caller, database, call);
     }
 
     /// Refuses while records cannot be written, so that nothing passes unrecorded.

@@ -36,13 +36,14 @@ pub(super) struct Batch {
 
 pub(super) struct Finished {
     pub(super) caller: Arc<Caller>,
+    pub(super) database: Option<Arc<str>>,
     pub(super) call: Call,
     pub(super) at: Instant,
     pub(super) count: u64,
 }
 
 impl Queue {
-    pub(super) fn push(&self, caller: &Arc<Caller>, call: Call) {
+    pub(super) fn push(&self, caller: &Arc<Caller>, database: Option<Arc<str>>, call: Call) {
         let (count, reason) = match &call.outcome {
             Outcome::Done => (1, 0),
             Outcome::Failed(why) | Outcome::Refused(why) | Outcome::Cut(why) => (1, why.len()),
@@ -50,7 +51,7 @@ impl Queue {
         };
         let bytes =
             size_of::<Finished>() + call.what.len() + call.literals.as_ref().map_or(0, String::len) + reason;
-        let finished = Finished { caller: Arc::clone(caller), call, at: Instant::now(), count };
+        let finished = Finished { caller: Arc::clone(caller), database, call, at: Instant::now(), count };
         let mut batch = lock(&self.batch);
         if batch.bytes >= MOST_BYTES {
             return batch.count(finished);
@@ -75,7 +76,9 @@ impl Queue {
     pub(super) fn take(&self) -> Batch {
         let mut batch = lock(&self.batch);
         self.is_full.store(false, Ordering::Relaxed);
-        mem::take(&mut *batch)
+        // The next batch is likely to be as large, and should not grow while requests wait for the lock.
+        let calls = Vec::with_capacity(batch.calls.len());
+        mem::replace(&mut *batch, Batch { calls, ..Batch::default() })
     }
 
     fn grow(&self, batch: &mut Batch, bytes: usize) {
@@ -99,6 +102,7 @@ impl Batch {
         if let Outcome::Failed(why) | Outcome::Refused(why) | Outcome::Cut(why) = &mut more.call.outcome {
             why.clear();
         }
+        more.database = None;
         more.call = Call { what: COUNTED.into(), literals: None, approved_by: None, ..more.call };
         self.calls.push(more);
     }

@@ -56,6 +56,9 @@ pub struct RecordedCall<'a> {
     pub took_us: u64,
     #[serde(borrow)]
     pub protocol: Cow<'a, str>,
+    /// Where its SQL ran. Empty for other calls, and in the segments of gates before version 0.4.
+    #[serde(borrow, default, skip_serializing_if = "str::is_empty")]
+    pub database: Cow<'a, str>,
     #[serde(borrow)]
     pub what: Cow<'a, str>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

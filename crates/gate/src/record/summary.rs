@@ -9,7 +9,7 @@ use api::{
 
 use super::{
     clip,
-    segment::{CallOutcome, Damage, Entries, Entry, RecordedCall, RecordedCaller},
+    segment::{CallOutcome, Damage, End, Entries, Entry, RecordedCall, RecordedCaller},
 };
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -23,12 +23,13 @@ const OF_A_SORT: usize = 32;
 type Key = (String, CallOutcome, String, String);
 
 #[derive(Default)]
-struct Sums {
+pub(super) struct Sums {
     all: Vec<Sum>,
     /// By caller and day.
     places: HashMap<(usize, u64), usize>,
     /// Reused, so that a request that is known costs no allocation.
     key: Option<Key>,
+    entries: usize,
 }
 
 struct Sum {
@@ -42,26 +43,32 @@ struct Sum {
 
 pub(super) fn summaries(body: &[u8]) -> Result<Vec<v1::CallSummary>, Damage> {
     let (mut entries, mut sums) = (Entries::of(body), Sums::default());
-    for place in 0.. {
-        match entries.next()? {
-            Some(Entry::Call(call)) => {
-                let at = sums.place_of(&entries.callers, call.caller, call.at_ms);
-                sums.all[at].add(&call, &mut sums.key);
-                (sums.all[at].latest, sums.all[at].wire.open) = (place, true);
-            }
-            Some(Entry::End(end)) => {
-                let at = sums.place_of(&entries.callers, end.caller, end.at_ms);
-                let sum = &mut sums.all[at];
-                (sum.latest, sum.wire.open, sum.wire.ended) = (place, end.others, true);
-                sum.wire.last_ms = sum.wire.last_ms.max(end.at_ms);
-            }
-            None => break,
+    while let Some(entry) = entries.next()? {
+        match entry {
+            Entry::Call(call) => sums.add_call(&entries.callers, &call),
+            Entry::End(end) => sums.add_end(&entries.callers, &end),
         }
     }
     Ok(sums.finish())
 }
 
 impl Sums {
+    pub(super) fn add_call(&mut self, callers: &[RecordedCaller], call: &RecordedCall<'_>) {
+        let at = self.place_of(callers, call.caller, call.at_ms);
+        self.entries += 1;
+        let sum = &mut self.all[at];
+        sum.add(call, &mut self.key);
+        (sum.latest, sum.wire.open) = (self.entries, true);
+    }
+
+    pub(super) fn add_end(&mut self, callers: &[RecordedCaller], end: &End) {
+        let at = self.place_of(callers, end.caller, end.at_ms);
+        self.entries += 1;
+        let sum = &mut self.all[at];
+        (sum.latest, sum.wire.open, sum.wire.ended) = (self.entries, end.others, true);
+        sum.wire.last_ms = sum.wire.last_ms.max(end.at_ms);
+    }
+
     /// Callers with a fixed password share a sum for each day.
     fn place_of(&mut self, callers: &[RecordedCaller], number: usize, at_ms: u64) -> usize {
         let caller = &callers[number];
@@ -80,7 +87,7 @@ impl Sums {
     }
 
     /// The sums share the room for requests evenly.
-    fn finish(mut self) -> Vec<v1::CallSummary> {
+    pub(super) fn finish(mut self) -> Vec<v1::CallSummary> {
         // The last entry of a task says whether a session of it is open.
         let mut latest = HashMap::new();
         for Sum { wire, latest: place, .. } in &self.all {

@@ -38,6 +38,11 @@ async fn calls_are_written_at_once_sealed_in_time_and_summed_up_without_literals
     );
     assert_eq!((summary.daily, summary.open, summary.requests[0].count), (true, true, 2));
     assert!(!format!("{:?}", summary.requests).contains("4711"));
+
+    // The second time, the summaries are made from the file.
+    let restored = Fake::default();
+    commit(&recorder, &restored).await;
+    assert_eq!(restored.segments()[0].summaries, segment.summaries);
 }
 
 #[tokio::test]

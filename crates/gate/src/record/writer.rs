@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use api::v1;
 use sha2::{Digest as _, Sha256};
 
 use super::{
@@ -17,6 +18,7 @@ use super::{
     clip, millis, now_ms,
     queue::{Finished, Queue},
     segment::{CallOutcome, End, Header, Line, RecordedCall, RecordedCaller, Segment},
+    summary::Sums,
 };
 use crate::Caller;
 
@@ -41,6 +43,8 @@ pub(super) struct Writer {
     sessions: HashMap<usize, Session>,
     /// How many of them each identity has for each task.
     tasks: HashMap<(String, String), usize>,
+    /// The hash and the summaries of the segment that was sealed last. They save parsing it again for its commit.
+    last_summaries: Option<(String, Vec<v1::CallSummary>)>,
 }
 
 struct Session {
@@ -63,15 +67,27 @@ struct Draft {
     due: Instant,
     callers: Vec<RecordedCaller>,
     callers_bytes: usize,
+    sums: Sums,
 }
 
 impl Writer {
     pub(super) fn new(chain: Chain) -> Self {
-        Self { chain, drafts: VecDeque::new(), sessions: HashMap::new(), tasks: HashMap::new() }
+        Self {
+            chain,
+            drafts: VecDeque::new(),
+            sessions: HashMap::new(),
+            tasks: HashMap::new(),
+            last_summaries: None,
+        }
     }
 
     pub(super) const fn chain(&self) -> &Chain {
         &self.chain
+    }
+
+    /// The summaries of the last segment on the disk, if this process wrote it.
+    pub(super) fn take_summaries(&mut self) -> Option<Vec<v1::CallSummary>> {
+        self.last_summaries.take_if(|(hash, _)| hash == self.chain.hash()).map(|(_, summaries)| summaries)
     }
 
     /// Takes nothing from the queue while earlier lines cannot be written.
@@ -128,7 +144,7 @@ impl Writer {
     }
 
     fn add_call(&mut self, finished: &Finished, now: Instant, clock: (Instant, u64)) {
-        let Finished { caller, call, at, count } = finished;
+        let Finished { caller, database, call, at, count } = finished;
         let known = self.session_of(caller, now).number;
         let number = known.unwrap_or_else(|| self.introduce(Arc::as_ptr(caller).addr(), now));
         let (outcome, reason) = match &call.outcome {
@@ -143,6 +159,7 @@ impl Writer {
             at_ms: clock.1.saturating_sub(millis(clock.0.saturating_duration_since(call.began))),
             took_us: u64::try_from(at.saturating_duration_since(call.began).as_micros()).unwrap_or(u64::MAX),
             protocol: call.protocol.into(),
+            database: shortened(database.as_deref().unwrap_or_default(), REASON_BYTES),
             what: shortened(&call.what, TEXT_BYTES),
             literals: call.literals.as_deref().map(|text| shortened(text, TEXT_BYTES)),
             outcome,
@@ -207,6 +224,11 @@ impl Writer {
     fn add(&mut self, line: &Line<'_>, now: Instant) {
         let draft = self.draft(now);
         line.append_to(&mut draft.unwritten);
+        match line {
+            Line::Call(call) => draft.sums.add_call(&draft.callers, call),
+            Line::End(end) => draft.sums.add_end(&draft.callers, end),
+            Line::Segment(_) | Line::Caller(_) | Line::Seal(_) => {}
+        }
         if draft.written + draft.unwritten.len() as u64 >= SEGMENT_BYTES
             || draft.callers_bytes >= CALLERS_BYTES
         {
@@ -246,6 +268,7 @@ impl Writer {
                 due: now + SEALED_AFTER,
                 callers: Vec::new(),
                 callers_bytes: 0,
+                sums: Sums::default(),
             });
         }
         self.drafts.back_mut().expect("there is one now")
@@ -256,6 +279,7 @@ impl Writer {
         let seal =
             self.chain.seal_of(&draft.header, mem::take(&mut draft.content).chain_update(&draft.unwritten));
         draft.unwritten.extend(seal.line());
+        self.last_summaries = Some((seal.hash.clone(), mem::take(&mut draft.sums).finish()));
         draft.hash = Some(seal.hash);
         self.sessions.values_mut().for_each(|session| session.number = None);
     }
@@ -265,7 +289,8 @@ impl Writer {
             if !draft.unwritten.is_empty() {
                 self.chain.write(draft.header.number, draft.written, &draft.unwritten)?;
                 draft.written += draft.unwritten.len() as u64;
-                draft.content.update(mem::take(&mut draft.unwritten));
+                draft.content.update(&draft.unwritten);
+                draft.unwritten.clear();
             }
             let Some(hash) = draft.hash.clone() else { break };
             self.chain.close(draft.header.number, hash)?;

@@ -12,6 +12,7 @@ mod proof;
 mod registry;
 mod review;
 mod shared;
+mod sql;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

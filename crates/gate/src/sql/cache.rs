@@ -47,7 +47,8 @@ impl Cache {
         Some(entry)
     }
 
-    pub fn insert(&mut self, entry: Entry) {
+    pub fn insert(&mut self, stripped: Arc<str>, mut entry: Entry) {
+        entry.bytes += 4 * stripped.len();
         if entry.bytes > MAX_BYTES / 4 {
             return;
         }
@@ -61,8 +62,7 @@ impl Cache {
             });
         }
         self.bytes += entry.bytes;
-        self.bytes -=
-            self.entries.insert(Arc::clone(&entry.statement.text), entry).map_or(0, |old| old.bytes);
+        self.bytes -= self.entries.insert(stripped, entry).map_or(0, |old| old.bytes);
     }
 }
 
@@ -72,7 +72,7 @@ impl Entry {
         let names: usize = sets.into_iter().flatten().map(|it| it.len() + 64).sum();
         let parts =
             outline.mentions.len() + outline.scopes.len() + outline.references.len() + outline.labels.len();
-        let bytes = 2048 + 4 * statement.text.len() + names + 256 * parts;
+        let bytes = 2048 + names + 256 * parts;
         Self { outline, statement, validity, bytes, was_used: AtomicBool::new(false) }
     }
 }
@@ -83,15 +83,12 @@ mod tests {
 
     #[test]
     fn a_flood_of_texts_neither_grows_the_cache_nor_evicts_what_is_in_use() {
-        let entry = |text: String| {
-            let statement = Statement { text: text.into(), ..Statement::default() };
-            Entry::new(Arc::default(), Arc::new(statement), Validity::Always)
-        };
+        let entry = || Entry::new(Arc::default(), Arc::default(), Validity::Always);
         let mut cache = Cache::default();
-        cache.insert(entry("often".into()));
+        cache.insert("often".into(), entry());
         for number in 0..5_000 {
             assert!(cache.get("often").is_some());
-            cache.insert(entry(format!("{number:5000}")));
+            cache.insert(format!("{number:5000}").into(), entry());
             assert!(cache.bytes <= MAX_BYTES);
         }
         assert!(cache.entries.len() < 2_000);

@@ -4,9 +4,19 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::Deserialize;
 
+use super::outline::Outline;
+
+/// A statement that any role may run, whatever its `search_path`. It returns two columns of text for [`Catalog::from_rows`].
+#[derive(Debug)]
+pub struct CatalogQuery {
+    pub sql: &'static str,
+    /// In text format.
+    pub parameters: Vec<String>,
+}
+
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
-    /// `None` if the rows were not those of [`Catalog::QUERY`].
+    /// `None` if the rows were not those of a [`CatalogQuery`].
     pub(super) database: Option<Database>,
     pub(super) tables: BTreeMap<Oid, Table>,
     /// The name of an index stands for its table.
@@ -48,10 +58,25 @@ pub struct Read {
     pub columns: Vec<String>,
 }
 
-impl Catalog {
-    /// One statement that any role may run, whatever its `search_path`. It returns two columns of text.
-    pub const QUERY: &str = include_str!("catalog.sql");
+impl CatalogQuery {
+    pub(super) const fn whole() -> Self {
+        let sql = concat!(
+            "WITH relations AS (SELECT tableoid, * FROM pg_catalog.pg_class), routines AS (TABLE pg_catalog.pg_proc)\n",
+            include_str!("catalog.sql")
+        );
+        Self { sql, parameters: Vec::new() }
+    }
 
+    /// Just enough to resolve one text: what it names, and all that those tables lead to.
+    pub(super) fn for_outline(outline: &Outline) -> Self {
+        let names = serde_json::json!(outline.catalog_names()).to_string();
+        let cascades = outline.mentions.iter().any(|it| it.cascades);
+        let sql = concat!(include_str!("catalog_named.sql"), include_str!("catalog.sql"));
+        Self { sql, parameters: vec![names, cascades.to_string()] }
+    }
+}
+
+impl Catalog {
     /// With rows that cannot be read, every statement that names a table is opaque.
     #[must_use]
     pub fn from_rows(rows: Vec<Vec<String>>) -> Self {

@@ -1,6 +1,6 @@
 SELECT 'database', pg_catalog.json_build_object(
   'encoding', pg_catalog.current_setting('server_encoding'),
-  'functions', ARRAY(SELECT DISTINCT proname FROM pg_catalog.pg_proc WHERE pronargs > 0 AND pronargs - pronargdefaults <= 1)
+  'functions', ARRAY(SELECT DISTINCT proname FROM routines WHERE pronargs > 0 AND pronargs - pronargdefaults <= 1)
 )::pg_catalog.text
 UNION ALL
 SELECT 'table', pg_catalog.json_build_object(
@@ -34,5 +34,5 @@ SELECT 'table', pg_catalog.json_build_object(
       ':funcid ([0-9]+) :funcresulttype [0-9]+ :funcretset [a-z]+ :funcvariadic [a-z]+ :funcformat 0|:(?:agg|win)fnoid ([0-9]+)', 'g') m
     WHERE c.oid >= '16384' AND r.ev_class = c.oid)
 )::pg_catalog.text
-FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+FROM relations c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S')

@@ -1,7 +1,7 @@
 //! What the fuzz targets run.
 
 use super::{
-    Catalog, STACK_BYTES,
+    Catalog, STACK_BYTES, before_first_value,
     lexer::{Connection, Kind, Lexer},
     outline::Outline,
     resolve::resolve,
@@ -20,11 +20,12 @@ pub fn sql(data: &[u8]) {
     if strip(&text, Connection::Unseen, &mut cautious).is_ok() {
         assert_eq!((outcome, &stripped), (Ok(()), &cautious));
     }
+    assert!(stripped.starts_with(before_first_value(&stripped).trim_end_matches('…')));
     if outcome.is_err() {
         return;
     }
     assert_eq!(tokens(&text), tokens(&stripped), "{stripped}");
-    let read = move || resolve(&Outline::read(&stripped, Connection::Watched), &catalog()).statement;
+    let read = move || resolve(&Outline::read(&stripped, Connection::Watched), Some(&catalog())).statement;
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(read).expect("a thread starts");
     let statement = thread.join().expect("reading does not panic");
     assert!(statement.writes.is_subset(&statement.tables));

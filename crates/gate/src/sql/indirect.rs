@@ -52,6 +52,11 @@ pub fn is_indirect(function: &str) -> bool {
     FUNCTIONS.iter().any(|it| function.starts_with(it))
 }
 
+/// Whether a name without a schema is taken for a table of `pg_catalog` when no catalog is loaded.
+pub fn is_system_table(name: &str) -> bool {
+    name == "pg_authid" || STATISTICS.contains(&name) || policy::SCHEMA_CATALOGS.contains(&name)
+}
+
 fn shows_others(table: &str) -> bool {
     table.contains(".pg_toast_")
         || table.strip_prefix("pg_catalog.").is_some_and(|it| STATISTICS.contains(&it))

@@ -61,7 +61,8 @@ fn has_word(statement: &Statement, wanted: &[&str]) -> bool {
 }
 
 fn is_alike(one: &Statement, other: &Statement) -> bool {
-    let Statement { id: _, text: _, kinds, tables, writes, columns, functions, opaque } = one;
-    (kinds, tables, writes, columns, functions, opaque)
-        == (&other.kinds, &other.tables, &other.writes, &other.columns, &other.functions, &other.opaque)
+    let Statement { id: _, depth, text: _, kinds, tables, writes, columns, functions, opaque } = one;
+    *depth == other.depth
+        && (kinds, tables, writes, columns, functions, opaque)
+            == (&other.kinds, &other.tables, &other.writes, &other.columns, &other.functions, &other.opaque)
 }

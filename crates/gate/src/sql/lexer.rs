@@ -109,6 +109,11 @@ impl<'a> Lexer<'a> {
         Ok(Some(Token { kind, text: self.text[start..self.at].into(), is_spaced }))
     }
 
+    /// Where the last token ends.
+    pub const fn offset(&self) -> usize {
+        self.at
+    }
+
     fn skip_space(&mut self) -> Result<(), LexError> {
         loop {
             self.skip_blanks();

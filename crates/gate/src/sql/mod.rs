@@ -10,6 +10,7 @@ mod indirect;
 mod lasting;
 mod lexer;
 mod outline;
+mod redact;
 mod resolve;
 mod shorten;
 mod strip;
@@ -27,16 +28,18 @@ use std::{
 };
 
 use cache::{Cache, Entry, Validity};
-pub use catalog::Catalog;
+pub use catalog::{Catalog, CatalogQuery};
 pub use lasting::Lasting;
 use lexer::Connection;
 use outline::Outline;
+use redact::ELLIPSIS;
+pub use redact::before_first_value;
 use tokio::{
     sync::{Mutex, Semaphore, oneshot},
     time::Instant,
 };
 
-use crate::{Cause, Refusal, Statement};
+use crate::{Cause, Refusal, SqlDepth, Statement};
 
 pub const MAX_TEXT_BYTES: usize = 16 << 20;
 /// A longer text is stripped off the runtime's threads. What is longer even then is not cached, and is cut for the records.
@@ -51,18 +54,23 @@ const STACK_BYTES: usize = 128 << 20;
 static THREADS: Semaphore = Semaphore::const_new(4);
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
+thread_local!(static STRIPPED: RefCell<String> = const { RefCell::new(String::new()) });
+
 /// For one database. By default it assumes nothing about the connection that runs the texts.
 #[derive(Default)]
 pub struct Reader {
     connection: Connection,
     state: RwLock<State>,
-    /// Held while the catalog is loaded; holds when the next load may begin.
-    loading: Mutex<Option<Instant>>,
+    /// Held while the whole catalog is loaded.
+    loading: Mutex<()>,
 }
 
 #[derive(Default)]
 struct State {
-    cache: Cache,
+    /// The results of [`Reader::read`].
+    resolved: Cache,
+    /// The results of [`Reader::parse`].
+    parsed: Cache,
     loaded: Option<Loaded>,
 }
 
@@ -83,9 +91,80 @@ impl Reader {
         Self { connection: Connection::Watched, ..Self::default() }
     }
 
-    /// Only strips the text and looks it up. `None` also when the catalog is due.
+    /// For records, where no verdict is needed: only `text` is set. It never fails, takes no lock and does not parse, so
+    /// record it with [`crate::session::Session::record_sql`], which truncates what the server could not parse.
+    #[must_use]
+    pub fn read_without_catalog(&self, text: &str) -> Arc<Statement> {
+        let text = STRIPPED.with_borrow_mut(|stripped| {
+            stripped.clear();
+            // Without a verdict, nothing checks the connection's encoding or `standard_conforming_strings`.
+            match strip::strip_up_to(SHORT_TEXT_BYTES, text, Connection::Unseen, stripped) {
+                Ok(()) if stripped.len() <= SHORT_TEXT_BYTES => stripped.as_str().into(),
+                Ok(()) => truncated(&std::mem::take(stripped)),
+                Err(_) => before_first_value(&truncated(stripped)),
+            }
+        });
+        Arc::new(Statement { depth: SqlDepth::Stripped, text, ..Statement::default() })
+    }
+
+    /// The cached result of [`Self::read`]. `None` also when the catalog is due.
     pub fn known(&self, text: &str) -> Option<Arc<Statement>> {
-        thread_local!(static STRIPPED: RefCell<String> = const { RefCell::new(String::new()) });
+        self.find_cached(text, |state| &state.resolved)
+    }
+
+    /// The cached result of [`Self::parse`].
+    pub fn known_parsed(&self, text: &str) -> Option<Arc<Statement>> {
+        self.find_cached(text, |state| &state.parsed)
+    }
+
+    /// Like [`Self::read`], but without a catalog: it tells whether the text is opaque, and not which tables it reaches.
+    ///
+    /// # Errors
+    ///
+    /// When the text is too long.
+    pub async fn parse(&self, text: &str) -> Result<Arc<Statement>, Refusal> {
+        let (stripped, outline) = match self.outline(text).await? {
+            Ok(parsed) => parsed,
+            Err(opaque) => return Ok(opaque),
+        };
+        let entry = resolve_entry(&stripped, &outline, None).await?;
+        let statement = Arc::clone(&entry.statement);
+        if stripped.len() <= SHORT_TEXT_BYTES {
+            self.state_mut().parsed.insert(stripped, entry);
+        }
+        Ok(statement)
+    }
+
+    /// Parses off the runtime's threads. If the text needs a catalog, `load` runs for the whole catalog when there is none or an
+    /// old one, and for the text's own names when the catalog lacks one of them.
+    ///
+    /// # Errors
+    ///
+    /// When the text is too long, or a catalog is needed and cannot be loaded.
+    pub async fn read<F: Future<Output = Result<Catalog, Refusal>>>(
+        &self,
+        text: &str,
+        load: impl Fn(CatalogQuery) -> F,
+    ) -> Result<Arc<Statement>, Refusal> {
+        let asked = Instant::now();
+        let (stripped, outline) = match self.outline(text).await? {
+            Ok(parsed) => parsed,
+            Err(opaque) => return Ok(opaque),
+        };
+        if !outline.needs_catalog() {
+            return Ok(self.resolve(&stripped, &outline, None).await?.0);
+        }
+        let loaded = self.recent_catalog(&load).await?;
+        let (statement, validity) = self.resolve(&stripped, &outline, Some(&loaded)).await?;
+        if validity != Validity::Once || loaded.began >= asked {
+            return Ok(statement);
+        }
+        // The result is cached until the whole catalog changes, which it does when it is next loaded with these names.
+        let catalog = Arc::new(load(CatalogQuery::for_outline(&outline)).await?);
+        Ok(self.resolve(&stripped, &outline, Some(&Loaded { catalog, ..loaded })).await?.0)
+    }
+
+    fn find_cached(&self, text: &str, cache: fn(&State) -> &Cache) -> Option<Arc<Statement>> {
         if text.len() > SHORT_TEXT_BYTES {
             return None;
         }
@@ -93,7 +172,7 @@ impl Reader {
             stripped.clear();
             strip::strip(text, self.connection, stripped).ok()?;
             let state = self.state();
-            let entry = state.cache.get(stripped)?;
+            let entry = cache(&state).get(stripped)?;
             let is_current =
                 |it: &Loaded| entry.validity == Validity::Catalog(it.version) && Instant::now() < it.due;
             let is_valid =
@@ -102,18 +181,9 @@ impl Reader {
         })
     }
 
-    /// Parses off the runtime's threads. Runs `load`, once at a time, if the text needs a catalog and there is none, an old one,
-    /// or one that lacks a name.
-    ///
-    /// # Errors
-    ///
-    /// When the text is too long, or a catalog is needed and cannot be loaded.
-    pub async fn read<F: Future<Output = Result<Catalog, Refusal>>>(
-        &self,
-        text: &str,
-        load: impl FnOnce() -> F,
-    ) -> Result<Arc<Statement>, Refusal> {
-        let (asked, connection) = (Instant::now(), self.connection);
+    /// The stripped text with its outline, or else the opaque statement of a text that cannot be split into tokens.
+    async fn outline(&self, text: &str) -> Result<Result<(Arc<str>, Arc<Outline>), Arc<Statement>>, Refusal> {
+        let connection = self.connection;
         if text.len() > MAX_TEXT_BYTES {
             let message = format!("the text of SQL is longer than {} MiB", MAX_TEXT_BYTES >> 20);
             return Err(Refusal::new(
@@ -130,9 +200,9 @@ impl Reader {
         };
         let stripped = match stripped {
             Ok(stripped) => stripped,
-            Err(opaque) => return Ok(opaque),
+            Err(opaque) => return Ok(Err(opaque)),
         };
-        let cached = self.state().cache.get(&stripped).map(|it| Arc::clone(&it.outline));
+        let cached = self.state().resolved.get(&stripped).map(|it| Arc::clone(&it.outline));
         let outline = match cached {
             Some(outline) => outline,
             None => {
@@ -140,34 +210,24 @@ impl Reader {
                 aside(move || Arc::new(Outline::read(&stripped, connection))).await?
             }
         };
-        if !outline.needs_catalog() {
-            return Ok(self.resolve(&stripped, &outline, None).await?.0);
-        }
-        let mut load = Some(load);
-        let loaded = self.recent_catalog(&mut load).await?;
-        let (statement, validity) = self.resolve(&stripped, &outline, Some(&loaded)).await?;
-        if validity != Validity::Once || loaded.began >= asked {
-            return Ok(statement);
-        }
-        let loaded = self.load(&mut *self.loading.lock().await, asked, &mut load).await?;
-        Ok(self.resolve(&stripped, &outline, Some(&loaded)).await?.0)
+        Ok(Ok((stripped, outline)))
     }
 
     async fn recent_catalog<F: Future<Output = Result<Catalog, Refusal>>>(
         &self,
-        load: &mut Option<impl FnOnce() -> F>,
+        load: &impl Fn(CatalogQuery) -> F,
     ) -> Result<Loaded, Refusal> {
         let now = Instant::now();
         let old = self.state().loaded.clone().filter(|it| now < it.began + CATALOG_MAX_AGE);
         let Some(old) = old else {
-            let since = now.checked_sub(CATALOG_TTL).unwrap_or(now);
-            return self.load(&mut *self.loading.lock().await, since, load).await;
+            let _loading = self.loading.lock().await;
+            return self.load(now.checked_sub(CATALOG_TTL).unwrap_or(now), load).await;
         };
         if now < old.due {
             return Ok(old);
         }
-        let Ok(mut next) = self.loading.try_lock() else { return Ok(old) };
-        self.load(&mut next, now, load).await.or_else(|refusal| {
+        let Ok(_loading) = self.loading.try_lock() else { return Ok(old) };
+        self.load(now, load).await.or_else(|refusal| {
             tracing::warn!(%refusal, "cannot load the catalog; going on with the last one");
             if let Some(loaded) = &mut self.state_mut().loaded {
                 loaded.due = (Instant::now() + LOAD_RETRY).min(loaded.began + CATALOG_MAX_AGE);
@@ -179,29 +239,15 @@ impl Reader {
     /// A catalog that is no older than `since`, perhaps by the load of another caller.
     async fn load<F: Future<Output = Result<Catalog, Refusal>>>(
         &self,
-        next: &mut Option<Instant>,
         since: Instant,
-        load: &mut Option<impl FnOnce() -> F>,
+        load: &impl Fn(CatalogQuery) -> F,
     ) -> Result<Loaded, Refusal> {
         let old = self.state().loaded.clone();
         if let Some(old) = old.as_ref().filter(|it| it.began >= since) {
             return Ok(old.clone());
         }
-        let Some(load) = load.take() else {
-            return Err(Refusal::new(
-                Cause::Unavailable,
-                "the catalog of the database cannot be loaded",
-                "try again",
-            ));
-        };
-        if let Some(next) = *next {
-            tokio::time::sleep_until(next).await;
-        }
         let began = Instant::now();
-        let catalog = load().await;
-        // Names that nobody has must not keep the database busy.
-        *next = Some(Instant::now() + (2 * began.elapsed()).min(LOAD_RETRY));
-        let catalog = catalog?;
+        let catalog = load(CatalogQuery::whole()).await?;
         let (catalog, version) = match old {
             Some(old) if *old.catalog == catalog => (old.catalog, old.version),
             Some(old) => (Arc::new(catalog), old.version + 1),
@@ -218,26 +264,16 @@ impl Reader {
         outline: &Arc<Outline>,
         loaded: Option<&Loaded>,
     ) -> Result<(Arc<Statement>, Validity), Refusal> {
-        let validity = loaded.map_or(Validity::Always, |it| Validity::Catalog(it.version));
-        if let Some(entry) = self.state().cache.get(stripped).filter(|it| it.validity == validity) {
+        let validity = validity_with(loaded);
+        if let Some(entry) = self.state().resolved.get(stripped).filter(|it| it.validity == validity) {
             return Ok((Arc::clone(&entry.statement), validity));
         }
-        let (catalog, shared) =
-            (loaded.map(|it| Arc::clone(&it.catalog)).unwrap_or_default(), Arc::clone(outline));
-        // Other encodings fold and cut such names differently.
-        let is_foreign =
-            !stripped.is_ascii() && catalog.database.as_ref().is_some_and(|it| it.encoding != "UTF8");
-        let mut resolved = aside(move || resolve::resolve(&shared, &catalog)).await?;
-        if is_foreign {
-            resolved.statement.opaque =
-                Some("a name is not ASCII, and the database is not in UTF-8".to_owned());
-        }
-        let statement = finish(resolved.statement, stripped);
-        let validity = if resolved.lacks_name { Validity::Once } else { validity };
+        let entry = resolve_entry(stripped, outline, loaded).await?;
+        let resolved = (Arc::clone(&entry.statement), entry.validity);
         if stripped.len() <= SHORT_TEXT_BYTES {
-            self.state_mut().cache.insert(Entry::new(Arc::clone(outline), Arc::clone(&statement), validity));
+            self.state_mut().resolved.insert(Arc::clone(stripped), entry);
         }
-        Ok((statement, validity))
+        Ok(resolved)
     }
 
     fn state(&self) -> RwLockReadGuard<'_, State> {
@@ -249,25 +285,51 @@ impl Reader {
     }
 }
 
-/// A text that cannot be split is an opaque statement, which shows what came before the fault.
+async fn resolve_entry(
+    stripped: &Arc<str>,
+    outline: &Arc<Outline>,
+    loaded: Option<&Loaded>,
+) -> Result<Entry, Refusal> {
+    let (catalog, shared) = (loaded.map(|it| Arc::clone(&it.catalog)), Arc::clone(outline));
+    // Other encodings fold and cut such names differently.
+    let database = catalog.as_ref().and_then(|it| it.database.as_ref());
+    let is_foreign = !stripped.is_ascii() && database.is_some_and(|it| it.encoding != "UTF8");
+    let mut resolved = aside(move || resolve::resolve(&shared, catalog.as_deref())).await?;
+    if is_foreign {
+        resolved.statement.opaque = Some("a name is not ASCII, and the database is not in UTF-8".to_owned());
+    }
+    let text = if outline.is_unparsed {
+        before_first_value(&truncated(stripped))
+    } else if stripped.len() > SHORT_TEXT_BYTES {
+        truncated(stripped)
+    } else {
+        Arc::clone(stripped)
+    };
+    let validity = if resolved.lacks_name { Validity::Once } else { validity_with(loaded) };
+    Ok(Entry::new(Arc::clone(outline), finish(resolved.statement, text), validity))
+}
+
+fn validity_with(loaded: Option<&Loaded>) -> Validity {
+    loaded.map_or(Validity::Always, |it| Validity::Catalog(it.version))
+}
+
+/// A text that cannot be split is an opaque statement.
 fn stripped(text: &str, connection: Connection) -> Result<Arc<str>, Arc<Statement>> {
     let mut stripped = String::new();
     match strip::strip(text, connection, &mut stripped) {
         Ok(()) => Ok(stripped.into()),
         Err(error) => {
             let opaque = Statement { opaque: Some(error.to_string()), ..Statement::default() };
-            Err(finish(opaque, &format!("{stripped}…").into()))
+            Err(finish(opaque, before_first_value(&truncated(&stripped))))
         }
     }
 }
 
-fn finish(statement: Statement, stripped: &Arc<str>) -> Arc<Statement> {
-    let text = if stripped.len() > SHORT_TEXT_BYTES {
-        let end = (0..SHORT_TEXT_BYTES).rfind(|it| stripped.is_char_boundary(*it)).unwrap_or(0);
-        format!("{}…", &stripped[..end]).into()
-    } else {
-        Arc::clone(stripped)
-    };
+fn truncated(stripped: &str) -> Arc<str> {
+    format!("{}{ELLIPSIS}", &stripped[..stripped.floor_char_boundary(SHORT_TEXT_BYTES)]).into()
+}
+
+fn finish(statement: Statement, text: Arc<str>) -> Arc<Statement> {
     Arc::new(Statement { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), text, ..statement })
 }
 

@@ -25,6 +25,8 @@ pub struct Outline {
     /// In `(value).name`, the name is a field or a function.
     pub fields: BTreeSet<String>,
     pub opaque: Option<String>,
+    /// Some of the text was not parsed, so what looks like a name may be a value.
+    pub is_unparsed: bool,
 }
 
 /// One place where a table is named.
@@ -90,11 +92,11 @@ impl Outline {
                 for tokens in statements {
                     match Node::parse(&tokens) {
                         Some(root) => walker.root(&root),
-                        None => walker.give_up("the grammar of PostgreSQL 17 does not take it"),
+                        None => walker.give_up_parsing("the grammar of PostgreSQL 17 does not take it"),
                     }
                 }
             }
-            Err(error) => walker.give_up(&error.to_string()),
+            Err(error) => walker.give_up_parsing(&error.to_string()),
         }
         walker.found
     }
@@ -104,11 +106,23 @@ impl Outline {
             || !self.fields.is_empty()
             || self.references.iter().any(|it| it.source.is_some())
     }
+
+    /// The names of tables, and those that may be calls of a function in the form `value.name`.
+    pub fn catalog_names(&self) -> BTreeSet<&str> {
+        let qualified = self.references.iter().filter(|it| it.source.is_some());
+        let functions = qualified.filter_map(|it| it.column.as_ref()).chain(&self.fields);
+        self.mentions.iter().map(|it| &it.name).chain(functions).map(String::as_str).collect()
+    }
 }
 
 impl Walker {
     fn give_up(&mut self, reason: &str) {
         self.found.opaque.get_or_insert_with(|| reason.to_owned());
+    }
+
+    fn give_up_parsing(&mut self, reason: &str) {
+        self.found.is_unparsed = true;
+        self.give_up(reason);
     }
 
     /// For what the relay of a watched connection takes care of.

@@ -10,7 +10,7 @@ use super::{
     indirect,
     outline::{Existence, Mention, Outline, Reference, Source},
 };
-use crate::Statement;
+use crate::{SqlDepth, Statement};
 
 /// Of a table that is in no schema, or is about to be made in the first one of a `search_path`.
 const UNKNOWN_SCHEMA: &str = "?";
@@ -47,8 +47,13 @@ struct Resolver<'a> {
     steps: usize,
 }
 
-pub fn resolve(outline: &Outline, catalog: &Catalog) -> Resolved {
+/// Without a catalog, tables are reported as they are written.
+pub fn resolve(outline: &Outline, catalog: Option<&Catalog>) -> Resolved {
+    let is_shallow = catalog.is_none() && outline.needs_catalog();
+    let empty = Catalog::default();
+    let catalog = catalog.unwrap_or(&empty);
     let statement = Statement {
+        depth: if is_shallow { SqlDepth::Parsed } else { SqlDepth::Resolved },
         kinds: outline.kinds.clone(),
         functions: outline.functions.clone(),
         opaque: outline.opaque.clone(),
@@ -61,13 +66,13 @@ pub fn resolve(outline: &Outline, catalog: &Catalog) -> Resolved {
     let Resolver { mut statement, lacks_name, .. } = resolver;
     let reason = if !is_complete {
         Some("it names too many tables and columns".to_owned())
-    } else if outline.needs_catalog() && catalog.database.is_none() {
+    } else if !is_shallow && outline.needs_catalog() && catalog.database.is_none() {
         Some("the catalog of the database cannot be read".to_owned())
     } else {
         indirect::reason(&statement)
     };
     statement.opaque = statement.opaque.or(reason);
-    Resolved { statement, lacks_name }
+    Resolved { statement, lacks_name: lacks_name && !is_shallow }
 }
 
 /// `None` says that a bound is reached.
@@ -86,7 +91,10 @@ impl<'a> Resolver<'a> {
         for (at, mention) in outline.mentions.iter().enumerate() {
             let is_elsewhere = mention.existence == Existence::Created && mention.schema.is_none();
             if self.candidates[at].is_empty() || is_elsewhere {
-                let schema = mention.schema.as_deref().map_or(UNKNOWN_SCHEMA.into(), quoted);
+                let is_system =
+                    self.statement.depth == SqlDepth::Parsed && indirect::is_system_table(&mention.name);
+                let assumed = if is_system { "pg_catalog" } else { UNKNOWN_SCHEMA };
+                let schema = mention.schema.as_deref().map_or(assumed.into(), quoted);
                 let used = std::mem::take(&mut self.unknown[at]);
                 self.report(&format!("{schema}.{}", quoted(&mention.name)), &used, &[])?;
             }

@@ -10,9 +10,21 @@ pub const LEXICAL_SETTINGS: [(&str, &[&str]); 2] =
 
 /// Appends to `stripped`; after an error that holds what came before it.
 pub fn strip(text: &str, connection: Connection, stripped: &mut String) -> Result<(), LexError> {
+    strip_up_to(usize::MAX, text, connection, stripped)
+}
+
+/// Stops as soon as `stripped` is longer than `bytes`.
+pub fn strip_up_to(
+    bytes: usize,
+    text: &str,
+    connection: Connection,
+    stripped: &mut String,
+) -> Result<(), LexError> {
     let mut lexer = Lexer::new(text, connection)?;
     let mut last = Kind::Mark;
-    while let Some(token) = lexer.token()? {
+    while stripped.len() <= bytes
+        && let Some(token) = lexer.token()?
+    {
         // Neighbours must not grow together, as `u&` and a string would.
         let would_join = token.kind != Kind::Mark && (last != Kind::Mark || stripped.ends_with('&'));
         if (token.is_spaced || would_join) && !stripped.is_empty() {

@@ -160,16 +160,18 @@ async fn a_catalog_that_cannot_be_trusted_makes_tables_opaque() {
     let latin =
         fuzz::rows().into_iter().map(|row| row.iter().map(|it| it.replace("UTF8", "LATIN1")).collect());
     for (rows, text) in [(vec![vec!["what".to_owned()]], "TABLE t"), (latin.collect(), "SELECT É FROM t")] {
-        let statement = Reader::default().read(text, || ready(Ok(Catalog::from_rows(rows)))).await.unwrap();
+        let statement =
+            Reader::default().read(text, |_| ready(Ok(Catalog::from_rows(rows.clone())))).await.unwrap();
         assert!(statement.opaque.is_some(), "{text}");
     }
 }
 
 #[tokio::test]
-async fn the_catalog_is_loaded_when_it_is_missing_old_or_lacks_a_name() {
-    let (reader, loads) = (Reader::default(), Cell::new(0));
-    let load = || {
-        loads.set(loads.get() + 1);
+async fn the_whole_catalog_is_loaded_when_it_is_missing_or_old_and_single_names_are_looked_up() {
+    let (reader, loads, lookups) = (Reader::default(), Cell::new(0), RefCell::new(Vec::new()));
+    let load = |query: CatalogQuery| {
+        loads.set(loads.get() + usize::from(query.parameters.is_empty()));
+        lookups.borrow_mut().extend(query.parameters.first().cloned());
         ready(Ok(fuzz::catalog()))
     };
     reader.read("SELECT 1", load).await.unwrap();
@@ -179,23 +181,22 @@ async fn the_catalog_is_loaded_when_it_is_missing_old_or_lacks_a_name() {
     assert_eq!(reader.known("SELECT a FROM t /* again */ WHERE b = 2.5"), Some(Arc::clone(&first)));
     reader.read("TABLE u", load).await.unwrap();
     assert_eq!(loads.get(), 1);
-    for (text, expected) in
-        [("TABLE n", 2), ("TABLE n", 3), ("SELECT n FROM t", 4), ("UPDATE t SET n = 1", 5)]
-    {
+    for text in ["TABLE n", "TABLE n", "SELECT t.n FROM t", "UPDATE t SET n = 1"] {
         assert_eq!(reader.known(text), None);
         reader.read(text, load).await.unwrap();
-        assert_eq!(loads.get(), expected, "{text}");
     }
+    assert_eq!(lookups.take(), [r#"["n"]"#, r#"["n"]"#, r#"["n","t"]"#, r#"["t"]"#]);
+    assert_eq!(loads.get(), 1);
 
     age(&reader, CATALOG_TTL);
     assert_eq!(reader.known("SELECT a FROM t WHERE b = 1"), None);
     assert_eq!(reader.read("SELECT a FROM t WHERE b = 1", load).await.unwrap().id, first.id);
-    assert_eq!(loads.get(), 6);
+    assert_eq!(loads.get(), 2);
 
     age(&reader, CATALOG_TTL);
     let mut rows = fuzz::rows();
     rows.push(vec!["table".into(), r#"{"oid": 9, "schema": "z", "name": "t"}"#.into()]);
-    reader.read("TABLE u", || ready(Ok(Catalog::from_rows(rows)))).await.unwrap();
+    reader.read("TABLE u", |_| ready(Ok(Catalog::from_rows(rows.clone())))).await.unwrap();
     assert_eq!(reader.known("SELECT a FROM t WHERE b = 1"), None);
     assert!(reader.read("SELECT a FROM t WHERE b = 1", load).await.unwrap().tables.contains("z.t"));
 }
@@ -203,7 +204,7 @@ async fn the_catalog_is_loaded_when_it_is_missing_old_or_lacks_a_name() {
 #[tokio::test]
 async fn an_old_catalog_serves_for_a_while_when_no_new_one_can_be_loaded() {
     let (reader, away) = (Reader::default(), Refusal::new(Cause::Unavailable, "away", ""));
-    let fail = || ready(Err(away.clone()));
+    let fail = |_: CatalogQuery| ready(Err(away.clone()));
     assert_eq!(reader.read("TABLE t", fail).await, Err(away.clone()));
     read(&reader, "TABLE t").await;
     assert_eq!(reader.read("TABLE n", fail).await, Err(away.clone()));
@@ -244,8 +245,62 @@ async fn the_deepest_trees_are_read_and_deeper_ones_are_not() {
         assert!(read(&reader, &text).await.opaque.as_ref().is_some_and(|it| it.contains(reason)), "{reason}");
     }
     let refusal =
-        reader.read(&" ".repeat(MAX_TEXT_BYTES + 1), || ready(Ok(fuzz::catalog()))).await.unwrap_err();
+        reader.read(&" ".repeat(MAX_TEXT_BYTES + 1), |_| ready(Ok(fuzz::catalog()))).await.unwrap_err();
     assert_eq!(refusal.message, "the text of SQL is longer than 16 MiB");
+}
+
+#[tokio::test]
+async fn without_a_catalog_the_same_texts_are_opaque() {
+    let reader = Reader::watched();
+    for (text, _) in CASES {
+        assert_eq!(reader.parse(text).await.unwrap().opaque, None, "{text}");
+    }
+    let reader = Reader::default();
+    for (text, reason) in OPAQUE
+        .into_iter()
+        .chain([("TABLE pg_stats", "other tables"), ("UPDATE pg_authid SET a = 1", "changes")])
+    {
+        let statement = reader.parse(text).await.unwrap();
+        assert!(statement.opaque.as_ref().is_some_and(|it| it.contains(reason)), "{text}: {statement:?}");
+    }
+    let shallow = reader.parse("TABLE v").await.unwrap();
+    assert_eq!((shallow.depth, reader.known("TABLE v")), (SqlDepth::Parsed, None));
+    assert_eq!(reader.known_parsed("TABLE v"), Some(shallow));
+}
+
+#[tokio::test]
+async fn a_text_that_does_not_parse_keeps_no_value() {
+    let reader = Reader::watched();
+    let long = format!("SELECT 'O'secret {}'s'", "- ".repeat(2 * SHORT_TEXT_BYTES));
+    for (text, expected) in [
+        ("INSERT INTO t (a, b) VALUES ('O'Brien', 'secret')", "INSERT INTO t (…"),
+        ("SELECT 'O'Brien', 'secret', 'D'Arcy' FROM t", "SELECT…"),
+        ("SELECT a FROM t WHERE b = 'the dogs' secret', 'cats' toy'", "SELECT a FROM t WHERE b =…"),
+        ("UPDATE t SET a = secret' WHERE b = 1", "UPDATE t SET a =…"),
+        ("SELECT $$ costs $$ secret secret $$", "SELECT…"),
+        ("SELECT $a$ secret", "SELECT…"),
+        ("SELECT a /* secret", "SELECT a…"),
+        ("SELECT \"secret", "SELECT…"),
+        ("SELECT 4111secret", "SELECT…"),
+        ("ALTER ROLE r PASSWORD secret", "ALTER ROLE r PASSWORD…"),
+        ("COPY t FROM stdin;\nsecret\tsecret\n", "COPY t FROM stdin…"),
+        (&long, "SELECT…"),
+    ] {
+        for statement in [read(&reader, text).await, reader.parse(text).await.unwrap()] {
+            assert_eq!(&*statement.text, expected);
+            assert!(statement.opaque.as_ref().is_some_and(|it| !it.contains("secret")), "{statement:?}");
+        }
+        // This is what is recorded when the server reports the syntax error.
+        assert_eq!(&*before_first_value(&reader.read_without_catalog(text).text), expected);
+    }
+}
+
+#[test]
+fn a_text_that_is_only_stripped_keeps_no_value_whatever_the_connections_settings() {
+    let text = |text: &str| Arc::clone(&Reader::watched().read_without_catalog(text).text);
+    assert_eq!(&*text("SELECT a FROM t WHERE b IN (1, 'x') -- c"), "SELECT a FROM t WHERE b IN ($?, '?')");
+    assert_eq!(&*text(r"SELECT 'O\'Brien', 'secret', 'D\'Arcy'"), "SELECT…");
+    assert_eq!(text(&"SELECT 1;".repeat(SHORT_TEXT_BYTES)).len(), SHORT_TEXT_BYTES + ELLIPSIS.len_utf8());
 }
 
 #[test]
@@ -256,7 +311,7 @@ fn texts_of_any_content_are_read() {
 }
 
 async fn read(reader: &Reader, text: &str) -> Arc<Statement> {
-    reader.read(text, || ready(Ok(fuzz::catalog()))).await.unwrap()
+    reader.read(text, |_| ready(Ok(fuzz::catalog()))).await.unwrap()
 }
 
 fn age(reader: &Reader, by: Duration) {

@@ -178,3 +178,97 @@ fn a_name_that_can_never_match_is_refused_when_it_is_declared_and_still_read_whe
         assert!(said.iter().all(|said| said.contains(advice)), "{condition}: {said:?}");
     }
 }
+
+fn on_queries(statements: &[(&str, &str)]) -> Policies {
+    let text = |(effect, rest): &(&str, &str)| {
+        format!("{effect} (principal, action == Action::\"query\", resource) {rest};")
+    };
+    read(&[("it", &statements.iter().map(text).collect::<String>())])
+}
+
+fn allows(policies: &Policies, context: Value) -> bool {
+    matches!(policies.ask(&at_gate(Action::Query, context)).unwrap(), Verdict::Allowed { .. })
+}
+
+#[test]
+fn a_table_is_allowed_in_the_targets_database_and_forbidden_in_all() {
+    let listed = r#"["shop.orders"].containsAll(context.tables)"#;
+    let in_globex = format!(r#"context.database == "globex" && {listed}"#);
+    let secret = r#"context.tables.contains("shop.customers")"#;
+    // Orders and customers in the target's database, then in `globex`.
+    for (effect, rest, expected) in [
+        ("forbid", format!("unless {{ {listed} }}"), [true, false, false, false]),
+        ("permit", format!("when {{ {listed} }}"), [true, false, false, false]),
+        ("permit", r#"when { context.tables.contains("shop.orders") }"#.into(), [true, false, false, false]),
+        ("forbid", format!("when {{ {secret} }}"), [true, false, true, false]),
+        ("permit", format!("unless {{ {secret} }}"), [true, false, true, false]),
+        ("forbid", format!("unless {{ {in_globex} }}"), [false, false, true, false]),
+        ("permit", format!("when {{ {in_globex} }}"), [false, false, true, false]),
+    ] {
+        // That another statement reads the database opens nothing.
+        let policies = on_queries(&[(effect, &rest), ("forbid", r#"when { context.database == "hr" }"#)]);
+        let asked =
+            [("shop", "orders"), ("shop", "customers"), ("globex", "orders"), ("globex", "customers")];
+        let outcomes = asked.map(|(database, table)| {
+            let (other, tables) = (database != "shop", [format!("shop.{table}")]);
+            allows(&policies, json!({ "database": database, "otherDatabase": other, "tables": tables }))
+        });
+        assert_eq!((outcomes, policies.level()), (expected, Level::FOURTH), "{effect} {rest}");
+    }
+    let elsewhere = json!({ "database": "globex", "otherDatabase": true, "tables": ["shop.orders"] });
+    let policies = on_queries(&[("forbid", &format!("unless {{ {listed} }}"))]);
+    let why = format!("policy `it` forbids it: {OTHER_DATABASE_REMEDY}");
+    assert_eq!(policies.judge(&at_gate(Action::Query, elsewhere)), denied(&why));
+}
+
+#[test]
+fn catalogs_count_only_if_they_hold_data_or_the_statement_names_them() {
+    let policies = on_queries(&[
+        ("forbid", r#"unless { ["shop.orders", "pg_catalog.pg_class"].containsAll(context.tables) }"#),
+        ("forbid", r#"unless { ["shop.orders.id"].containsAll(context.columns) }"#),
+        ("forbid", r#"when { context.tables.contains("pg_catalog.pg_views") }"#),
+        ("forbid", r#"when { context.columns.contains("pg_catalog.pg_type.typacl") }"#),
+    ]);
+    for (column, expected) in [
+        ("pg_catalog.pg_type.typname", true),
+        ("pg_catalog.pg_class.relname", true),
+        ("pg_catalog.pg_proc.proname", true),
+        ("information_schema.columns.column_name", true),
+        ("pg_catalog.pg_views.viewname", false),
+        ("pg_catalog.pg_type.typacl", false),
+        ("pg_catalog.pg_proc.prosrc", false),
+        ("pg_catalog.pg_authid.rolname", false),
+        ("pg_catalog.pg_stat_activity.query", false),
+        ("information_schema.user_mapping_options.option_value", false),
+        ("shop.pg_type.typname", false),
+    ] {
+        let tables = ["shop.orders", column.rsplit_once('.').unwrap().0];
+        assert_eq!(allows(&policies, json!({ "tables": tables, "columns": [column] })), expected, "{column}");
+    }
+    let types = ["pg_catalog.pg_type"];
+    assert!(!allows(&policies, json!({ "tables": types, "writes": types })));
+    assert!(!allows(&policies, json!({ "tables": types, "database": "globex", "otherDatabase": true })));
+}
+
+#[test]
+fn a_rule_for_other_callers_cannot_deny_the_sql_of_an_application() {
+    let application = |action| at_gate(action, json!({ "proof": "password", "listener": "orders" }));
+    for (effect, rest, expected) in [
+        ("forbid", r#"when { context.listener == "agents" } unless { context.writes.isEmpty() }"#, false),
+        ("forbid", r#"unless { context.writes.isEmpty() || context.proof == "password" }"#, false),
+        ("forbid", r#"when { principal == Identity::"nobody" && context.weekday == "sun" }"#, false),
+        ("permit", r#"when { context.listener == "orders" || context.writes.isEmpty() }"#, false),
+        ("forbid", r#"when { context.listener == "orders" } unless { context.writes.isEmpty() }"#, true),
+        ("forbid", r#"when { context.weekday == "sun" }"#, true),
+        ("forbid", r#"when { context.database == "hr" }"#, true),
+        ("permit", "when { context.writes.isEmpty() }", true),
+        ("permit", r#"when { context.listener == "agents" }"#, true),
+    ] {
+        let policies = on_queries(&[(effect, rest)]);
+        for action in [Action::Query, Action::Execute] {
+            assert_eq!(policies.may_deny_sql(&application(action)), Ok(expected), "{effect} {rest}");
+        }
+        let is_denied = matches!(policies.judge(&application(Action::Execute)), Verdict::Denied { .. });
+        assert_eq!(is_denied, expected, "{effect} {rest}");
+    }
+}

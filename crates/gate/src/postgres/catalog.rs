@@ -1,0 +1,155 @@
+//! Reads catalogs for policies, over connections of the gate's own.
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Mutex as AsyncMutex, oneshot},
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+
+use super::{
+    Settings, lock, login,
+    upstream::{Row, SaltedPasswords, Upstream, UpstreamError},
+};
+use crate::{
+    Cause, Refusal,
+    session::{Login, Session},
+    sql::{Catalog, CatalogQuery},
+};
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// A migration looks up many new tables in a row, so the connection is kept for a moment. It counts against the role's connection
+/// limit and delays `DROP DATABASE`, so it is not kept for longer.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The planner overestimates the catalog queries, and compiling one takes far longer than running it. This returns no row.
+const WITHOUT_JIT: &str = "SELECT FROM pg_catalog.set_config('jit', 'off', true) AS jit WHERE jit IS NULL";
+const TOO_MANY_CONNECTIONS: &str = "53300";
+
+/// At most one connection for each database of a listener.
+#[derive(Default)]
+pub struct CatalogConnections {
+    slots: Mutex<HashMap<String, Arc<Slot>>>,
+    salted: SaltedPasswords,
+}
+
+type Slot = AsyncMutex<Option<IdleConnection>>;
+
+/// A task that closes the connection unless it is claimed in time.
+struct IdleConnection {
+    claim: oneshot::Sender<()>,
+    task: JoinHandle<Option<(Login, Upstream)>>,
+}
+
+impl CatalogConnections {
+    /// # Errors
+    ///
+    /// When the upstream cannot be reached or refuses.
+    pub async fn load(
+        &self,
+        settings: &Settings,
+        session: &Session,
+        database: &str,
+        query: CatalogQuery,
+    ) -> Result<Catalog, Refusal> {
+        let (login, slot) = (login(session).await?, self.slot(database));
+        let read = async {
+            let mut idle = slot.lock().await;
+            if let Some(kept) = idle.take()
+                && let Some((login, mut upstream)) = kept.claim().await
+            {
+                match run(&mut upstream, &query).await {
+                    Ok(rows) => {
+                        *idle = Some(IdleConnection::new(login, upstream));
+                        return Ok(rows);
+                    }
+                    Err(error) => tracing::debug!(%error, "the idle catalog connection failed; reconnecting"),
+                }
+            }
+            let mut upstream = self.connect(settings, &login, database).await?;
+            let rows = run(&mut upstream, &query).await?;
+            *idle = Some(IdleConnection::new(login, upstream));
+            Ok(rows)
+        };
+        let rows = timeout(QUERY_TIMEOUT, read).await;
+        let rows = rows.unwrap_or_else(|late| Err(UpstreamError::Io(late.into())));
+        let text = |value: &Vec<u8>| String::from_utf8_lossy(value).into_owned();
+        let rows = rows.map_err(|error| refusal(&error))?;
+        Ok(Catalog::from_rows(rows.into_iter().map(|row| row.iter().map(text).collect()).collect()))
+    }
+
+    async fn connect(
+        &self,
+        settings: &Settings,
+        login: &Login,
+        database: &str,
+    ) -> Result<Upstream, UpstreamError> {
+        let parameters = [("application_name", "revolve gate"), ("client_encoding", "UTF8")];
+        let parameters = parameters.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let route = settings.route(login).map_err(io::Error::other)?;
+        Upstream::connect(route, &self.salted, login, database, &parameters).await
+    }
+
+    fn slot(&self, database: &str) -> Arc<Slot> {
+        let mut slots = lock(&self.slots);
+        let is_open = |slot: &Slot| {
+            slot.try_lock().is_ok_and(|idle| idle.as_ref().is_some_and(|it| !it.task.is_finished()))
+        };
+        slots.retain(|_, slot| Arc::strong_count(slot) > 1 || is_open(slot));
+        Arc::clone(slots.entry(database.to_owned()).or_default())
+    }
+}
+
+impl IdleConnection {
+    fn new(login: Login, upstream: Upstream) -> Self {
+        let (claim, claimed) = oneshot::channel();
+        let task = tokio::spawn(async move {
+            let is_claimed = tokio::select! {
+                biased;
+                _ = login.ended() => false,
+                () = login.superseded() => false,
+                outcome = claimed => outcome.is_ok(),
+                () = sleep(IDLE_TIMEOUT) => false,
+            };
+            if is_claimed {
+                return Some((login, upstream));
+            }
+            upstream.close().await;
+            None
+        });
+        Self { claim, task }
+    }
+
+    async fn claim(self) -> Option<(Login, Upstream)> {
+        self.claim.send(()).ok()?;
+        self.task.await.ok()?
+    }
+}
+
+async fn run(upstream: &mut Upstream, query: &CatalogQuery) -> Result<Vec<Row>, UpstreamError> {
+    let parameters: Vec<&[u8]> = query.parameters.iter().map(String::as_bytes).collect();
+    upstream.peer.output.own_statement(WITHOUT_JIT.as_bytes(), &[]);
+    upstream.peer.output.own_statement(query.sql.as_bytes(), &parameters);
+    upstream.sync().await
+}
+
+fn refusal(error: &UpstreamError) -> Refusal {
+    if matches!(error, UpstreamError::Sql(error) if error.code == TOO_MANY_CONNECTIONS) {
+        let message = format!(
+            "a policy applies, so the gate needs a connection of its own to read the catalog: {error}"
+        );
+        let remedy = "leave one connection free for each gate and database: make the pool smaller, or raise the \
+                      `CONNECTION LIMIT` or `max_connections`";
+        return Refusal::new(Cause::Unavailable, message, remedy);
+    }
+    Refusal::new(
+        Cause::Unavailable,
+        format!("the gate cannot read the database's catalog: {error}"),
+        "try again",
+    )
+}

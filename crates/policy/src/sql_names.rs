@@ -1,0 +1,104 @@
+//! Which of a query's tables each policy statement sees, and under which names.
+
+use std::collections::BTreeSet;
+
+use super::{PolicyContext, PolicyRequest};
+
+/// What a denial with [`crate::Denial::is_for_other_database`] advises.
+pub const OTHER_DATABASE_REMEDY: &str = "a policy's `schema.table` means the target's database; connect to that one, or ask an \
+                                         admin for a rule that tests `context.database`";
+
+/// The tables of `pg_catalog` that describe the schema, the server or the caller's own session. Drivers read them unasked.
+/// Anything that is not listed counts like any other table, so a catalog that a new PostgreSQL version adds is closed.
+#[rustfmt::skip]
+pub const SCHEMA_CATALOGS: &[&str] = &[
+    "pg_aggregate", "pg_am", "pg_amop", "pg_amproc", "pg_attrdef", "pg_attribute", "pg_auth_members",
+    "pg_available_extension_versions", "pg_available_extensions", "pg_cast", "pg_class", "pg_collation", "pg_constraint",
+    "pg_conversion", "pg_cursors", "pg_database", "pg_default_acl", "pg_depend", "pg_description", "pg_enum", "pg_extension",
+    "pg_foreign_data_wrapper", "pg_foreign_server", "pg_foreign_table", "pg_group", "pg_index", "pg_indexes", "pg_inherits",
+    "pg_language", "pg_matviews", "pg_namespace", "pg_opclass", "pg_operator", "pg_opfamily", "pg_partitioned_table",
+    "pg_policies", "pg_policy", "pg_prepared_statements", "pg_proc", "pg_publication", "pg_publication_namespace",
+    "pg_publication_rel", "pg_range", "pg_rewrite", "pg_roles", "pg_rules", "pg_sequence", "pg_sequences", "pg_settings",
+    "pg_shdescription", "pg_statistic_ext", "pg_tables", "pg_tablespace", "pg_timezone_abbrevs", "pg_timezone_names",
+    "pg_trigger", "pg_ts_config", "pg_ts_dict", "pg_type", "pg_user", "pg_views",
+];
+
+/// The same for `information_schema`. Its views of options are left out, because those hold the passwords of foreign servers.
+#[rustfmt::skip]
+const STANDARD_CATALOGS: &[&str] = &[
+    "applicable_roles", "attributes", "character_sets", "check_constraints", "collations", "column_domain_usage",
+    "column_privileges", "column_udt_usage", "columns", "constraint_column_usage", "constraint_table_usage",
+    "domain_constraints", "domains", "element_types", "enabled_roles", "foreign_tables", "information_schema_catalog_name",
+    "key_column_usage", "parameters", "referential_constraints", "role_column_grants", "role_routine_grants",
+    "role_table_grants", "role_usage_grants", "routine_privileges", "routines", "schemata", "sequences", "sql_features",
+    "sql_implementation_info", "sql_sizing", "table_constraints", "table_privileges", "tables", "triggered_update_columns",
+    "triggers", "usage_privileges", "user_defined_types", "view_column_usage", "view_table_usage", "views",
+];
+
+/// Columns of those catalogs that may hold data or secrets. A query that reads one counts as reading its table.
+const SENSITIVE_COLUMNS: [&str; 11] = [
+    "information_schema.routines.routine_definition",
+    "pg_catalog.pg_foreign_data_wrapper.fdwoptions",
+    "pg_catalog.pg_foreign_server.srvoptions",
+    "pg_catalog.pg_foreign_table.ftoptions",
+    "pg_catalog.pg_proc.proconfig",
+    "pg_catalog.pg_proc.prosqlbody",
+    "pg_catalog.pg_proc.prosrc",
+    "pg_catalog.pg_roles.rolconfig",
+    "pg_catalog.pg_sequences.last_value",
+    "pg_catalog.pg_trigger.tgargs",
+    "pg_catalog.pg_user.useconfig",
+];
+
+/// What the text of a policy statement asks to see.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SqlView {
+    /// The schema catalogs that it names. It does not see the others.
+    named_catalogs: BTreeSet<String>,
+    /// If not, it allows tables only in the target's database.
+    pub(crate) reads_database: bool,
+}
+
+impl SqlView {
+    pub(crate) fn new(strings: &[&str], reads_database: bool) -> Self {
+        let tables = strings.iter().map(|name| name.splitn(3, '.').take(2).collect::<Vec<_>>().join("."));
+        Self { named_catalogs: tables.filter(|it| is_schema_catalog(it)).collect(), reads_database }
+    }
+
+    /// Whether statements may see the request differently from each other.
+    pub(crate) fn matters(context: &PolicyContext) -> bool {
+        context.other_database || context.tables.iter().any(|it| is_schema_catalog(it))
+    }
+
+    pub(crate) fn without_catalogs(&self, request: &PolicyRequest) -> PolicyRequest {
+        let (all, mut seen) = (&request.context, request.clone());
+        for table in all.tables.iter().filter(|it| is_schema_catalog(it)) {
+            let prefix = format!("{table}.");
+            let is_sensitive =
+                SENSITIVE_COLUMNS.iter().any(|it| it.starts_with(&prefix) && all.columns.contains(*it));
+            if !is_sensitive && !all.writes.contains(table) && !self.named_catalogs.contains(table) {
+                seen.context.tables.remove(table);
+                seen.context.columns.retain(|it| !it.starts_with(&prefix));
+            }
+        }
+        seen
+    }
+}
+
+/// The request with `database.schema.table` for each table, which no list of `schema.table` contains.
+pub(crate) fn with_qualified_names(request: &PolicyRequest) -> PolicyRequest {
+    let mut qualified = request.clone();
+    let PolicyContext { database, tables, writes, columns, .. } = &mut qualified.context;
+    for names in [tables, writes, columns] {
+        *names = names.iter().map(|name| format!("{database}.{name}")).collect();
+    }
+    qualified
+}
+
+fn is_schema_catalog(table: &str) -> bool {
+    match table.split_once('.') {
+        Some(("pg_catalog", name)) => SCHEMA_CATALOGS.contains(&name),
+        Some(("information_schema", name)) => STANDARD_CATALOGS.contains(&name),
+        _ => false,
+    }
+}
