@@ -7,13 +7,13 @@ use std::{
 
 use super::{
     buffer::Buffer,
-    hints::{CustomSettings, Hints, prepare_of},
-    relay::{Guard, Pause, Relay, Stop},
+    hints::{CustomSettings, Hints, prepare_of, query_of_prepare, resumes_another},
+    relay::{Guard, Mode, Pause, Relay, Stop},
     scram::{Client, Keys, Salt, Server},
     startup::Packet,
-    wire::{self, Fields, HEADER_BYTES, SqlError},
+    wire::{self, CancelKey, Fields, HEADER_BYTES, RowShape, SqlError},
 };
-use crate::{Cause, Refusal, Statement, record::Call};
+use crate::{Cause, Refusal, SqlDepth, Statement, record::Call};
 
 /// Takes the bytes as each of the messages that are read before a caller is let in, and as a text of SQL.
 ///
@@ -33,6 +33,9 @@ pub fn postgres_startup(data: &[u8]) {
     drop(SqlError::read(data));
     Hints::of(data, &mut CustomSettings::default());
     prepare_of(data, b"p");
+    query_of_prepare(data);
+    resumes_another(data);
+    RowShape::of(data);
 }
 
 /// Takes the bytes as turns of a caller and an upstream: a byte whose highest bit says who speaks and whose others say how
@@ -42,8 +45,8 @@ pub fn postgres_startup(data: &[u8]) {
 ///
 /// When something reaches the upstream that is forbidden or not a message.
 pub fn postgres_relay(data: &[u8]) {
-    for judges in [true, false] {
-        let mut relay = Relay::new(Forbidding::new("secret"), judges, true);
+    for mode in [Mode::Judged, Mode::Recorded, Mode::Counted] {
+        let mut relay = Relay::new(Forbidding::new("secret"), mode, mode == Mode::Judged);
         let [mut requests, mut sent, mut answers, mut received] = <[Buffer; 4]>::default();
         let mut turns = Fields(data);
         while let Ok([turn]) = turns.array() {
@@ -62,7 +65,7 @@ pub fn postgres_relay(data: &[u8]) {
         {
             let text = body.split(|byte| *byte == 0).nth(usize::from(tag == b'P')).unwrap_or_default();
             let is_forbidden = matches!(tag, b'Q' | b'P') && memchr::memmem::find(text, b"secret").is_some();
-            assert!(!judges || !(is_forbidden || tag == b'F'));
+            assert!(mode != Mode::Judged || !(is_forbidden || tag == b'F'));
             sent.consume(length);
         }
     }
@@ -73,18 +76,23 @@ pub(super) fn take(
     relay: &mut Relay<Forbidding>,
     input: &mut Buffer,
     output: &mut Buffer,
-) -> Result<Stop, wire::Violation> {
+) -> Result<Stop, SqlError> {
     loop {
         match relay.requests(input, output)? {
-            Stop::Read(text) => {
-                relay.has_read(Ok(Arc::new(Statement { text: text.into(), ..Statement::default() })))
-            }
+            Stop::Read(text) => relay.has_read(Ok(resolve(&text))),
             stop @ (Stop::Starved(_) | Stop::Waiting | Stop::Paused | Stop::Left) => return Ok(stop),
         }
     }
 }
 
-/// Refuses the statements that have a word, and keeps its records.
+/// Stands in for the parser.
+pub(super) fn resolve(text: &str) -> Arc<Statement> {
+    let kinds =
+        ["commit", "prepare transaction"].contains(&text).then_some("transaction").into_iter().collect();
+    Arc::new(Statement { text: text.into(), kinds, ..Statement::default() })
+}
+
+/// Refuses the statements that have a word, and keeps its records. Process 7 is another connection.
 pub(super) struct Forbidding {
     pub word: &'static str,
     pub calls: RefCell<Vec<Call>>,
@@ -101,15 +109,27 @@ impl Guard for Forbidding {
         None
     }
 
+    fn read_without_catalog(&self, text: &str) -> Arc<Statement> {
+        Arc::new(Statement { depth: SqlDepth::Stripped, text: text.into(), ..Statement::default() })
+    }
+
+    fn can_judge(&self, statement: &Statement) -> bool {
+        statement.depth == SqlDepth::Resolved
+    }
+
     fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal> {
-        if statement.text.contains(self.word) {
+        if !self.can_judge(statement) || statement.text.contains(self.word) {
             return Err(Refusal::new(Cause::Forbidden, "forbidden", "ask"));
         }
         Ok(())
     }
 
-    fn check(&self, statement: Option<&Arc<Statement>>) -> Result<(), Refusal> {
-        statement.map_or(Ok(()), |statement| self.judge(statement))
+    fn count_request(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn connection_of(&self, process_id: i32) -> Option<CancelKey> {
+        (process_id == 7).then_some([7; 8])
     }
 
     fn spend(&self, _: u64, _: u64) -> Result<(), Refusal> {
@@ -173,6 +193,12 @@ mod tests {
                 "dx, c, S",
                 "CCOPY|, Sa|b|, ZI",
                 "Qé\\|",
+            ]),
+            conversation(&[
+                "P|select pg_cancel_backend($1::int) as a|||, B|||||\x01|||\x017||, E|||||, S",
+                "1, 3, 1, 2, 3, D||, CSELECT 1|, ZI",
+                "Qselect pg_terminate_backend(7)|, QSTART_REPLICATION|",
+                "T||, D||, CSELECT 1|, ZI, W|||, dx",
             ]),
         ];
         fuzzing::survives(fuzzing::INPUTS, seeds, postgres_relay);

@@ -15,9 +15,17 @@ pub(super) struct Hints {
     pub is_barrier: bool,
     /// It may give the name of a statement or portal to another. `EXECUTE` can run a `DECLARE` or `PREPARE`.
     pub may_take_name: bool,
+    /// It may leave a prepared statement or a cursor behind.
+    pub may_leave_name: bool,
     /// The name that it deallocates, prepares or declares, if that is all it does.
     pub subject: Option<Name>,
     pub reads_sequence: bool,
+    /// It may commit or prepare a transaction.
+    pub may_commit: bool,
+    /// It may change `client_encoding` or `standard_conforming_strings`.
+    pub may_change_lexing: bool,
+    /// It may cancel or terminate a backend.
+    pub may_signal: bool,
     /// A bit for each parameter that names a setting, as in `set_config($1, …)`.
     pub setting_parameters: u64,
 }
@@ -48,8 +56,12 @@ impl Hints {
     pub const UNREAD: Self = Self {
         is_barrier: true,
         may_take_name: true,
+        may_leave_name: true,
         subject: None,
         reads_sequence: false,
+        may_commit: true,
+        may_change_lexing: true,
+        may_signal: false,
         setting_parameters: 0,
     };
 
@@ -62,6 +74,7 @@ impl Hints {
             if is("set") {
                 let (first, rest) = name(rest);
                 let set = if first.eq_ignore_ascii_case(b"session") { name(rest).0 } else { first };
+                hints.may_change_lexing |= set.eq_ignore_ascii_case(b"names");
                 if set.contains(&b'.') {
                     custom.note(&set.iter().copied().filter(|byte| *byte != b'"').collect::<Vec<_>>());
                 }
@@ -71,6 +84,14 @@ impl Hints {
                 hints.is_barrier = true;
             } else if is("declare") || is("prepare") || is("execute") {
                 hints.may_take_name = true;
+                hints.may_leave_name |= !is("execute");
+                hints.may_commit |= is("prepare");
+            } else if is("commit") || is("end") {
+                hints.may_commit = true;
+            } else if is("client_encoding") || is("standard_conforming_strings") || is("reset") {
+                hints.may_change_lexing = true;
+            } else if is("pg_cancel_backend") || is("pg_terminate_backend") {
+                hints.may_signal = true;
             } else if is("currval") || is("lastval") {
                 hints.reads_sequence = true;
             }
@@ -133,6 +154,36 @@ pub(super) fn prepare_of<'a>(source: &'a [u8], statement: &[u8]) -> Option<&'a [
     found.next().filter(|_| found.next().is_none())
 }
 
+/// What follows `AS` in a `PREPARE`.
+pub(super) fn query_of_prepare(prepare: &[u8]) -> Option<&[u8]> {
+    let mut rest = prepare;
+    while let Some((token, after)) = token(rest) {
+        if token.eq_ignore_ascii_case(b"as") {
+            return Some(after);
+        }
+        rest = after;
+    }
+    None
+}
+
+/// Whether a statement is a `FETCH` or an `EXECUTE`, whose result is that of a cursor or of another statement.
+pub(super) fn resumes_another(text: &[u8]) -> bool {
+    // A quoted name may follow without a space.
+    let first =
+        tokens(text).find(|token| *token != b";").and_then(|it| it.split(|byte| !is_word(*byte)).next());
+    first.is_some_and(|word| word.eq_ignore_ascii_case(b"fetch") || word.eq_ignore_ascii_case(b"execute"))
+}
+
+/// The names and single marks of a text. Strings are not recognized.
+pub(super) fn tokens(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::successors(token(text), |(_, rest)| token(rest)).map(|(token, _)| token)
+}
+
+fn token(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let text = skip_space(text, usize::MAX);
+    text.split_at_checked(name(text).0.len().max(1))
+}
+
 /// Splits a text without backslashes at its semicolons.
 fn split(text: &[u8]) -> Vec<&[u8]> {
     let (mut statements, mut start, mut at) = (Vec::new(), 0, 0);
@@ -188,7 +239,7 @@ fn skip_space(text: &[u8], limit: usize) -> &[u8] {
             [b'/', b'*', ..] => (at, depth) = (at + 1, depth + 1),
             [b'*', b'/', ..] if depth > 0 => (at, depth) = (at + 1, depth - 1),
             [b'-', b'-', ..] if depth == 0 => is_line = true,
-            [byte, ..] if depth > 0 || byte.is_ascii_whitespace() => {}
+            [byte, ..] if depth > 0 || byte.is_ascii_whitespace() || *byte == 0x0b => {}
             _ => break,
         }
         at += 1;
@@ -196,7 +247,7 @@ fn skip_space(text: &[u8], limit: usize) -> &[u8] {
     &text[at..]
 }
 
-fn is_word(byte: u8) -> bool {
+pub(super) fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
@@ -234,6 +285,23 @@ mod tests {
         {
             assert_eq!(subject(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn the_query_of_a_prepare_follows_its_name_and_types() {
+        assert_eq!(
+            query_of_prepare(br#"/* as */ prepare "as" ("a as b"[], int) AS select 1 as a"#),
+            Some(&b" select 1 as a"[..])
+        );
+        assert_eq!(query_of_prepare(b"prepare p as(select 1)"), Some(&b"(select 1)"[..]));
+    }
+
+    #[test]
+    fn only_the_first_word_makes_a_fetch() {
+        for text in ["FETCH 1 FROM c", r#"; /* a */ fetch"c""#, "execute p(1)"] {
+            assert!(resumes_another(text.as_bytes()), "{text}");
+        }
+        assert!(!resumes_another(b"SELECT 1 FETCH FIRST ROW ONLY"));
     }
 
     #[test]

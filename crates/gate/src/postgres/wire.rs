@@ -1,5 +1,7 @@
 //! Messages of PostgreSQL's protocol, version 3.0: a tag, a length that counts itself, and a body.
 
+use std::hash::{DefaultHasher, Hasher as _};
+
 use super::buffer::Buffer;
 use crate::{Cause, Refusal};
 
@@ -9,8 +11,13 @@ const MESSAGE_BYTES: usize = 1 << 30;
 /// PostgreSQL tells statements and portals apart by this many bytes.
 const NAME_BYTES: usize = 63;
 
+pub(super) const FEATURE_NOT_SUPPORTED: &str = "0A000";
+
 /// The gate's own statement and portal.
 pub(super) const OWN: &[u8] = b"revolve gate";
+
+/// The process id and secret that the gate gives a caller for cancel requests.
+pub(super) type CancelKey = [u8; 8];
 
 /// The peer does not speak the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,6 +88,10 @@ impl Name {
         Self { length: length as u8, bytes }
     }
 
+    pub const fn is_unnamed(&self) -> bool {
+        self.length == 0
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.length.into()]
     }
@@ -92,6 +103,28 @@ impl std::hash::Hash for Name {
     }
 }
 
+/// A hash of what PostgreSQL does not let change in the result of a prepared statement: the names, types and type modifiers of
+/// its columns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RowShape(u64);
+
+impl RowShape {
+    /// From the body of a RowDescription or NoData.
+    pub fn of(description: &[u8]) -> Self {
+        let (mut fields, mut hasher) = (Fields(description), DefaultHasher::new());
+        hasher.write(fields.bytes(2).unwrap_or_default());
+        while let Ok(name) = fields.text()
+            && let Ok(column) = fields.array::<18>()
+        {
+            hasher.write(name);
+            hasher.write_u8(0);
+            // Without the table and column that it comes from, and without its format.
+            hasher.write(&column[6..16]);
+        }
+        Self(hasher.finish())
+    }
+}
+
 /// What the gate reads and writes of an ErrorResponse.
 #[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]
 #[error("{message} ({code})")]
@@ -100,11 +133,29 @@ pub(super) struct SqlError {
     pub code: String,
     pub message: String,
     pub hint: String,
+    /// The function of PostgreSQL that raises it, where drivers go by that.
+    pub routine: &'static str,
 }
 
 impl SqlError {
     pub fn fatal(code: &str, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { is_fatal: true, code: code.to_owned(), message: message.into(), hint: hint.into() }
+        Self {
+            is_fatal: true,
+            code: code.to_owned(),
+            message: message.into(),
+            hint: hint.into(),
+            routine: "",
+        }
+    }
+
+    /// Exactly PostgreSQL's error, after which drivers prepare the statement anew.
+    pub fn changed_result_type() -> Self {
+        let error = Self::fatal(FEATURE_NOT_SUPPORTED, "cached plan must not change result type", "");
+        Self { is_fatal: false, routine: "RevalidateCachedQuery", ..error }
+    }
+
+    pub fn cancelled() -> Self {
+        Self { is_fatal: false, ..Self::fatal("57014", "canceling statement due to user request", "") }
     }
 
     /// Takes what is there of a body that may be cut short.
@@ -157,8 +208,15 @@ impl Buffer {
 
     pub fn error(&mut self, error: &SqlError) {
         let severity = if error.is_fatal { "FATAL" } else { "ERROR" };
-        let SqlError { code, message, hint, .. } = error;
-        let fields = [(b'S', severity), (b'V', severity), (b'C', code), (b'M', message), (b'H', hint)];
+        let SqlError { code, message, hint, routine, .. } = error;
+        let fields = [
+            (b'S', severity),
+            (b'V', severity),
+            (b'C', code),
+            (b'M', message),
+            (b'H', hint),
+            (b'R', routine),
+        ];
         let mut body = Vec::new();
         for (kind, text) in fields.into_iter().filter(|(_, text)| !text.is_empty()) {
             body.push(kind);

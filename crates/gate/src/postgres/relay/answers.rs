@@ -2,17 +2,19 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Batch, Guard, Pending, Portal, Relay, Rest, Standing, call};
+use super::{Batch, Guard, Mode, Pending, Relay, Rest, Run, Standing, call};
 use crate::{
     postgres::{
         buffer::Buffer,
-        wire::{self, Fields, HEADER_BYTES, Name, SqlError, Violation},
+        wire::{self, Fields, HEADER_BYTES, Name, RowShape, SqlError, Violation},
     },
     record::Outcome,
 };
 
 /// How much of a message is looked at. A shorter one is sent on whole, so that an error can follow it.
 const START_BYTES: usize = 32 << 10;
+/// A RowDescription is looked at whole. PostgreSQL's longest has 1,664 columns.
+const DESCRIPTION_BYTES: usize = 512 << 10;
 const PARAMETERS: usize = 256;
 /// What `pg_terminate_backend` ends a session with.
 pub const ADMIN_SHUTDOWN: &str = "57P01";
@@ -23,7 +25,8 @@ impl<G: Guard> Relay<G> {
     pub fn answers(&mut self, input: &mut Buffer, output: &mut Buffer) -> Result<(), SqlError> {
         while self.answer.pass(input, output)
             && let Some((tag, length)) = wire::header(input.bytes())?
-            && let Some(body) = input.bytes().get(HEADER_BYTES..length.min(START_BYTES))
+            && let limit = if tag == b'T' { DESCRIPTION_BYTES } else { START_BYTES }
+            && let Some(body) = input.bytes().get(HEADER_BYTES..length.min(limit))
         {
             // The caller is told by the connection, which may learn the cause.
             if tag == b'E' && self.standing != Standing::AsMoved {
@@ -68,16 +71,27 @@ impl<G: Guard> Relay<G> {
 
     /// Whether the caller gets the message.
     fn answer(&mut self, tag: u8, body: &[u8], output: &mut Buffer) -> Result<bool, Violation> {
-        match (tag, self.pending.front()) {
-            (b'D' | b'd' | b'c' | b'H', Some(Pending::Execute(_) | Pending::Query(_)))
-            | (b'T' | b'I', Some(Pending::Query(_)))
-            | (b'V', Some(Pending::Function))
-            | (b't', Some(Pending::Describe))
-            | (b'N' | b'A', _) => {}
-            (b'G', Some(Pending::Execute(_) | Pending::Query(_))) if self.pending.len() == 1 => {
-                self.is_copying_in = true;
+        let is_last = self.pending.len() == 1;
+        match (tag, self.pending.front_mut()) {
+            (b'D', Some(Pending::Execute(run) | Pending::Query(run))) => {
+                if let Some(signal) = run.signal.take() {
+                    self.signals.push(signal);
+                }
             }
-            (b'C', Some(Pending::Query(run))) => self.completed(body, run.subject),
+            (b'd' | b'c' | b'H', Some(Pending::Execute(_) | Pending::Query(_)))
+            | (b'T' | b'I', Some(Pending::Query(_)))
+            | (b'V', Some(Pending::Function(_)))
+            | (b't', Some(Pending::Describe(_)))
+            | (b'N' | b'A', _) => {}
+            (b't', Some(Pending::OwnDescribe)) => return Ok(false),
+            // CopyInResponse, and the CopyBothResponse of replication.
+            (b'G' | b'W', Some(Pending::Execute(_) | Pending::Query(_))) if is_last => {
+                self.is_copying_in = true
+            }
+            (b'C', Some(Pending::Query(run))) => {
+                let (number, subject) = (run.number, run.subject.clone());
+                self.completed(body, number, subject.as_deref());
+            }
             (b'S', _) => self.parameter(Fields(body))?,
             (b'D', Some(Pending::Own(Some(setting)))) => {
                 let mut fields = Fields(body);
@@ -95,33 +109,38 @@ impl<G: Guard> Relay<G> {
     fn finish(&mut self, tag: u8, body: &[u8]) -> Result<bool, Violation> {
         match (tag, self.pending.pop_front().ok_or(UNEXPECTED)?) {
             (b'1', Pending::Parse { name, prepared, is_own }) => {
-                self.set_statement(name, Some(prepared));
+                self.set_statement(&name, Some(prepared));
                 return Ok(!is_own);
             }
-            (b'2', Pending::Bind(name, Some(portal))) => drop(self.portals.insert(name, portal)),
-            (b'2', Pending::Bind(name, None)) | (b'3', Pending::ClosePortal(name)) => {
-                drop(self.portals.remove(&name))
-            }
+            (b'2', Pending::Bind(name, portal)) => self.set_portal(&name, portal),
+            (b'3', Pending::ClosePortal(name)) => self.set_portal(&name, None),
             (b'3', Pending::CloseStatement { name, is_own }) => {
-                self.set_statement(name, None);
+                self.set_statement(&name, None);
                 return Ok(!is_own);
             }
-            (b'T' | b'n', Pending::Describe) => {}
+            (b'T' | b'n', Pending::Describe(prepared)) => {
+                if let Some(prepared) = prepared {
+                    prepared.shape.get_or_init(|| RowShape::of(body));
+                }
+            }
+            (b'T' | b'n', Pending::OwnDescribe) => {
+                self.current_shape = Some(RowShape::of(body));
+                return Ok(false);
+            }
             (b'C' | b'I' | b's', Pending::Execute(run)) => {
-                self.completed(body, run.subject);
+                self.completed(body, run.number, run.subject.as_deref());
                 self.record(run, Outcome::Done);
             }
             (b'1' | b'2' | b'3' | b'C', Pending::Own(_)) => return Ok(false),
-            (b'Z', Pending::Sync | Pending::Function) => self.ready(body),
-            (b'Z', Pending::Query(mut run)) => {
-                let outcome = run.failure.take().map_or(Outcome::Done, Outcome::Failed);
-                self.record(run, outcome);
-                self.set_statement(Name::UNNAMED, None);
-                self.ready(body);
+            (b'Z', Pending::Sync(number)) => self.ready(body, number),
+            (b'Z', Pending::Function(run)) => self.finish_batch(body, run),
+            (b'Z', Pending::Query(run)) => {
+                self.set_statement(&Name::UNNAMED, None);
+                self.finish_batch(body, run);
             }
             (b'Z', Pending::Refused { is_query: true, .. }) => {
-                self.set_statement(Name::UNNAMED, None);
-                self.ready(body);
+                self.set_statement(&Name::UNNAMED, None);
+                self.ready(body, if self.is_running() { 0 } else { self.sent });
             }
             (_, pending) => {
                 self.pending.push_front(pending);
@@ -129,6 +148,13 @@ impl<G: Guard> Relay<G> {
             }
         }
         Ok(true)
+    }
+
+    /// The end of a request that is a batch of its own.
+    fn finish_batch(&mut self, status: &[u8], mut run: Run) {
+        self.ready(status, run.number);
+        let outcome = run.failure.take().map_or(Outcome::Done, Outcome::Failed);
+        self.record(run, outcome);
     }
 
     /// Whether the caller gets the upstream's error, and not a refusal in its place.
@@ -142,8 +168,8 @@ impl<G: Guard> Relay<G> {
         let mut is_passed = true;
         match self.pending.front_mut() {
             _ if error.is_fatal => return true,
-            None | Some(Pending::Sync | Pending::Function) => return true,
-            Some(Pending::Query(run)) => {
+            None | Some(Pending::Sync(_)) => return true,
+            Some(Pending::Query(run) | Pending::Function(run)) => {
                 run.failure = Some(error.code);
                 return true;
             }
@@ -154,29 +180,21 @@ impl<G: Guard> Relay<G> {
                 }
                 is_passed = false;
             }
-            Some(Pending::Parse { prepared, .. } | Pending::Bind(_, Some(Portal { prepared, .. }))) => {
-                if let Some(statement) = &prepared.statement {
+            Some(pending) => {
+                if let Some(statement) = pending.prepared().and_then(|prepared| prepared.statement.as_ref()) {
                     self.guard.record(call(Arc::clone(&statement.text), Outcome::Failed(error.code.clone())));
                 }
             }
-            Some(
-                Pending::Bind(_, None)
-                | Pending::CloseStatement { .. }
-                | Pending::ClosePortal(_)
-                | Pending::Describe
-                | Pending::Execute(_)
-                | Pending::Own(_),
-            ) => {}
         }
         match self.pending.pop_front() {
             Some(Pending::Execute(run)) => self.record(run, Outcome::Failed(error.code)),
             Some(Pending::Parse { name: Name::UNNAMED, is_own: false, .. }) => {
-                self.set_statement(Name::UNNAMED, None)
+                self.set_statement(&Name::UNNAMED, None)
             }
             _ => {}
         }
         // The server now skips everything up to the next Sync.
-        match self.pending.iter().position(|pending| matches!(pending, Pending::Sync)) {
+        match self.pending.iter().position(|pending| matches!(pending, Pending::Sync(_))) {
             Some(skipped) => drop(self.pending.drain(..skipped)),
             None => {
                 self.pending.clear();
@@ -186,8 +204,8 @@ impl<G: Guard> Relay<G> {
         is_passed
     }
 
-    /// Follows what a command's tag says about prepared statements, portals and sequences.
-    fn completed(&mut self, tag: &[u8], subject: Option<Name>) {
+    /// Follows what a command's tag says about transactions, prepared statements, portals and sequences.
+    fn completed(&mut self, tag: &[u8], number: u64, subject: Option<&Name>) {
         self.sequences.is_after_insert = tag.starts_with(b"INSERT");
         self.sequences.patience =
             self.sequences.patience.saturating_sub(self.sequences.is_after_insert.into());
@@ -195,33 +213,34 @@ impl<G: Guard> Relay<G> {
             (b"DEALLOCATE\0", Some(name)) => self.set_statement(name, None),
             (b"DEALLOCATE\0", None) => self.has_doubtful_names = true,
             (b"DEALLOCATE ALL\0" | b"DISCARD ALL\0", _) => self.forget_named_statements(),
-            (b"COMMIT\0", _) => self.portals.clear(),
+            (b"COMMIT\0", _) => {
+                self.portals.clear();
+                self.policy.uncommitted.forget_until(number - 1);
+            }
             // A name that SQL has taken must not be judged as what it meant before.
-            _ if !self.judges => {}
+            _ if self.mode == Mode::Counted => {}
             (b"PREPARE\0", Some(name)) => self.set_statement(name, None),
-            (b"PREPARE\0", None) if self.has_doubtful_names => self.forget_named_statements(),
-            (b"DECLARE CURSOR\0", Some(name)) => drop(self.portals.remove(&name)),
+            (b"PREPARE\0", None) if self.has_doubtful_names && self.is_judged() => {
+                self.forget_named_statements()
+            }
+            (b"DECLARE CURSOR\0", Some(name)) => self.set_portal(name, None),
             (b"DECLARE CURSOR\0", None) => {
                 // `FETCH` may still reach them, and they can no longer be held to new rules.
-                self.has_doubtful_names |= self.portals.keys().any(|name| *name != Name::UNNAMED);
-                self.portals.retain(|name, _| *name == Name::UNNAMED);
+                self.has_doubtful_names |= !self.portals.named.is_empty();
+                self.portals.named.clear();
             }
             _ => {}
         }
     }
 
-    fn forget_named_statements(&mut self) {
-        self.statements.retain(|name, _| *name == Name::UNNAMED);
-        self.statement_bytes = self.statements.values().map(|prepared| prepared.parse.len()).sum();
-    }
-
-    fn ready(&mut self, status: &[u8]) {
+    /// ReadyForQuery has answered the message `number`.
+    fn ready(&mut self, status: &[u8], number: u64) {
         self.is_in_transaction = status != b"I";
         if !self.is_in_transaction {
             self.portals.clear();
+            self.policy.uncommitted.forget_until(number);
         }
-        self.lexing.settle();
-        self.lexing.is_stale &= self.is_running();
+        self.lexing.settle(self.is_running());
     }
 
     fn parameter(&mut self, mut fields: Fields<'_>) -> Result<(), Violation> {
@@ -237,7 +256,9 @@ impl<G: Guard> Relay<G> {
     fn spend(&mut self, rows: u64, bytes: u64) -> Result<(), SqlError> {
         self.guard.spend(rows, bytes)?;
         let (all_rows, all_bytes) = match self.pending.front_mut() {
-            Some(Pending::Execute(run) | Pending::Query(run)) if self.judges => {
+            Some(Pending::Execute(run) | Pending::Query(run) | Pending::Function(run))
+                if run.statement.is_some() =>
+            {
                 (&mut run.rows, &mut run.bytes)
             }
             _ => (&mut self.unrecorded_rows, &mut self.unrecorded_bytes),

@@ -1,5 +1,5 @@
 //! The settings that decide how PostgreSQL reads a text. The gate reads UTF-8 with standard strings. A text of ASCII without
-//! a backslash means the same under all settings; any other passes only while they are known to agree.
+//! a backslash means the same under all settings; under a policy, any other passes only while they are known to agree.
 
 use crate::{Cause, Refusal};
 
@@ -9,22 +9,39 @@ pub(super) const SETTINGS: [&str; 2] = ["client_encoding", "standard_conforming_
 pub(super) struct Lexing {
     /// Any statement can change them, and the server says so only at the end of a batch.
     pub is_stale: bool,
-    reported: Agreement,
-    current: Agreement,
+    /// A statement that names one of them has been sent since.
+    pub may_change: bool,
+    /// `standard_conforming_strings` has been reported, and has changed after that.
+    are_strings_known: bool,
+    have_strings_changed: bool,
+    reported: TextSettings,
+    current: TextSettings,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Agreement {
-    client_encoding: bool,
+/// The default stands for settings that are not known.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct TextSettings {
+    client_encoding: [u8; 16],
     server_encoding: bool,
     strings: bool,
 }
 
-impl Agreement {
+impl TextSettings {
+    pub fn is_standard(&self) -> bool {
+        self.strings && self.is_utf8()
+    }
+
+    pub fn is_utf8(&self) -> bool {
+        // With `SQL_ASCII` the bytes reach the server as they are.
+        self.server_encoding
+            && [&b"UTF8\0"[..], b"SQL_ASCII\0"].iter().any(|it| self.client_encoding.starts_with(it))
+    }
+
     fn set(&mut self, name: &[u8], value: &[u8]) {
         match name {
-            // With `SQL_ASCII` the bytes reach the server as they are.
-            b"client_encoding" => self.client_encoding = matches!(value, b"UTF8" | b"SQL_ASCII"),
+            b"client_encoding" => {
+                self.client_encoding = std::array::from_fn(|at| value.get(at).copied().unwrap_or(0))
+            }
             // Conversions into these may turn a character into a backslash.
             b"server_encoding" => {
                 self.server_encoding = !value.starts_with(b"EUC") && !value.starts_with(b"MULE")
@@ -40,10 +57,26 @@ impl Lexing {
         !text.is_ascii() || memchr::memchr(b'\\', text).is_some()
     }
 
+    /// The settings that a text would be parsed under now, if they matter for it.
+    pub fn settings_for(&self, text: &[u8]) -> Option<TextSettings> {
+        Self::matters(text).then(|| self.known())
+    }
+
+    pub fn has(&self, settings: TextSettings) -> bool {
+        self.current == settings
+    }
+
+    pub fn reads_backslashes_as_before(&self, text: &[u8]) -> bool {
+        !self.have_strings_changed || !text.contains(&b'\\')
+    }
+
     /// By a ParameterStatus.
     pub fn report(&mut self, name: &[u8], value: &[u8]) {
+        let before = self.reported;
         self.reported.set(name, value);
         self.current.set(name, value);
+        self.have_strings_changed |= self.are_strings_known && before.strings != self.reported.strings;
+        self.are_strings_known |= name == b"standard_conforming_strings";
     }
 
     /// By a SHOW within a batch.
@@ -52,18 +85,19 @@ impl Lexing {
     }
 
     /// At a ReadyForQuery everything has been reported.
-    pub fn settle(&mut self) {
+    pub fn settle(&mut self, is_more_running: bool) {
         self.current = self.reported;
+        self.is_stale &= is_more_running;
+        self.may_change &= is_more_running;
     }
 
     pub fn check(&self, text: &[u8]) -> Result<(), Refusal> {
-        let Agreement { client_encoding, server_encoding, strings } = self.current;
-        let (message, remedy) = if !(text.is_ascii() || client_encoding && server_encoding) {
+        let (message, remedy) = if !(text.is_ascii() || self.current.is_utf8()) {
             (
                 "the gate judges a statement that is not ASCII only in UTF-8",
                 "set `client_encoding` to `UTF8`, or send such values as parameters",
             )
-        } else if !strings && memchr::memchr(b'\\', text).is_some() {
+        } else if !self.current.strings && memchr::memchr(b'\\', text).is_some() {
             (
                 "the gate judges a statement with a backslash only with standard strings",
                 "set `standard_conforming_strings` to `on`, or send such values as parameters",
@@ -72,5 +106,9 @@ impl Lexing {
             return Ok(());
         };
         Err(Refusal::new(Cause::Malformed, message, remedy))
+    }
+
+    pub fn known(&self) -> TextSettings {
+        if self.may_change { TextSettings::default() } else { self.current }
     }
 }

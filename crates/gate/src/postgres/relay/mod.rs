@@ -1,41 +1,68 @@
-//! What passes between a caller and its upstream, without I/O. Each request that is sent on leaves what it is to be answered
-//! with in a queue. So the gate knows where a pipeline stands and which statement a name means; an answer that does not fit
-//! ends the connection.
+//! What passes between a caller and its upstream, without I/O. Each forwarded request leaves its expected answer in a queue. So
+//! the gate knows where a pipeline stands and which statement a name means; an answer that does not fit ends the connection.
 
 mod answers;
 mod lexing;
+mod policies;
+mod prepared;
+mod reading;
+mod records;
 mod requests;
+mod signal;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::Arc,
     time::Instant,
 };
 
-pub(super) use self::answers::ADMIN_SHUTDOWN;
-use self::lexing::Lexing;
+pub(super) use self::{
+    answers::ADMIN_SHUTDOWN,
+    prepared::Prepared,
+    records::{SUM_WINDOW, call},
+    signal::{Signal, SignalKind, terminated},
+};
+use self::{
+    lexing::Lexing,
+    policies::PolicyState,
+    prepared::{ByName, Portal},
+    reading::RecentTexts,
+    records::CallSums,
+};
 use super::{
     buffer::Buffer,
-    hints::{CustomSettings, Hints},
-    wire::{Name, SqlError},
+    hints::CustomSettings,
+    wire::{CancelKey, Name, RowShape, SqlError},
 };
-use crate::{
-    Cause, Refusal, Statement,
-    record::{Call, Outcome},
-    sql::Lasting,
-};
+use crate::{Refusal, Statement, record::Call};
 
-/// A session and the statements that its listener has read.
+/// What the relay needs of a caller's session and its listener.
 pub(super) trait Guard {
+    /// A statement that the listener has already resolved against the catalog.
     fn known(&self, text: &str) -> Option<Arc<Statement>>;
-    /// Asks the policies alone.
+    /// A statement whose text can be recorded, but whose tables are not known.
+    fn read_without_catalog(&self, text: &str) -> Arc<Statement>;
+    /// Whether a statement was read as closely as the current policies need.
+    fn can_judge(&self, statement: &Statement) -> bool;
+    /// Evaluates the policies.
     fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal>;
-    /// Counts a request, and judges its statement if it has one.
-    fn check(&self, statement: Option<&Arc<Statement>>) -> Result<(), Refusal>;
+    fn count_request(&self) -> Result<(), Refusal>;
     fn spend(&self, rows: u64, bytes: u64) -> Result<(), Refusal>;
     fn record(&self, call: Call);
+    /// The connection of the same caller that has, or once had, this process id.
+    fn connection_of(&self, process_id: i32) -> Option<CancelKey>;
+}
+
+/// What the gate does with statements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// `judge: false`.
+    Counted,
+    /// No policy could refuse this caller's SQL, so all of it passes.
+    Recorded,
+    Judged,
 }
 
 /// Why [`Relay::requests`] has stopped.
@@ -71,30 +98,17 @@ pub(super) enum Standing {
     Terminated,
 }
 
-/// A statement of the extended protocol.
-#[derive(Clone)]
-pub(super) struct Prepared {
-    /// The body of its Parse; empty if that was too long to keep.
-    pub parse: Box<[u8]>,
-    /// It could not be prepared after a move, and is tried again when it is used.
-    is_missing: bool,
-    statement: Option<Arc<Statement>>,
-    hints: Hints,
-}
-
-#[derive(Clone)]
-struct Portal {
-    prepared: Arc<Prepared>,
-    /// For records with literals.
-    literals: Option<Arc<str>>,
-}
-
-/// A request that has been sent on.
+/// A request that has been forwarded.
 struct Run {
-    /// Only for one that is judged.
-    judged: Option<(Arc<Statement>, Instant)>,
+    /// The number of its message in the connection.
+    number: u64,
+    /// `None` if requests are only counted.
+    statement: Option<Arc<Statement>>,
+    /// `None` if it is not recorded on its own.
+    began: Option<Instant>,
     literals: Option<String>,
-    subject: Option<Name>,
+    subject: Option<Box<Name>>,
+    signal: Option<Signal>,
     failure: Option<String>,
     rows: u64,
     bytes: u64,
@@ -113,19 +127,22 @@ enum Pending {
         is_own: bool,
     },
     ClosePortal(Name),
-    Describe,
+    /// With the statement whose row shape the answer shows for the first time.
+    Describe(Option<Arc<Prepared>>),
     Execute(Run),
     Query(Run),
-    /// Passes only where nothing is judged.
-    Function,
-    Sync,
+    Function(Run),
+    /// With the number of its message.
+    Sync(u64),
     /// The upstream got something that fails, and the caller gets this error in place of its one.
     Refused {
-        error: SqlError,
+        error: Box<SqlError>,
         is_query: bool,
     },
     /// A message of the gate's, with the setting that it asks for.
     Own(Option<&'static str>),
+    /// The gate's own Describe of a statement that is missing since a move.
+    OwnDescribe,
 }
 
 /// What is still to come of a long message.
@@ -155,6 +172,8 @@ impl Rest {
 enum Batch {
     /// After a Sync or Query.
     Closed,
+    /// Statements have been prepared, described or closed since, but none was bound or run. A Sync would commit nothing.
+    Preparing,
     Open,
     /// After an error, everything up to the next Sync is dropped.
     Failed,
@@ -171,14 +190,20 @@ pub(super) struct Relay<G> {
     pub guard: G,
     pub pause: Pause,
     pub standing: Standing,
-    judges: bool,
+    /// What the caller cancels with.
+    pub key: CancelKey,
+    mode: Mode,
     keeps_literals: bool,
 
     pending: VecDeque<Pending>,
+    /// The number of the last message that expects an answer.
+    sent: u64,
     batch: Batch,
     request: Rest,
     answer: Rest,
     reading: Reading,
+    /// What the statement of the message at the start of the input would return now, if it is missing since a move.
+    current_shape: Option<RowShape>,
     /// No request is taken until all are answered.
     is_held: bool,
     is_flushed: bool,
@@ -187,16 +212,21 @@ pub(super) struct Relay<G> {
     pub has_left: bool,
     /// The upstream has told the caller why the connection ends.
     pub has_failed: bool,
+    /// The next request was cancelled while it waited for a move.
+    pub is_cancelled: bool,
+    /// To be delivered before the caller gets further answers.
+    pub signals: Vec<Signal>,
 
     /// Those that the upstream has confirmed.
-    pub statements: HashMap<Name, Arc<Prepared>>,
+    statements: ByName<Arc<Prepared>>,
     statement_bytes: usize,
-    portals: HashMap<Name, Portal>,
-    lasting: Lasting,
-    /// A name in `statements` may be gone, or mean another statement.
+    portals: ByName<Portal>,
+    /// A name in `statements` may be gone or mean another statement, or the upstream has statements that are not in it.
     pub has_doubtful_names: bool,
+    policy: PolicyState,
     parameters: BTreeMap<Vec<u8>, Vec<u8>>,
     lexing: Lexing,
+    recent: RecentTexts,
     pub custom_settings: CustomSettings,
     sequences: Sequences,
 
@@ -205,6 +235,7 @@ pub(super) struct Relay<G> {
     counted: u64,
     unrecorded_rows: u64,
     unrecorded_bytes: u64,
+    sums: CallSums,
 }
 
 /// `currval` and `lastval` cannot be carried to another connection, so none moves between an INSERT and their likely use.
@@ -221,42 +252,49 @@ impl Sequences {
 }
 
 impl<G: Guard> Relay<G> {
-    pub fn new(guard: G, judges: bool, keeps_literals: bool) -> Self {
+    pub fn new(guard: G, mode: Mode, keeps_literals: bool) -> Self {
         Self {
             guard,
             pause: Pause::No,
             standing: Standing::Used,
-            judges,
-            keeps_literals: judges && keeps_literals,
+            key: CancelKey::default(),
+            mode,
+            keeps_literals: mode != Mode::Counted && keeps_literals,
             pending: VecDeque::new(),
+            sent: 0,
             batch: Batch::Closed,
             request: Rest::default(),
             answer: Rest::default(),
             reading: Reading::No,
+            current_shape: None,
             is_held: false,
             is_flushed: true,
             is_copying_in: false,
             is_in_transaction: false,
             has_left: false,
             has_failed: false,
-            statements: HashMap::new(),
+            is_cancelled: false,
+            signals: Vec::new(),
+            statements: ByName::default(),
             statement_bytes: 0,
-            portals: HashMap::new(),
-            lasting: Lasting::default(),
+            portals: ByName::default(),
             has_doubtful_names: false,
+            policy: PolicyState::default(),
             parameters: BTreeMap::new(),
             lexing: Lexing::default(),
+            recent: RecentTexts::default(),
             custom_settings: CustomSettings::default(),
             sequences: Sequences::NEW,
             requests: 0,
             counted: 0,
             unrecorded_rows: 0,
             unrecorded_bytes: 0,
+            sums: CallSums::default(),
         }
     }
 
-    pub fn has_read(&mut self, statement: Result<Arc<Statement>, Refusal>) {
-        self.reading = Reading::Done(statement);
+    pub const fn mode(&self) -> Mode {
+        self.mode
     }
 
     pub fn is_running(&self) -> bool {
@@ -278,92 +316,19 @@ impl<G: Guard> Relay<G> {
         self.sequences.is_after_insert = false;
     }
 
-    /// Judges what is under way by new rules.
-    pub fn judge_again(&self) -> Result<(), Refusal> {
-        if self.judges && self.has_doubtful_names {
-            let message = "the policies or the identity have changed, and the gate has lost track of this connection's prepared statements";
-            return Err(Refusal::new(Cause::Ended, message, "connect again"));
-        }
-        for pending in &self.pending {
-            if let Pending::Execute(run) | Pending::Query(run) = pending
-                && let Some((statement, _)) = &run.judged
-            {
-                self.guard.judge(statement)?;
-                self.judge_resumed(statement)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// `EXECUTE` and `FETCH` reach the named statements and portals of the protocol too.
-    fn judge_resumed(&self, statement: &Statement) -> Result<(), Refusal> {
-        let named = self.statements.iter().filter(|(name, _)| **name != Name::UNNAMED).map(|(_, it)| it);
-        let prepared = named.chain(self.portals.values().map(|portal| &portal.prepared));
-        self.lasting
-            .judge(statement, prepared.filter_map(|it| it.statement.as_ref()), |it| self.guard.judge(it))
-    }
-
-    /// The new upstream has not taken this statement.
-    pub fn miss(&mut self, name: Name) {
-        if let Some(prepared) = self.statements.get_mut(&name) {
-            Arc::make_mut(prepared).is_missing = true;
+    /// Why the connection is not between transactions, for the log.
+    pub fn why_busy(&self) -> Option<&'static str> {
+        match self.batch {
+            _ if self.is_running() => Some("a statement is still running"),
+            _ if self.is_in_transaction => Some("it is idle in a transaction"),
+            Batch::Open | Batch::Failed => Some(
+                "its driver has sent no Sync after a statement, so an implicit transaction is still open",
+            ),
+            Batch::Closed | Batch::Preparing => None,
         }
     }
 
-    /// Records as one count the requests that were not judged, and the bytes that belong to no request.
-    pub fn record_count(&mut self, began: Instant) {
-        let count = self.requests - std::mem::replace(&mut self.counted, self.requests);
-        let count = if self.judges { 0 } else { count };
-        let (rows, bytes) =
-            (std::mem::take(&mut self.unrecorded_rows), std::mem::take(&mut self.unrecorded_bytes));
-        if count > 0 || bytes > 0 {
-            self.guard.record(Call { began, rows, bytes, ..call(Arc::default(), Outcome::Passed(count)) });
-        }
+    fn is_judged(&self) -> bool {
+        self.mode == Mode::Judged
     }
-
-    /// Records what was under way when the connection ended.
-    pub fn record_cut(&mut self, why: &str) {
-        if !self.judges && self.is_running() {
-            self.guard.record(call(Arc::default(), Outcome::Cut(why.to_owned())));
-        }
-        while let Some(pending) = self.pending.pop_front() {
-            if let Pending::Execute(run) | Pending::Query(run) = pending {
-                self.record(run, Outcome::Cut(why.to_owned()));
-            }
-        }
-    }
-
-    fn record(&self, run: Run, outcome: Outcome) {
-        let Run { judged, literals, rows, bytes, .. } = run;
-        if let Some((statement, began)) = judged {
-            let (protocol, what) = (PROTOCOL, Arc::clone(&statement.text));
-            self.guard.record(Call {
-                began,
-                protocol,
-                what,
-                literals,
-                outcome,
-                rows,
-                bytes,
-                approved_by: None,
-            });
-        }
-    }
-
-    fn set_statement(&mut self, name: Name, prepared: Option<Arc<Prepared>>) {
-        self.statement_bytes += prepared.as_ref().map_or(0, |prepared| prepared.parse.len());
-        let old = match prepared {
-            Some(prepared) => self.statements.insert(name, prepared),
-            None => self.statements.remove(&name),
-        };
-        self.statement_bytes -= old.map_or(0, |old| old.parse.len());
-    }
-}
-
-const PROTOCOL: &str = "postgres";
-
-/// A request that has ended as it began.
-pub(super) fn call(what: Arc<str>, outcome: Outcome) -> Call {
-    let began = Instant::now();
-    Call { began, protocol: PROTOCOL, what, literals: None, outcome, rows: 0, bytes: 0, approved_by: None }
 }

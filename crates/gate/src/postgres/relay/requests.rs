@@ -1,56 +1,72 @@
 //! The caller's messages.
 
-use std::{fmt::Write as _, sync::Arc, time::Instant};
+use std::{
+    fmt::Write as _,
+    sync::{Arc, OnceLock},
+};
 
 use super::{
-    Batch, Guard, Pause, Pending, Portal, Prepared, Reading, Relay, Rest, Run, Sequences, Standing, Stop,
-    call,
-    lexing::{Lexing, SETTINGS},
+    Batch, Guard, Mode, Pause, Pending, Portal, Prepared, Reading, Relay, Rest, Run, Sequences, Signal,
+    SignalKind, Standing, Stop, call,
+    reading::unreadable,
+    signal::{Process, SignalCall, bound_process_id, terminated},
 };
 use crate::{
     Cause, Refusal, Statement,
     postgres::{
         buffer::Buffer,
         hints::Hints,
-        wire::{self, Fields, HEADER_BYTES, Name, OWN, OWN_MESSAGES, SqlError, Violation},
+        wire::{self, Fields, HEADER_BYTES, Name, OWN, SqlError, Violation},
     },
     record::{Call, Outcome},
     sql::MAX_TEXT_BYTES,
 };
 
-/// Where nothing is judged, a longer Query or Parse streams through.
-const TEXT_BYTES: usize = 1 << 20;
-/// How much of another message is looked at.
+/// How much is looked at of a message that is no Query or Parse, or of one that is longer than [`MAX_TEXT_BYTES`].
 const START_BYTES: usize = 4 << 10;
 /// Messages that may wait for their answers.
 const PIPELINE: usize = 1024;
-const STATEMENTS: usize = 20_000;
-const STATEMENT_BYTES: usize = 64 << 20;
-const PORTALS: usize = 4096;
+/// A longer Parse is answered before the next message is taken, so that a pipeline of long texts is not kept whole.
+const PIPELINED_PARSE_BYTES: usize = 64 << 10;
 /// Of a text with its literals, in a record.
 const LITERAL_BYTES: usize = 16 << 10;
 /// As a query it is a syntax error, and no portal has this name. The upstream's log shows it.
 const REFUSED: &[u8] = b"refused by revolve gate\0";
 
-/// Why a message is not sent on.
-enum Unsent {
+/// Why a message is not forwarded.
+pub(super) enum Unsent {
     Dropped,
     /// It is looked at again when everything before it is answered.
     Later,
     Unread(String),
-    Refused(Refusal, Box<Call>),
-    Violation(Violation),
+    /// It fails with this error, and the connection goes on.
+    Refused(Box<(SqlError, Call)>),
+    /// The connection ends, which rolls its transaction back.
+    Cut(Box<SqlError>),
+}
+
+impl Unsent {
+    pub fn refused(refusal: Refusal, statement: Option<&Arc<Statement>>, literals: Option<String>) -> Self {
+        let call = Call { literals, ..call(text_of(statement), Outcome::Refused(refusal.message.clone())) };
+        Self::Refused(Box::new((SqlError { is_fatal: false, ..refusal.into() }, call)))
+    }
+
+    /// An error that the gate gives in place of PostgreSQL.
+    pub fn failed(error: SqlError, statement: Option<&Arc<Statement>>) -> Self {
+        let call = call(text_of(statement), Outcome::Failed(error.code.clone()));
+        Self::Refused(Box::new((error, call)))
+    }
 }
 
 impl From<Violation> for Unsent {
     fn from(violation: Violation) -> Self {
-        Self::Violation(violation)
+        Self::Cut(Box::new(violation.into()))
     }
 }
 
 impl<G: Guard> Relay<G> {
-    /// Takes as many messages from `input` as can be taken now.
-    pub fn requests(&mut self, input: &mut Buffer, output: &mut Buffer) -> Result<Stop, Violation> {
+    /// Takes as many messages from `input` as can be taken now. An error ends the connection.
+    pub fn requests(&mut self, input: &mut Buffer, output: &mut Buffer) -> Result<Stop, SqlError> {
         loop {
             if !self.request.pass(input, output) {
                 return Ok(Stop::Starved(1));
@@ -61,12 +77,7 @@ impl<G: Guard> Relay<G> {
             let Some((tag, length)) = wire::header(input.bytes())? else {
                 return Ok(Stop::Starved(HEADER_BYTES));
             };
-            let is_whole = length
-                <= match tag {
-                    b'Q' | b'P' if self.judges => MAX_TEXT_BYTES,
-                    b'Q' | b'P' => TEXT_BYTES,
-                    _ => START_BYTES,
-                };
+            let is_whole = length <= if matches!(tag, b'Q' | b'P') { MAX_TEXT_BYTES } else { START_BYTES };
             let needed = if is_whole { length } else { START_BYTES };
             let Some(body) = input.bytes().get(HEADER_BYTES..needed) else {
                 return Ok(Stop::Starved(needed));
@@ -82,26 +93,22 @@ impl<G: Guard> Relay<G> {
                     self.reading = Reading::Asked;
                     return Ok(Stop::Read(text));
                 }
-                Err(Unsent::Refused(refusal, call)) => {
-                    self.guard.record(*call);
-                    self.refuse(tag, body, refusal, output);
+                Err(Unsent::Refused(refused)) => {
+                    let (error, call) = *refused;
+                    self.guard.record(call);
+                    self.refuse(tag, body, error, output);
                     false
                 }
-                Err(Unsent::Violation(violation)) => return Err(violation),
+                Err(Unsent::Cut(error)) => return Err(*error),
             };
-            self.reading = Reading::No;
+            (self.reading, self.current_shape) = (Reading::No, None);
             self.request = Rest { bytes: length, is_passed };
         }
     }
 
-    /// Whether a text would be read by the upstream now as it was when it was judged.
-    pub fn can_repeat(&self, text: &[u8]) -> bool {
-        !self.judges || self.lexing.check(text).is_ok()
-    }
-
     fn stop(&mut self, output: &mut Buffer) -> Option<Stop> {
-        if self.is_copying_in && !self.has_left {
-            return None;
+        if self.is_copying_in {
+            return self.has_left.then_some(Stop::Left);
         }
         self.is_held = self.is_running() && (self.is_held || self.has_left || self.pending.len() >= PIPELINE);
         if self.is_held {
@@ -116,14 +123,15 @@ impl<G: Guard> Relay<G> {
         if matches!(self.reading, Reading::Asked) || self.standing == Standing::Terminated {
             return Some(Stop::Waiting);
         }
-        if self.pause == Pause::No || self.batch != Batch::Closed {
-            return None;
+        match self.batch {
+            _ if self.pause == Pause::No => None,
+            Batch::Closed if self.is_running() => Some(Stop::Waiting),
+            // The gate's own look at a statement holds only as long as its locks do.
+            _ if self.why_busy().is_some() || self.current_shape.is_some() => None,
+            Batch::Closed | Batch::Preparing | Batch::Open | Batch::Failed => {
+                (self.pause == Pause::ToStop || !self.awaits_id()).then_some(Stop::Paused)
+            }
         }
-        if self.is_running() {
-            return Some(Stop::Waiting);
-        }
-        (!self.is_in_transaction && (self.pause == Pause::ToStop || !self.awaits_id()))
-            .then_some(Stop::Paused)
     }
 
     fn request(
@@ -136,13 +144,15 @@ impl<G: Guard> Relay<G> {
         if self.is_copying_in {
             return self.copy(tag);
         }
+        let is_cancelled = std::mem::take(&mut self.is_cancelled);
         match tag {
             b'X' => {
                 self.has_left = true;
                 Err(Unsent::Dropped)
             }
             b'S' if body.0.is_empty() => {
-                self.expect(Pending::Sync, Batch::Closed);
+                self.check_commit(None)?;
+                self.expect(Pending::Sync(self.sent + 1), Batch::Closed);
                 Ok(())
             }
             // What a failed COPY has left.
@@ -154,13 +164,16 @@ impl<G: Guard> Relay<G> {
             b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'F' if self.batch == Batch::Failed => {
                 Err(Unsent::Dropped)
             }
+            b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'F' if is_cancelled => {
+                Err(Unsent::failed(SqlError::cancelled(), None))
+            }
             b'Q' => self.query(body, is_whole, output),
             b'P' => self.parse(body, is_whole, output),
-            b'B' => self.bind(body, output),
+            b'B' => self.bind(body, is_whole, output),
             b'E' => self.execute(body),
             b'D' => self.describe(body, output),
             b'C' => self.close(body),
-            b'F' => self.function_call(),
+            b'F' => self.function_call(body),
             _ => Err(Violation("the caller sent a message that the protocol does not have").into()),
         }
     }
@@ -169,99 +182,115 @@ impl<G: Guard> Relay<G> {
         match tag {
             b'd' => Ok(()),
             b'c' | b'f' => {
-                (self.is_copying_in, self.is_held, self.is_flushed) = (false, true, false);
+                (self.is_copying_in, self.is_held) = (false, true);
+                self.is_flushed = self.batch == Batch::Closed;
                 Ok(())
             }
             // The server ignores them too, unless the COPY has failed by then; the gate could not tell which.
             b'S' | b'H' => Err(Unsent::Dropped),
+            b'X' => {
+                self.has_left = true;
+                Err(Unsent::Dropped)
+            }
             _ => Err(Violation("the caller sent another message than data during a COPY").into()),
         }
     }
 
-    fn query(&mut self, mut body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), Unsent> {
-        let text = is_whole.then(|| body.text()).transpose()?;
-        let (statement, hints) = self.read(text, output)?;
-        let literals = self.keeps_literals.then(|| literals(text.unwrap_or_default()));
-        let run = self.start(statement, hints, literals)?;
+    fn query(&mut self, body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), Unsent> {
+        let text = text(body, is_whole)?;
+        let (statement, hints) = self.read(text, is_whole, output)?;
+        let literals = self.keeps_literals.then(|| literals(text));
+        let call = hints.may_signal.then(|| SignalCall::parse(text)).flatten();
+        let signal = call.as_ref().and_then(|call| self.signal(call, None));
+        // A Query also ends the implicit transaction of the messages before it.
+        self.check_commit(None)?;
+        let run = self.start(statement, &hints, literals, signal)?;
         self.expect(Pending::Query(run), Batch::Closed);
-        Ok(())
+        let Some(call) = call.filter(|_| signal.is_some()) else { return Ok(()) };
+        output.message(b'Q', &[&call.substitute(), &[0]]);
+        Err(Unsent::Dropped)
     }
 
     fn parse(&mut self, body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), Unsent> {
         let mut fields = body;
         let name = self.name(&mut fields)?;
-        let text = is_whole.then(|| fields.text()).transpose()?;
-        let (statement, hints) = self.read(text, output)?;
-        let refused = |refusal| {
-            let literals = self.keeps_literals.then(|| literals(text.unwrap_or_default()));
-            refused(refusal, statement.as_ref(), literals)
-        };
-        if let Some(statement) = &statement {
-            self.guard.judge(statement).map_err(refused)?;
+        let text = text(fields, is_whole)?;
+        let (statement, hints) = self.read(text, is_whole, output)?;
+        if let Some(statement) = statement.as_ref().filter(|_| self.is_judged()) {
+            self.guard.judge(statement).and_then(|()| self.check_room_for_statement(&name)).map_err(
+                |refusal| {
+                    Unsent::refused(refusal, Some(statement), self.keeps_literals.then(|| literals(text)))
+                },
+            )?;
         }
-        if name != Name::UNNAMED
-            && (self.statements.len() >= STATEMENTS || self.statement_bytes > STATEMENT_BYTES)
-        {
-            let message = "this connection has more prepared statements than the gate keeps";
-            return Err(refused(Refusal::new(Cause::Limit, message, "close those that are no longer used")));
-        }
-        // A pipeline of long texts would otherwise be kept whole.
-        self.is_held |= body.0.len() > STATEMENT_BYTES / PIPELINE;
-        let parse = if is_whole { body.0.into() } else { Box::default() };
-        let prepared = Arc::new(Prepared { parse, is_missing: false, statement, hints });
-        self.expect(Pending::Parse { name, prepared, is_own: false }, Batch::Open);
+        self.is_held |= body.0.len() > PIPELINED_PARSE_BYTES;
+        let prepared = Arc::new(Prepared {
+            parse: if is_whole { body.0.into() } else { Box::default() },
+            shape: OnceLock::new(),
+            is_missing: false,
+            text_settings: self.lexing.settings_for(text),
+            statement,
+            hints,
+        });
+        self.expect(Pending::Parse { name, prepared, is_own: false }, Batch::Preparing);
         Ok(())
     }
 
-    fn bind(&mut self, mut body: Fields<'_>, output: &mut Buffer) -> Result<(), Unsent> {
+    fn bind(&mut self, mut body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), Unsent> {
         let (name, statement) = (self.name(&mut body)?, self.name(&mut body)?);
-        let prepared = self.use_statement(statement, output)?;
-        if self.judges && prepared.is_none() {
-            return Err(unknown("prepared statement", &statement));
+        let Some(prepared) = self.use_statement(&statement, output)? else {
+            self.allow_unknown("prepared statement", &statement)?;
+            self.expect(Pending::Bind(name, None), Batch::Open);
+            return Ok(());
+        };
+        if self.is_judged() {
+            self.check_room_for_portal(&name).map_err(|refusal| Unsent::refused(refusal, None, None))?;
         }
-        if self.portals.len() >= PORTALS && name != Name::UNNAMED {
-            let message = "this transaction has more portals than the gate keeps";
-            return Err(refused(Refusal::new(Cause::Limit, message, "close some"), None, None));
+        let named = prepared.hints.setting_parameters;
+        if named != 0 {
+            let names = body.parameters().take(64).enumerate().filter(|(index, _)| named >> index & 1 == 1);
+            names.for_each(|(_, name)| self.custom_settings.note(name.unwrap_or_default()));
         }
-        let portal = prepared.map(|prepared| {
-            let named = prepared.hints.setting_parameters;
-            if named != 0 {
-                let names =
-                    body.parameters().take(64).enumerate().filter(|(index, _)| named >> index & 1 == 1);
-                names.for_each(|(_, name)| self.custom_settings.note(name.unwrap_or_default()));
-            }
-            Portal {
-                literals: self.keeps_literals.then(|| with_parameters(&prepared, body).into()),
-                prepared,
-            }
-        });
-
-        self.expect(Pending::Bind(name, portal), Batch::Open);
+        let literals = self.keeps_literals.then(|| with_parameters(&prepared, body).into());
+        if prepared.hints.may_signal
+            && is_whole
+            && let Some(call) = SignalCall::parse(prepared.text())
+            && let Some((process_id, result_formats)) = bound_process_id(body)
+            && let signal @ Some(_) = self.signal(&call, process_id)
+        {
+            self.parse_own(&[&call.substitute()[..], &[0; 3]].concat(), output);
+            output.message(b'B', &[name.as_bytes(), &[0], OWN, &[0; 5], result_formats]);
+            self.expect(Pending::Bind(name, Some(Portal { prepared, literals, signal })), Batch::Open);
+            self.close_own(output);
+            return Err(Unsent::Dropped);
+        }
+        self.expect(Pending::Bind(name, Some(Portal { prepared, literals, signal: None })), Batch::Open);
         Ok(())
     }
 
     fn execute(&mut self, mut body: Fields<'_>) -> Result<(), Unsent> {
         let name = self.name(&mut body)?;
-        let pending = self.newest(|pending| pending.portal(&name))?;
-        let run = match pending.unwrap_or_else(|| self.portals.get(&name)) {
-            Some(Portal { prepared, literals }) => self.start(
-                prepared.statement.clone(),
-                prepared.hints,
-                literals.as_deref().map(str::to_owned),
-            )?,
-            None if self.judges => return Err(unknown("portal", &name)),
-            None => self.start(None, Hints::default(), None)?,
+        let run = if let Some(Portal { prepared, literals, signal }) = self.use_portal(&name)? {
+            let literals = literals.as_deref().map(str::to_owned);
+            self.start(prepared.statement.clone(), &prepared.hints, literals, signal)?
+        } else {
+            self.allow_unknown("portal", &name)?;
+            self.start_unreadable("Execute")?
         };
         self.expect(Pending::Execute(run), Batch::Open);
         Ok(())
     }
 
     fn describe(&mut self, mut body: Fields<'_>, output: &mut Buffer) -> Result<(), Unsent> {
-        if body.array()? == *b"S" {
-            let name = self.name(&mut body)?;
-            self.use_statement(name, output)?;
-        }
-        self.expect(Pending::Describe, Batch::Open);
+        let (kind, name) = (body.array()?, self.name(&mut body)?);
+        let described = if kind == *b"S" {
+            self.use_statement(&name, output)?
+        } else {
+            // Some drivers describe only the portal, right after its Bind. They do not use the unnamed statement again.
+            let portal = self.pending.back().and_then(|last| last.portal(&name)).flatten();
+            portal.map(|portal| &portal.prepared).filter(|it| !it.parse.starts_with(&[0])).cloned()
+        };
+        self.expect(Pending::Describe(described.filter(|it| it.shape.get().is_none())), Batch::Preparing);
         Ok(())
     }
 
@@ -270,120 +299,97 @@ impl<G: Guard> Relay<G> {
             ([b'S'], name) => Pending::CloseStatement { name, is_own: false },
             (_, name) => Pending::ClosePortal(name),
         };
-        self.expect(pending, Batch::Open);
+        self.expect(pending, Batch::Preparing);
         Ok(())
     }
 
-    fn function_call(&mut self) -> Result<(), Unsent> {
-        if self.judges {
-            let message = "the gate cannot judge a call by the fast-path interface";
-            return Err(refused(
-                Refusal::new(Cause::Forbidden, message, "call the function by SELECT"),
-                None,
-                None,
-            ));
+    fn function_call(&mut self, mut body: Fields<'_>) -> Result<(), Unsent> {
+        if self.is_judged() {
+            let message =
+                "a policy applies to this caller's SQL, and cannot judge a call by the fast-path interface";
+            let remedy =
+                "call the function by SELECT, such as `lo_get` or `lo_from_bytea` for a large object";
+            return Err(Unsent::refused(Refusal::new(Cause::Forbidden, message, remedy), None, None));
         }
-        self.start(None, Hints::default(), None)?;
-        self.expect(Pending::Function, Batch::Closed);
+        let run = self.start_unreadable(&format!("FunctionCall {}", u32::from_be_bytes(body.array()?)))?;
+        self.expect(Pending::Function(run), Batch::Closed);
         Ok(())
     }
 
-    /// What a text does, where that is judged, and its hints. `None` is a text that is too long.
-    fn read(
-        &mut self,
-        text: Option<&[u8]>,
-        output: &mut Buffer,
-    ) -> Result<(Option<Arc<Statement>>, Hints), Unsent> {
-        let statement = match text {
-            _ if !self.judges => None,
-            Some(text) => Some(self.statement(text, output)?),
-            None => {
-                let message =
-                    format!("the gate judges no statement of more than {} MiB", MAX_TEXT_BYTES >> 20);
-                let refusal =
-                    Refusal::new(Cause::Malformed, message, "send long values as parameters or by COPY");
-                return Err(refused(refusal, None, None));
-            }
+    /// The signal that the gate delivers for a call, if that is about one of its connections.
+    fn signal(&self, call: &SignalCall<'_>, parameter: Option<i32>) -> Option<Signal> {
+        let connection = match call.process {
+            Process::Id(process_id) => self.guard.connection_of(process_id)?,
+            Process::FirstParameter => self.guard.connection_of(parameter?)?,
+            Process::Own => self.key,
         };
-        Ok((statement, text.map_or(Hints::UNREAD, |text| Hints::of(text, &mut self.custom_settings))))
+        Some(Signal { kind: call.kind, connection })
     }
 
-    fn statement(&mut self, text: &[u8], output: &mut Buffer) -> Result<Arc<Statement>, Unsent> {
-        self.check_lexing(text, output)?;
-        let statement = match (&self.reading, str::from_utf8(text)) {
-            (Reading::Done(statement), _) => statement.clone(),
-            (_, Ok(text)) => Ok(self.guard.known(text).ok_or_else(|| Unsent::Unread(text.to_owned()))?),
-            (_, Err(_)) => Err(Refusal::new(Cause::Malformed, "the statement is not UTF-8", "")),
-        };
-        statement.map_err(|refusal| refused(refusal, None, None))
+    fn start_unreadable(&mut self, message: &str) -> Result<Run, Unsent> {
+        let statement = (self.mode != Mode::Counted).then(|| unreadable(message));
+        self.start(statement, &Hints::default(), None, None)
     }
 
-    fn check_lexing(&mut self, text: &[u8], output: &mut Buffer) -> Result<(), Unsent> {
-        if !self.judges || !Lexing::matters(text) {
-            return Ok(());
-        }
-        if !self.lexing.is_stale {
-            return self.lexing.check(text).map_err(|refusal| refused(refusal, None, None));
-        }
-        if self.batch == Batch::Open || !self.is_running() {
-            for setting in SETTINGS {
-                output.own_statement(format!("SHOW {setting}").as_bytes(), &[]);
-                (0..OWN_MESSAGES).for_each(|_| self.expect(Pending::Own(Some(setting)), Batch::Open));
-            }
-            // Nothing is taken before the answers are here.
-            self.lexing.is_stale = false;
-        }
-        Err(Unsent::Later)
-    }
-
+    /// Admits the request that is the next message to the upstream.
     fn start(
         &mut self,
         statement: Option<Arc<Statement>>,
-        hints: Hints,
+        hints: &Hints,
         literals: Option<String>,
+        signal: Option<Signal>,
     ) -> Result<Run, Unsent> {
-        let verdict = self.guard.check(statement.as_ref()).and_then(|()| {
-            statement.iter().try_for_each(|it| self.judge_resumed(it).and_then(|()| self.lasting.note(it)))
+        let own_signal = signal.filter(|signal| signal.connection == self.key);
+        if own_signal.is_some() && self.is_running() {
+            return Err(Unsent::Later);
+        }
+        if let Some(statement) = statement.as_ref().filter(|_| self.is_judged()) {
+            self.check_commit(Some((self.resolved(statement), hints)))?;
+        }
+        let number = self.sent + 1;
+        let verdict = self.guard.count_request().and_then(|()| match &statement {
+            Some(statement) => self.admit(statement, hints, number),
+            None => Ok(()),
         });
         if let Err(refusal) = verdict {
-            return Err(refused(refusal, statement.as_ref(), literals));
+            return Err(Unsent::refused(refusal, statement.as_ref(), literals));
         }
         self.requests += 1;
-        self.is_held |= hints.is_barrier || (self.judges && hints.may_take_name);
+        match own_signal.map(|signal| signal.kind) {
+            Some(SignalKind::Cancel) => {
+                return Err(Unsent::failed(SqlError::cancelled(), statement.as_ref()));
+            }
+            Some(SignalKind::Terminate) => return Err(self.cut(terminated(), statement.as_deref())),
+            None => {}
+        }
+        self.is_held |= hints.is_barrier || (self.is_judged() && hints.may_take_name);
+        self.lexing.may_change |= hints.may_change_lexing;
         if hints.reads_sequence {
             self.sequences.patience = Sequences::PATIENCE_AFTER_READ;
         }
-
-        let judged = statement.map(|statement| (statement, Instant::now()));
-        Ok(Run { judged, literals, subject: hints.subject, failure: None, rows: 0, bytes: 0 })
+        let (began, subject) = (self.begin_call(), hints.subject.map(Box::new));
+        Ok(Run { number, statement, began, literals, subject, signal, failure: None, rows: 0, bytes: 0 })
     }
 
-    /// The statement that the upstream will find under a name.
-    fn use_statement(&mut self, name: Name, output: &mut Buffer) -> Result<Option<Arc<Prepared>>, Unsent> {
-        let pending = self.newest(|pending| pending.statement(&name))?;
-        let Some(mut prepared) = pending.unwrap_or_else(|| self.statements.get(&name)).cloned() else {
-            return Ok(None);
-        };
-        if prepared.is_missing {
-            self.check_lexing(prepared.text(), output)?;
-            Arc::make_mut(&mut prepared).is_missing = false;
-            output.message(b'P', &[&prepared.parse]);
-            self.expect(Pending::Parse { name, prepared: Arc::clone(&prepared), is_own: true }, Batch::Open);
-        }
-        Ok(Some(prepared))
+    /// A driver takes a failed commit for the end of its transaction, so the connection is cut rather than the message refused.
+    fn check_commit(&self, request: Option<(&Statement, &Hints)>) -> Result<(), Unsent> {
+        self.judge_commit(request).map_err(|refusal| self.cut(refusal.into(), request.map(|(it, _)| it)))
     }
 
-    /// The last unanswered message that `find` takes. One of the present batch can be relied on, because its failure would
-    /// skip the rest. For one of an earlier batch the answer has to be waited for.
-    fn newest<'a, T>(&'a self, find: impl Fn(&'a Pending) -> Option<T>) -> Result<Option<T>, Unsent> {
-        let mut is_earlier = false;
-        for pending in self.pending.iter().rev() {
-            is_earlier |= matches!(pending, Pending::Sync);
-            if let Some(found) = find(pending) {
-                return if is_earlier { Err(Unsent::Later) } else { Ok(Some(found)) };
-            }
+    fn cut(&self, error: SqlError, statement: Option<&Statement>) -> Unsent {
+        let what = statement.map(|statement| Arc::clone(&statement.text)).unwrap_or_default();
+        self.guard.record(call(what, Outcome::Cut(error.message.clone())));
+        Unsent::Cut(Box::new(error))
+    }
+
+    /// SQL may have created a statement or portal of this name. Under a policy the gate would not know what it runs.
+    fn allow_unknown(&self, kind: &str, name: &Name) -> Result<(), Unsent> {
+        if !self.is_judged() {
+            return Ok(());
         }
-        Ok(None)
+        let message = format!("{kind} \"{}\" does not exist", name.as_bytes().escape_ascii());
+        let remedy = "the gate knows only those that were made by the extended protocol";
+        Err(Unsent::refused(Refusal::new(Cause::Malformed, message, remedy), None, None))
     }
 
     fn name(&mut self, fields: &mut Fields<'_>) -> Result<Name, Violation> {
@@ -397,8 +403,8 @@ impl<G: Guard> Relay<G> {
     }
 
     /// Makes the upstream fail in place of a refused message, so that the transaction ends as after any error.
-    fn refuse(&mut self, tag: u8, body: &[u8], refusal: Refusal, output: &mut Buffer) {
-        let error = SqlError { is_fatal: false, ..refusal.into() };
+    fn refuse(&mut self, tag: u8, body: &[u8], error: SqlError, output: &mut Buffer) {
+        let error = Box::new(error);
         if matches!(tag, b'Q' | b'F') {
             output.message(b'Q', &[REFUSED]);
             return self.expect(Pending::Refused { error, is_query: true }, Batch::Closed);
@@ -414,49 +420,30 @@ impl<G: Guard> Relay<G> {
         self.expect(Pending::Refused { error, is_query: false }, Batch::Failed);
     }
 
-    fn expect(&mut self, pending: Pending, batch: Batch) {
+    /// `batch` is where the message leaves a batch in which nothing has run yet.
+    pub(super) fn expect(&mut self, pending: Pending, batch: Batch) {
         self.lexing.is_stale = true;
         self.standing = Standing::Used;
         self.pending.push_back(pending);
-        self.batch = batch;
+        self.sent += 1;
+        if (self.batch, batch) != (Batch::Open, Batch::Preparing) {
+            self.batch = batch;
+        }
         self.is_flushed = batch == Batch::Closed;
-    }
-}
-
-impl Pending {
-    /// What a portal will be after this message, if it is about that portal.
-    fn portal(&self, wanted: &Name) -> Option<Option<&Portal>> {
-        if let Self::Bind(name, portal) = self {
-            return (name == wanted).then_some(portal.as_ref());
+        if batch == Batch::Closed {
+            self.policy.last_sync = self.sent;
         }
-        matches!(self, Self::ClosePortal(name) if name == wanted).then_some(None)
-    }
-
-    /// The same for a statement.
-    fn statement(&self, wanted: &Name) -> Option<Option<&Arc<Prepared>>> {
-        if let Self::Parse { name, prepared, .. } = self {
-            return (name == wanted).then_some(Some(prepared));
-        }
-        matches!(self, Self::CloseStatement { name, .. } if name == wanted).then_some(None)
     }
 }
 
-impl Prepared {
-    pub fn text(&self) -> &[u8] {
-        self.parse.split(|byte| *byte == 0).nth(1).unwrap_or_default()
-    }
+/// The text at the start of `fields`, or as much of it as is there.
+fn text(mut fields: Fields<'_>, is_whole: bool) -> Result<&[u8], Violation> {
+    let all = fields.0;
+    fields.text().or_else(|short| if is_whole { Err(short) } else { Ok(all) })
 }
 
-fn refused(refusal: Refusal, statement: Option<&Arc<Statement>>, literals: Option<String>) -> Unsent {
-    let what = statement.map(|statement| Arc::clone(&statement.text)).unwrap_or_default();
-    let call = Call { literals, ..call(what, Outcome::Refused(refusal.message.clone())) };
-    Unsent::Refused(refusal, Box::new(call))
-}
-
-fn unknown(kind: &str, name: &Name) -> Unsent {
-    let message = format!("{kind} \"{}\" does not exist", name.as_bytes().escape_ascii());
-    let remedy = "the gate knows only those that were made by the extended protocol";
-    refused(Refusal::new(Cause::Malformed, message, remedy), None, None)
+fn text_of(statement: Option<&Arc<Statement>>) -> Arc<str> {
+    statement.map(|statement| Arc::clone(&statement.text)).unwrap_or_default()
 }
 
 fn literals(text: &[u8]) -> String {

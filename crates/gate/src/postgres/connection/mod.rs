@@ -1,5 +1,7 @@
 //! One caller's connection: moves bytes through the relay, and acts on what happens to its session and login.
 
+mod moving;
+
 use std::{
     future::poll_fn,
     io,
@@ -9,19 +11,20 @@ use std::{
 };
 
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
+use self::moving::Moves;
 use super::{
     Visit,
+    backend::Backend,
     buffer::{BATCH_BYTES, Peer},
-    carry::State,
-    lock, login,
-    relay::{ADMIN_SHUTDOWN, Pause, Relay, Standing, Stop},
+    lock,
+    relay::{ADMIN_SHUTDOWN, Mode, Pause, Relay, SUM_WINDOW, SignalKind, Standing, Stop, terminated},
     upstream::{Upstream, UpstreamError},
-    wire::SqlError,
+    wire::{CancelKey, SqlError},
 };
 use crate::{
-    Caller, Cause, Refusal, Statement,
+    Cause, Refusal, Statement,
     session::{Login, Session},
 };
 
@@ -29,15 +32,6 @@ use crate::{
 const COUNT_EVERY: Duration = Duration::from_secs(10);
 /// How long a transaction may go on when the gate stops.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
-/// The caller waits during a move, so a new connection that takes longer is given up.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Before a move is tried again: when too many others are moving, when something holds the connection, and after a failure.
-const BUSY_PAUSE: Duration = Duration::from_millis(25);
-const HELD_PAUSE: Duration = Duration::from_secs(1);
-const FAILED_PAUSES: [Duration; 4] =
-    [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(30)];
-/// After this long without a request, a caller is not about to ask for the id of its last INSERT.
-const SILENCE: Duration = Duration::from_secs(1);
 /// How long after the loss of the upstream the cluster may still tell its cause: two reviews.
 const CAUSE_WITHIN: Duration = Duration::from_millis(600);
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
@@ -53,9 +47,14 @@ enum Event {
     Rules,
     Stopping,
     Count(Instant),
+    /// The relay has begun to sum up calls, and their window is over.
+    Summing,
+    Summed,
+    /// The relay has some to deliver.
+    Signals,
     Move,
-    /// With the number of requests that there were [`SILENCE`] ago.
-    Silence(Option<u64>),
+    /// Comes regularly while the login is superseded.
+    Waiting,
 }
 
 enum End {
@@ -70,20 +69,14 @@ pub(super) struct Connection {
     parameters: Vec<(String, String)>,
     caller: Peer,
     is_caller_gone: bool,
-    /// What the caller cancels with.
-    key: Vec<u8>,
+    backend: Arc<Backend>,
     login: Login,
     upstream: Upstream,
     events: Events,
     /// Those that end with the present login.
     login_events: Events,
-    /// What the last move has taken along.
-    carried: Option<State>,
-    /// It has moved to a login of the same name.
-    is_single_user: bool,
-    failed_moves: usize,
-    /// Why it has not moved, as last logged.
-    stays: String,
+    is_summing: bool,
+    moves: Moves,
 }
 
 impl Connection {
@@ -94,50 +87,43 @@ impl Connection {
         login: Login,
         upstream: Upstream,
     ) -> Self {
-        // Callers compare the process id with those of notifications, so it is the real one.
-        let process = upstream.canceller.key.first_chunk().copied().unwrap_or([0; 4]);
         let (session, stopping) = (visit.session.clone(), visit.shared.entrance.stopping().clone());
+        let backend = Arc::new(Backend::new(Arc::clone(session.caller()), upstream.canceller.clone()));
+        // The wait for new rules begins before the mode is chosen, so that no change is missed.
         let events = Events::from_iter([
             next_rules(&session),
             async move { cut(session.ended().await) }.boxed(),
+            backend.terminated().map(|()| Event::Over(End::Cut(terminated()))).boxed(),
             stopping.cancelled_owned().map(|()| Event::Stopping).boxed(),
             after(COUNT_EVERY, Event::Count(Instant::now())),
         ]);
-        let (judges, literals) = (visit.shared.settings.judge, visit.shared.entrance.listener().literals);
+        let (mode, literals) = (visit.mode(), visit.shared.entrance.listener().literals);
         Self {
-            relay: Relay::new(visit, judges, literals),
+            relay: Relay::new(visit, mode, literals),
             parameters,
             caller,
             is_caller_gone: false,
-            key: [process, rand::random()].concat(),
+            backend,
             login_events: events_of(&login),
             login,
             upstream,
             events,
-            carried: None,
-            is_single_user: false,
-            failed_moves: 0,
-            stays: String::new(),
+            is_summing: false,
+            moves: Moves::default(),
         }
     }
 
     pub async fn run(mut self) {
         let mut counted = Instant::now();
-        let mut outcome = self.use_upstream();
-        self.caller.output.message(b'K', &[&self.key]);
-        self.caller.output.message(b'Z', &[b"I"]);
+        let mut outcome = Box::pin(self.begin()).await;
         let end = loop {
             if let Err(end) = outcome {
                 break end;
             }
             outcome = Ok(());
             match poll_fn(|context| self.poll(context)).await {
-                Event::Over(end) => match (self.carried.take(), &end, self.relay.standing) {
-                    (Some(state), End::Lost(_), Standing::Terminated) => {
-                        outcome = Box::pin(self.reconnect(state)).await
-                    }
-                    _ => break end,
-                },
+                Event::Over(end @ End::Lost(_)) => outcome = Box::pin(self.reconnect(end)).await,
+                Event::Over(end) => break end,
                 Event::Stopped(Stop::Left) => break End::Left,
                 Event::Stopped(Stop::Paused) if self.relay.pause == Pause::ToStop => {
                     break End::Cut(stopped().into());
@@ -151,7 +137,7 @@ impl Connection {
                 Event::Read(statement) => self.relay.has_read(statement),
                 Event::Rules => {
                     self.events.push(next_rules(&self.relay.guard.session));
-                    outcome = self.relay.judge_again().map_err(|refusal| End::Cut(refusal.into()));
+                    outcome = Box::pin(self.apply_rules()).await.map_err(|refusal| End::Cut(refusal.into()));
                 }
                 Event::Stopping => {
                     self.relay.pause = Pause::ToStop;
@@ -162,9 +148,18 @@ impl Connection {
                     counted = Instant::now();
                     self.events.push(after(COUNT_EVERY, Event::Count(counted)));
                 }
-                Event::Move if self.relay.pause == Pause::ToStop => {}
+                Event::Summing => {
+                    self.is_summing = true;
+                    self.events.push(after(SUM_WINDOW, Event::Summed));
+                }
+                Event::Summed => {
+                    self.is_summing = false;
+                    self.relay.record_sums();
+                }
+                Event::Signals => Box::pin(self.deliver_signals()).await,
+                Event::Move if self.relay.pause == Pause::ToStop || self.is_replication() => {}
                 Event::Move => self.relay.pause = Pause::ToMove,
-                Event::Silence(before) => self.check_silence(before),
+                Event::Waiting => self.check_waiting(),
             }
         };
         self.relay.record_count(counted);
@@ -172,25 +167,64 @@ impl Connection {
         Box::pin(self.end(end)).await;
     }
 
-    fn check_silence(&mut self, before: Option<u64>) {
-        if before == Some(self.relay.requests) {
-            self.relay.was_silent();
-        } else if before.is_some() && self.relay.pause == Pause::ToMove && self.relay.awaits_id() {
-            self.log_stay("it inserts without a pause, and may ask for `currval` or `lastval`".to_owned());
+    /// Ends the caller's login.
+    async fn begin(&mut self) -> Result<(), End> {
+        if self.is_replication() {
+            self.apply_rules().await.map_err(|refusal| End::Cut(refusal.into()))?;
+        } else if self.relay.guard.is_former_process_id(self.backend.process_id()) {
+            self.replace_first_upstream().await?;
         }
-        self.login_events.push(after(SILENCE, Event::Silence(Some(self.relay.requests))));
+        // Callers compare the process id with those of notifications, so it is the real one.
+        let mut key: CancelKey = rand::random();
+        key[..4].copy_from_slice(&self.backend.process_id().to_be_bytes());
+        self.relay.key = key;
+        lock(&self.relay.guard.shared.backends).insert(key, Arc::clone(&self.backend));
+        self.pass_parameters()?;
+        self.caller.output.message(b'K', &[&key]);
+        self.caller.output.message(b'Z', &[b"I"]);
+        Ok(())
     }
 
-    fn log_stay(&mut self, why: String) {
-        if self.stays != why {
-            let Caller { listener, task, .. } = &**self.relay.guard.session.caller();
-            tracing::warn!(
-                listener,
-                task,
-                login = self.login.username(),
-                "a connection keeps its old login: {why}"
-            );
-            self.stays = why;
+    fn is_replication(&self) -> bool {
+        self.parameters.iter().any(|(name, _)| name == "replication")
+    }
+
+    /// Nothing passes in either direction while earlier statements are read again.
+    async fn apply_rules(&mut self) -> Result<(), Refusal> {
+        let visit = self.relay.guard.clone();
+        match visit.mode() {
+            Mode::Counted => return Ok(()),
+            Mode::Recorded => {
+                self.relay.stop_judging();
+                return Ok(());
+            }
+            Mode::Judged if self.is_replication() => {
+                let message = "a policy now applies to this caller's SQL, and cannot be checked on a replication connection";
+                let remedy = "use a listener with a fixed password and `postgres: {judge: false}`";
+                return Err(Refusal::new(Cause::Forbidden, message, remedy));
+            }
+            Mode::Judged => {}
+        }
+        let mut read = Vec::new();
+        for (statement, text) in self.relay.statements_to_read() {
+            tokio::select! {
+                again = visit.read(&text) => read.push((statement, again?)),
+                why = visit.session.ended() => return Err(why),
+                why = self.login.ended() => return Err(why),
+            }
+        }
+        self.relay.judge_again(read)
+    }
+
+    /// The caller gets its answer only afterwards, so a signal cannot hit a statement that is sent after that answer.
+    async fn deliver_signals(&mut self) {
+        for signal in std::mem::take(&mut self.relay.signals) {
+            let backend = lock(&self.relay.guard.shared.backends).get(&signal.connection).cloned();
+            match (backend, signal.kind) {
+                (Some(backend), SignalKind::Cancel) => backend.cancel().await,
+                (Some(backend), SignalKind::Terminate) => backend.terminate(),
+                (None, _) => {}
+            }
         }
     }
 
@@ -198,7 +232,7 @@ impl Connection {
     async fn explain(&mut self, end: End) -> End {
         let End::Lost(error) = end else { return end };
         // Where a rotation is the likely cause, the caller is to connect again at once.
-        let is_rotated = self.is_single_user || self.login.is_superseded();
+        let is_rotated = self.moves.is_single_user || self.login.is_superseded();
         let within = if is_rotated { Duration::ZERO } else { CAUSE_WITHIN };
         let cause = self.relay.guard.session.cause_of_loss(&self.login, within).await;
         End::Lost(cause.map_or(error, |why| UpstreamError::Sql(why.into())))
@@ -210,17 +244,28 @@ impl Connection {
                 return Poll::Ready(event);
             }
         }
-        self.pump(context).map(|stop| stop.map_or_else(Event::Over, Event::Stopped))
+        match self.pump(context) {
+            Poll::Pending if !self.is_summing && self.relay.is_summing() => Poll::Ready(Event::Summing),
+            pumped => pumped.map(|event| event.unwrap_or_else(Event::Over)),
+        }
     }
 
     /// Reads and writes until neither side can go on. The runtime's budget for a task keeps that from being for ever.
-    fn pump(&mut self, context: &mut Context<'_>) -> Poll<Result<Stop, End>> {
+    fn pump(&mut self, context: &mut Context<'_>) -> Poll<Result<Event, End>> {
         let (caller, upstream, relay) = (&mut self.caller, &mut self.upstream.peer, &mut self.relay);
         let lost = |error: io::Error| End::Lost(error.into());
+        // An upstream that had nothing to read wakes the task again, and is not asked twice.
+        let mut may_read = true;
         loop {
             let (is_blocked, mut needed) = (caller.output.len() >= BATCH_BYTES, BATCH_BYTES);
-            let mut goes_on = !is_blocked && upstream.poll_read(context).map_err(lost)?.is_ready();
+            if may_read && !is_blocked {
+                may_read = upstream.poll_read(context).map_err(lost)?.is_ready();
+            }
+            let mut goes_on = may_read && !is_blocked;
             relay.answers(&mut upstream.input, &mut caller.output).map_err(ended_by)?;
+            if !relay.signals.is_empty() {
+                return Poll::Ready(Ok(Event::Signals));
+            }
             if matches!(caller.poll_write(context), Poll::Ready(Err(_))) {
                 caller.output.consume(caller.output.len());
                 self.is_caller_gone = true;
@@ -237,11 +282,13 @@ impl Connection {
             if upstream.output.len() < BATCH_BYTES {
                 let stop = relay.requests(&mut caller.input, &mut upstream.output);
                 flush(upstream);
-                match stop.map_err(|violation| End::Cut(violation.into()))? {
+                match stop.map_err(End::Cut)? {
                     Stop::Starved(_) if self.is_caller_gone => return Poll::Ready(Err(End::Left)),
                     Stop::Starved(bytes) => needed = needed.max(bytes),
                     Stop::Waiting => {}
-                    stop @ (Stop::Read(_) | Stop::Paused | Stop::Left) => return Poll::Ready(Ok(stop)),
+                    stop @ (Stop::Read(_) | Stop::Paused | Stop::Left) => {
+                        return Poll::Ready(Ok(Event::Stopped(stop)));
+                    }
                 }
             }
 
@@ -262,113 +309,15 @@ impl Connection {
         }
     }
 
-    /// An error ends the connection. A move that fails otherwise leaves the old upstream in use.
-    async fn try_to_move(&mut self) -> Result<(), End> {
-        self.relay.pause = Pause::No;
-        let (shared, session) = (Arc::clone(&self.relay.guard.shared), self.relay.guard.session.clone());
-        let is_between_answers = self.relay.is_between_answers() && self.upstream.peer.input.is_empty();
-        let Some(_turn) = shared.moves.try_acquire().ok().filter(|_| is_between_answers) else {
-            self.login_events.push(after(BUSY_PAUSE, Event::Move));
-            return Ok(());
-        };
-        let moved = tokio::select! {
-            moved = self.move_on() => moved?,
-            why = session.ended() => return Err(End::Cut(why.into())),
-        };
-        if let Err((why, pause)) = moved {
-            self.log_stay(why);
-            self.login_events.push(after(pause, Event::Move));
-        }
-        Ok(())
-    }
-
-    /// The inner error says why it stays, and for how long.
-    async fn move_on(&mut self) -> Result<Result<(), (String, Duration)>, End> {
-        let state = tokio::select! {
-            state = State::of(&mut self.upstream, self.login.username(), &self.relay) => state,
-            why = self.login.ended() => return Err(End::Cut(why.into())),
-        };
-        self.pass_aside()?;
-        let state = match state {
-            Ok(state) if state.obstacles.is_empty() => state,
-            Ok(state) => {
-                return Ok(Err((
-                    format!("it has {}", Vec::from_iter(state.obstacles).join(", ")),
-                    HELD_PAUSE,
-                )));
-            }
-            Err(UpstreamError::Sql(error)) if !error.is_fatal => {
-                return Ok(Err(self.failed(&error.to_string())));
-            }
-            Err(error) => return Err(End::Lost(error)),
-        };
-        match self.take_along(state).await? {
-            Ok(()) => Ok(Ok(())),
-            Err(error) => Ok(Err(self.failed(&error.to_string()))),
-        }
-    }
-
-    /// A rotation of a single user ends with all its sessions cut, also those that have just moved.
-    async fn reconnect(&mut self, state: State) -> Result<(), End> {
-        let session = self.relay.guard.session.clone();
-        tokio::select! {
-            moved = self.take_along(state) => moved?.map_err(End::Lost),
-            why = session.ended() => Err(End::Cut(why.into())),
-        }
-    }
-
-    /// Replaces the upstream by one with the current login and `state`. After the inner error nothing has changed.
-    async fn take_along(&mut self, state: State) -> Result<Result<(), UpstreamError>, End> {
-        let Visit { shared, session, database, .. } = &self.relay.guard;
-        let prepare = timeout(MOVE_TIMEOUT, async {
-            let login = login(session).await.map_err(io::Error::other)?;
-            let mut new = shared.connect(&login, database, &self.parameters).await?;
-            let missing = state.restore(&mut new, &self.relay).await?;
-            Ok::<_, UpstreamError>((login, new, missing))
-        });
-        let (login, new, missing) =
-            match prepare.await.unwrap_or_else(|late| Err(UpstreamError::Io(late.into()))) {
-                Ok(prepared) => prepared,
-                Err(error) => return Ok(Err(error)),
-            };
-        if state.listens {
-            // Both listen now. What only the old one has heard is fetched, so a notification is doubled rather than lost.
-            if !matches!(timeout(MOVE_TIMEOUT, self.upstream.sync()).await, Ok(Ok(_))) {
-                tracing::warn!("the old upstream was lost during a move; a notification may be missing");
-            }
-            self.pass_aside()?;
-        }
-        missing.into_iter().for_each(|name| self.relay.miss(name));
-        tracing::debug!(from = self.login.username(), to = login.username(), "a connection has moved");
-        std::mem::replace(&mut self.upstream, new).close().await;
-        self.is_single_user = login.username() == self.login.username();
-        (self.login_events, self.login) = (events_of(&login), login);
-        (self.failed_moves, self.stays) = (0, String::new());
-        // A listener would miss notifications between two connections, and must know.
-        self.relay.standing = if state.listens { Standing::Used } else { Standing::AsMoved };
-        self.carried = Some(state);
-        self.use_upstream().map(Ok)
-    }
-
-    fn failed(&mut self, error: &str) -> (String, Duration) {
-        let pause = FAILED_PAUSES[self.failed_moves.min(FAILED_PAUSES.len() - 1)];
-        self.failed_moves += 1;
-        (format!("the move has failed: {error}"), pause)
-    }
-
-    fn pass_aside(&mut self) -> Result<(), End> {
-        self.relay.answers(&mut self.upstream.aside, &mut self.caller.output).map_err(End::Cut)
-    }
-
-    fn use_upstream(&mut self) -> Result<(), End> {
-        lock(&self.relay.guard.shared.cancellers).insert(self.key.clone(), self.upstream.canceller.clone());
+    /// Passes on what a new upstream has said at its login.
+    fn pass_parameters(&mut self) -> Result<(), End> {
         self.relay.moved(&mut self.upstream.aside, &mut self.caller.output).map_err(End::Cut)
     }
 
     async fn end(self, end: End) {
-        let Self { mut relay, mut caller, key, login, upstream, events, login_events, .. } = self;
+        let Self { mut relay, mut caller, login, upstream, events, login_events, .. } = self;
         drop((events, login_events));
-        lock(&relay.guard.shared.cancellers).remove(&key);
+        lock(&relay.guard.shared.backends).remove(&relay.key);
         let is_running = relay.is_running() && !matches!(end, End::Lost(_));
         let error = match end {
             End::Left => None,
@@ -404,7 +353,7 @@ fn events_of(login: &Login) -> Events {
     Events::from_iter([
         async move { cut(ending.ended().await) }.boxed(),
         async move { moving.superseded().map(|()| Event::Move).await }.boxed(),
-        async move { waiting.superseded().map(|()| Event::Silence(None)).await }.boxed(),
+        async move { waiting.superseded().map(|()| Event::Waiting).await }.boxed(),
     ])
 }
 

@@ -1,0 +1,95 @@
+//! A caller's connection as others reach it to cancel or terminate it, whichever upstream it has at the moment.
+
+use std::sync::{Arc, Mutex};
+
+use tokio_util::sync::CancellationToken;
+
+use super::{lock, upstream::Canceller};
+use crate::Caller;
+
+/// The process ids that a connection answers to: the one from its login, and those of its latest upstreams.
+const PROCESS_IDS: usize = 32;
+
+pub(super) struct Backend {
+    caller: Arc<Caller>,
+    terminated: CancellationToken,
+    upstream: Mutex<CurrentUpstream>,
+}
+
+struct CurrentUpstream {
+    canceller: Canceller,
+    /// Those of earlier upstreams that the caller may have seen, the oldest first.
+    former_ids: Vec<i32>,
+    is_moving: bool,
+    is_cancelled: bool,
+}
+
+impl Backend {
+    pub fn new(caller: Arc<Caller>, canceller: Canceller) -> Self {
+        let upstream = CurrentUpstream { canceller, former_ids: Vec::new(), is_moving: false, is_cancelled: false };
+        Self { caller, terminated: CancellationToken::new(), upstream: Mutex::new(upstream) }
+    }
+
+    pub fn process_id(&self) -> i32 {
+        process_id_of(&lock(&self.upstream).canceller)
+    }
+
+    /// Whether `caller` means this connection by the process id. A task reaches only its own connections.
+    pub fn is_known_as(&self, process_id: i32, caller: &Caller) -> bool {
+        let upstream = lock(&self.upstream);
+        (process_id_of(&upstream.canceller) == process_id || upstream.former_ids.contains(&process_id))
+            && (&self.caller.identity, &self.caller.task) == (&caller.identity, &caller.task)
+    }
+
+    /// Whether the process id is that of an earlier upstream, which the caller may still use.
+    pub fn had_process_id(&self, process_id: i32) -> bool {
+        let upstream = lock(&self.upstream);
+        // Some proxies give all connections the same one.
+        upstream.former_ids.contains(&process_id) && process_id_of(&upstream.canceller) != process_id
+    }
+
+    pub fn set_upstream(&self, canceller: Canceller) {
+        let mut upstream = lock(&self.upstream);
+        let former = process_id_of(&std::mem::replace(&mut upstream.canceller, canceller));
+        upstream.former_ids.push(former);
+        if upstream.former_ids.len() == PROCESS_IDS {
+            upstream.former_ids.remove(1);
+        }
+    }
+
+    /// Until [`Self::end_move`] the upstream runs only the gate's statements, so a cancel request is kept from it.
+    pub fn begin_move(&self) {
+        lock(&self.upstream).is_moving = true;
+    }
+
+    /// Returns whether a cancel request has come meanwhile.
+    pub fn end_move(&self) -> bool {
+        let mut upstream = lock(&self.upstream);
+        upstream.is_moving = false;
+        std::mem::take(&mut upstream.is_cancelled)
+    }
+
+    pub async fn cancel(&self) {
+        let canceller = {
+            let mut upstream = lock(&self.upstream);
+            if upstream.is_moving {
+                upstream.is_cancelled = true;
+                return;
+            }
+            upstream.canceller.clone()
+        };
+        canceller.cancel().await;
+    }
+
+    pub fn terminate(&self) {
+        self.terminated.cancel();
+    }
+
+    pub fn terminated(&self) -> impl Future<Output = ()> + use<> {
+        self.terminated.clone().cancelled_owned()
+    }
+}
+
+pub(super) fn process_id_of(canceller: &Canceller) -> i32 {
+    i32::from_be_bytes(canceller.key.first_chunk().copied().unwrap_or_default())
+}

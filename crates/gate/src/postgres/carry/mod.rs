@@ -1,0 +1,177 @@
+//! Carries the state of a session from one upstream connection to another.
+
+mod statements;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use self::statements::{PLACEHOLDER, Source, Statements};
+use super::{
+    hints::{prepare_of, query_of_prepare},
+    relay::{Guard, Prepared, Relay},
+    upstream::{Row, Upstream, UpstreamError},
+    wire::{Name, OWN},
+};
+
+/// Statements that are run in one round trip. Their answers must fit into the socket's buffer.
+const BATCH: usize = 100;
+
+/// Rows of a kind, a name and a value. PostgreSQL lists no custom settings, so their names come from the caller's statements
+/// (`$1`) and from the database's functions and row policies. Defaults of the role and the database may
+/// have changed since the session began, so they count as its own. It has no backslash, whose meaning a session can change.
+const SURVEY: &str = "
+    WITH code(text) AS (
+        SELECT prosrc FROM pg_catalog.pg_proc WHERE oid >= 16384
+        UNION ALL SELECT pg_catalog.pg_get_expr(polqual, polrelid) FROM pg_catalog.pg_policy
+        UNION ALL SELECT pg_catalog.pg_get_expr(polwithcheck, polrelid) FROM pg_catalog.pg_policy
+    ), listed AS (
+        SELECT name, context, source FROM pg_catalog.pg_settings
+    ), custom(name) AS (
+        SELECT pg_catalog.unnest(pg_catalog.string_to_array($1, ','))
+        UNION SELECT (pg_catalog.regexp_matches(text,
+            '(?:(?:current_setting|set_config)[[:space:]]*[(][[:space:]]*''|set[[:space:]]+)([[:alnum:]_]+[.][[:alnum:]_.]+)',
+            'gi'))[1] FROM code
+        EXCEPT SELECT name FROM listed
+    )
+    SELECT 'setting', name, pg_catalog.current_setting(name) FROM listed WHERE (source = 'session'
+            OR context = 'user' AND source IN ('global', 'database', 'user', 'database user')
+            OR name IN ('search_path', 'client_encoding', 'standard_conforming_strings', 'TimeZone', 'DateStyle',
+                'IntervalStyle', 'bytea_output', 'default_transaction_isolation'))
+        AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
+    UNION ALL SELECT 'setting', name, value FROM custom, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL
+    UNION ALL SELECT 'role', name, pg_catalog.current_setting(name) FROM (VALUES ('session_authorization'), ('role')) roles(name)
+    UNION ALL SELECT 'listen', pg_catalog.quote_ident(name), '' FROM pg_catalog.pg_listening_channels() name
+    UNION ALL SELECT 'sql', name, statement FROM pg_catalog.pg_prepared_statements WHERE from_sql
+    UNION ALL SELECT 'types', name, pg_catalog.array_to_string(parameter_types, ', ')
+        FROM pg_catalog.pg_prepared_statements WHERE from_sql
+    UNION ALL SELECT CASE WHEN statement = $2 THEN 'placeholder' ELSE 'protocol' END, name, ''
+        FROM pg_catalog.pg_prepared_statements WHERE NOT from_sql
+    UNION ALL SELECT 'stays', 'a held cursor', '' FROM pg_catalog.pg_cursors WHERE is_holdable
+    UNION ALL SELECT 'stays', 'an advisory lock', '' FROM pg_catalog.pg_locks
+        WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()
+    UNION ALL SELECT 'stays', 'a temporary table or other temporary object', '' WHERE pg_catalog.pg_my_temp_schema() <> 0
+        AND EXISTS (SELECT FROM pg_catalog.pg_depend
+            WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass AND refobjid = pg_catalog.pg_my_temp_schema())";
+
+const SET: &[u8] =
+    b"SELECT pg_catalog.set_config($1, $2, false) WHERE pg_catalog.current_setting($1, true) IS DISTINCT FROM $2";
+
+/// What a session has built up.
+#[derive(Default)]
+pub(super) struct State {
+    /// In the order in which they are set.
+    settings: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Quoted.
+    channels: Vec<Vec<u8>>,
+    statements: Statements,
+    /// What cannot be carried.
+    pub obstacles: BTreeSet<String>,
+}
+
+impl State {
+    /// Asks a connection that is between transactions, and is logged in as `username`.
+    pub async fn of<G: Guard>(
+        old: &mut Upstream,
+        username: &str,
+        relay: &Relay<G>,
+    ) -> Result<Self, UpstreamError> {
+        let custom = Vec::from_iter(relay.custom_settings.names.iter().map(Vec::as_slice)).join(&b',');
+        old.peer.output.own_statement(SURVEY.as_bytes(), &[&custom, PLACEHOLDER]);
+        let mut state = Self::from_rows(old.sync().await?, username, relay);
+        if state.obstacles.is_empty() && !state.statements.describe(old).await? {
+            state.stays("a PREPARE that no longer fits the database");
+        }
+        Ok(state)
+    }
+
+    pub const fn listens(&self) -> bool {
+        !self.channels.is_empty()
+    }
+
+    /// Returns the caller's prepared statements as the new upstream has them.
+    pub async fn restore(&self, new: &mut Upstream) -> Result<Vec<(Name, Prepared)>, UpstreamError> {
+        for settings in self.settings.chunks(BATCH) {
+            settings.iter().for_each(|(name, value)| new.peer.output.own_statement(SET, &[name, value]));
+            new.sync().await?;
+        }
+        for channels in self.channels.chunks(BATCH) {
+            channels
+                .iter()
+                .for_each(|name| new.peer.output.own_statement(&[b"LISTEN ", &name[..]].concat(), &[]));
+            new.sync().await?;
+        }
+        self.statements.restore(new).await
+    }
+
+    fn from_rows<G: Guard>(rows: Vec<Row>, username: &str, relay: &Relay<G>) -> Self {
+        let (mut state, mut roles, mut listed) = (Self::default(), Vec::new(), ListedStatements::default());
+        for [kind, name, value] in rows.into_iter().filter_map(|row| <[Vec<u8>; 3]>::try_from(row).ok()) {
+            match kind.as_slice() {
+                // The other values are in this encoding.
+                b"setting" if name == b"client_encoding" => state.settings.insert(0, (name, value)),
+                b"setting" => state.settings.push((name, value)),
+                b"role" if value == b"none" || value == username.as_bytes() => {}
+                b"role" => roles.push((name, value)),
+                b"listen" => state.channels.push(name),
+                b"sql" => listed.sql.entry(name).or_default().0 = value,
+                b"types" => listed.sql.entry(name).or_default().1 = value,
+                b"protocol" if name == OWN => {}
+                b"protocol" | b"placeholder" => drop(listed.protocol.insert(name, kind == b"placeholder")),
+                _ => state.stays(&String::from_utf8_lossy(&name)),
+            }
+        }
+        // `session_authorization` resets `role`, and both may take away the right to set the others.
+        roles.sort_by(|one, other| other.cmp(one));
+        state.settings.extend(roles);
+        state.add_statements(listed, relay);
+        if relay.custom_settings.is_incomplete {
+            state.stays("more custom settings than the gate keeps");
+        }
+        state
+    }
+
+    fn add_statements<G: Guard>(&mut self, mut listed: ListedStatements, relay: &Relay<G>) {
+        for (name, (source, types)) in &listed.sql {
+            let prepare = prepare_of(source, name).filter(|text| relay.can_repeat_sql(text));
+            let Some(query) = prepare.and_then(query_of_prepare) else {
+                self.stays("a PREPARE that cannot be repeated");
+                continue;
+            };
+            let types = if types.is_empty() { Vec::new() } else { [b"(", &types[..], b")"].concat() };
+            let prepare = [b"PREPARE \"", &name[..], b"\"", &types, b" AS ", query].concat();
+            self.statements.add(Name::new(name), Source::Sql(prepare));
+        }
+        for (name, prepared) in relay.prepared_statements() {
+            let is_gone = listed.protocol.remove(name.as_bytes()).is_none() && relay.has_doubtful_names;
+            if !name.is_unnamed() && (is_gone || listed.sql.contains_key(name.as_bytes())) {
+                continue;
+            }
+            if !relay.can_repeat(prepared) {
+                self.stays("a prepared statement that cannot be repeated");
+            }
+            self.statements.add(*name, Source::Parse(Arc::clone(prepared)));
+        }
+        for (name, is_placeholder) in listed.protocol {
+            if is_placeholder {
+                self.statements.add(Name::new(&name), Source::Outdated);
+            } else if relay.has_doubtful_names {
+                self.stays("more prepared statements than the gate keeps");
+            }
+        }
+    }
+
+    fn stays(&mut self, obstacle: &str) {
+        self.obstacles.insert(obstacle.to_owned());
+    }
+}
+
+/// The rows of `pg_prepared_statements`, by name.
+#[derive(Default)]
+struct ListedStatements {
+    /// The text that held the `PREPARE`, and the parameter types.
+    sql: BTreeMap<Vec<u8>, (Vec<u8>, Vec<u8>)>,
+    /// Whether it is a placeholder.
+    protocol: BTreeMap<Vec<u8>, bool>,
+}

@@ -1,0 +1,221 @@
+//! Carries prepared statements by their meaning. PostgreSQL fixes the parameter types of a statement when it is prepared, and
+//! refuses to run it if its result has changed since. Drivers rely on both, so the text alone is not enough: after a migration it
+//! would get other types, and a driver's binary values would be misread.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, OnceLock},
+};
+
+use crate::postgres::{
+    buffer::Buffer,
+    hints::resumes_another,
+    relay::Prepared,
+    upstream::{Row, Upstream, UpstreamError},
+    wire::{FEATURE_NOT_SUPPORTED, Name, RowShape, SqlError, Violation},
+};
+
+/// Keeps the name of a statement that no longer fits the database, so that `DEALLOCATE` works and `EXECUTE` fails as before.
+pub(super) const PLACEHOLDER: &[u8] =
+    b"DO 'BEGIN RAISE feature_not_supported USING MESSAGE = ''cached plan must not change result type''; END'";
+/// The caller waits during a move, and the holder of a lock may be waiting for that caller.
+const LOCK_TIMEOUT: &[u8] = b"SELECT pg_catalog.set_config('lock_timeout', '200ms', true)";
+const TYPE_NAMES: &[u8] = b"SELECT pg_catalog.format_type(id::pg_catalog.oid, NULL)
+    FROM pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) id";
+/// Types with a smaller id are built in.
+const FIRST_USER_OID: u32 = 16_384;
+/// What is sent before the answers are read. It must fit into the socket's buffer.
+const BATCH_BYTES: usize = 16 << 10;
+const ANSWER_BYTES: usize = 1 << 20;
+/// The errors that say nothing about a statement: lock timeouts, deadlocks, lack of resources, and cancellations.
+const TRANSIENT_ERRORS: [&str; 4] = ["55P03", "40", "53", "57"];
+const UNKNOWN_STATEMENT: &str = "26000";
+
+pub(super) enum Source {
+    /// A Parse of the caller's.
+    Parse(Arc<Prepared>),
+    /// A `PREPARE` that names the types of all parameters.
+    Sql(Vec<u8>),
+    /// A `PREPARE` whose result has changed, so that it can only fail.
+    Outdated,
+}
+
+#[derive(Default)]
+pub(super) struct Statements {
+    all: Vec<CarriedStatement>,
+    /// The ids of the parameter types that are not built in, and their names. At another server the ids may mean other types.
+    user_types: String,
+    user_type_names: Vec<Row>,
+}
+
+struct CarriedStatement {
+    name: Name,
+    source: Source,
+    /// As in a ParameterDescription, and at the end of a Parse. `None` if the old session was not asked.
+    types: Option<Vec<u8>>,
+    /// What the caller expects; `None` if that is not known.
+    shape: Option<RowShape>,
+}
+
+/// The answer to a Describe. The types come also if the rest fails.
+struct Description {
+    types: Option<Vec<u8>>,
+    shape: Result<RowShape, SqlError>,
+}
+
+impl Statements {
+    pub fn add(&mut self, name: Name, source: Source) {
+        self.all.push(CarriedStatement { name, source, types: None, shape: None });
+    }
+
+    /// Asks the old session what they mean. Returns whether all can be carried.
+    pub async fn describe(&mut self, old: &mut Upstream) -> Result<bool, UpstreamError> {
+        let (deferred, asked): (Vec<_>, Vec<_>) = self.all.drain(..).partition(CarriedStatement::is_deferred);
+        let descriptions = describe_all(old, &Vec::from_iter(&asked), |_, _| {}).await?;
+        self.all = deferred;
+        for (mut statement, Description { types, shape }) in asked.into_iter().zip(descriptions) {
+            statement.shape = match (&statement.source, shape) {
+                (_, Err(error)) if types.is_none() && error.code == UNKNOWN_STATEMENT => continue,
+                _ if types.is_none() => return Ok(false),
+                (Source::Parse(prepared), Ok(shape)) if !prepared.is_missing => Some(shape),
+                (Source::Parse(prepared), _) => prepared.shape.get().copied(),
+                (Source::Sql(_), Ok(shape)) => Some(shape),
+                (Source::Sql(_), Err(error)) if error.code != FEATURE_NOT_SUPPORTED => return Ok(false),
+                (Source::Sql(_) | Source::Outdated, _) => {
+                    statement.source = Source::Outdated;
+                    None
+                }
+            };
+            self.all.push(CarriedStatement { types, ..statement });
+        }
+        let types = self.all.iter().filter_map(|it| it.types.as_ref()?.get(2..));
+        let ids = types.flat_map(|ids| ids.as_chunks::<4>().0).map(|id| u32::from_be_bytes(*id));
+        let ids: BTreeSet<u32> = ids.filter(|id| *id >= FIRST_USER_OID).collect();
+        self.user_types = ids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+        self.user_type_names = self.read_user_type_names(old).await?;
+        Ok(true)
+    }
+
+    /// Prepares them in a session that has the old one's settings. Returns those of the protocol.
+    pub async fn restore(&self, new: &mut Upstream) -> Result<Vec<(Name, Prepared)>, UpstreamError> {
+        if self.read_user_type_names(new).await? != self.user_type_names {
+            return Err(io::Error::other("the types of a prepared statement have other ids there").into());
+        }
+        let (tried, mut missing): (Vec<_>, Vec<_>) = self.all.iter().partition(|it| it.shape.is_some());
+        let descriptions = describe_all(new, &tried, CarriedStatement::prepare).await?;
+        let mut restored = Vec::new();
+        for (statement, Description { types, shape }) in tried.into_iter().zip(descriptions) {
+            if types == statement.types && shape.ok() == statement.shape {
+                restored.extend(statement.prepared(false).map(|prepared| (statement.name, prepared)));
+            } else if matches!(statement.source, Source::Parse(_)) {
+                missing.push(statement);
+            } else {
+                return Err(io::Error::other("a PREPARE has another meaning with the new login").into());
+            }
+        }
+        for description in describe_all(new, &missing, CarriedStatement::prepare_placeholder).await? {
+            description.shape?;
+        }
+        restored.extend(missing.iter().filter_map(|it| Some((it.name, it.prepared(true)?))));
+        Ok(restored)
+    }
+
+    async fn read_user_type_names(&self, upstream: &mut Upstream) -> Result<Vec<Row>, UpstreamError> {
+        if self.user_types.is_empty() {
+            return Ok(Vec::new());
+        }
+        upstream.peer.output.own_statement(TYPE_NAMES, &[self.user_types.as_bytes()]);
+        upstream.sync().await
+    }
+}
+
+impl CarriedStatement {
+    /// `FETCH` and `EXECUTE` are parsed at their next use, and never described: PostgreSQL takes for granted that the cursor of a
+    /// described `FETCH` still exists. They infer no parameter types.
+    fn is_deferred(&self) -> bool {
+        matches!(&self.source, Source::Parse(prepared) if resumes_another(prepared.text()))
+    }
+
+    fn prepare(&self, output: &mut Buffer) {
+        match &self.source {
+            Source::Parse(prepared) => output.message(b'P', &[&self.parse_with_types(prepared)]),
+            Source::Sql(prepare) => output.own_statement(prepare, &[]),
+            Source::Outdated => self.prepare_placeholder(output),
+        }
+    }
+
+    fn prepare_placeholder(&self, output: &mut Buffer) {
+        let (name, types) = (self.name.as_bytes(), self.types.as_deref().unwrap_or(&[0; 2]));
+        output.message(b'C', &[b"S", name, &[0]]);
+        output.message(b'P', &[name, &[0], PLACEHOLDER, &[0], types]);
+    }
+
+    fn parse_with_types(&self, prepared: &Prepared) -> Box<[u8]> {
+        let Some(types) = &self.types else { return prepared.parse.clone() };
+        [self.name.as_bytes(), &[0], prepared.text(), &[0], types].concat().into()
+    }
+
+    fn prepared(&self, is_missing: bool) -> Option<Prepared> {
+        let Source::Parse(old) = &self.source else { return None };
+        let mut prepared = Prepared::clone(old);
+        (prepared.parse, prepared.is_missing) = (self.parse_with_types(old), is_missing);
+        prepared.shape = self.shape.map_or_else(OnceLock::new, OnceLock::from);
+        Some(prepared)
+    }
+}
+
+/// Describes each statement, after what `before` sends for it.
+async fn describe_all(
+    upstream: &mut Upstream,
+    statements: &[&CarriedStatement],
+    before: impl Fn(&CarriedStatement, &mut Buffer),
+) -> Result<Vec<Description>, UpstreamError> {
+    let mut descriptions = Vec::new();
+    // After an error the upstream skips the rest of a batch, which is then sent again.
+    while descriptions.len() < statements.len() {
+        let (output, done) = (&mut upstream.peer.output, descriptions.len());
+        output.own_statement(LOCK_TIMEOUT, &[]);
+        for statement in &statements[done..] {
+            before(statement, output);
+            output.message(b'D', &[b"S", statement.name.as_bytes(), &[0]]);
+            if output.len() >= BATCH_BYTES {
+                break;
+            }
+        }
+        output.message(b'S', &[]);
+        read_descriptions(upstream, &mut descriptions).await?;
+        match descriptions[done..].last().map(|last| &last.shape) {
+            None => return Err(Violation("the upstream has not described a statement").into()),
+            Some(Err(error)) if TRANSIENT_ERRORS.iter().any(|class| error.code.starts_with(class)) => {
+                return Err(error.clone().into());
+            }
+            Some(_) => {}
+        }
+    }
+    Ok(descriptions)
+}
+
+/// Reads up to the next ReadyForQuery.
+async fn read_descriptions(
+    upstream: &mut Upstream,
+    descriptions: &mut Vec<Description>,
+) -> Result<(), UpstreamError> {
+    let mut types = None;
+    loop {
+        let (tag, body) = upstream.peer.receive(ANSWER_BYTES).await?;
+        match tag {
+            b'Z' => return Ok(()),
+            b't' => types = Some(body),
+            b'T' | b'n' => {
+                descriptions.push(Description { types: types.take(), shape: Ok(RowShape::of(&body)) })
+            }
+            b'E' => match SqlError::read(&body) {
+                error if error.is_fatal => return Err(error.into()),
+                error => descriptions.push(Description { types: types.take(), shape: Err(error) }),
+            },
+            b'S' | b'A' => upstream.aside.message(tag, &[&body]),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! `SELECT pg_cancel_backend(…)` and `SELECT pg_terminate_backend(…)` for a connection of the gate. The upstream cannot serve them:
+//! a process id changes with a move, and one of two alternating users may not signal the other. So the upstream gets a statement
+//! that only returns true, and the gate delivers the signal.
+
+use crate::postgres::{
+    hints::tokens,
+    wire::{CancelKey, Fields, SqlError},
+};
+
+use super::ADMIN_SHUTDOWN;
+
+/// A call has no more than this many.
+const TOKENS: usize = 32;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SignalKind {
+    Cancel,
+    Terminate,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Signal {
+    pub kind: SignalKind,
+    pub connection: CancelKey,
+}
+
+/// A text that is nothing but such a call.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct SignalCall<'a> {
+    pub kind: SignalKind,
+    pub process: Process,
+    column: &'a [u8],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Process {
+    Id(i32),
+    FirstParameter,
+    /// `pg_backend_pid()`.
+    Own,
+}
+
+impl<'a> SignalCall<'a> {
+    pub fn parse(text: &'a [u8]) -> Option<Self> {
+        let all: Vec<&[u8]> = tokens(text).take(TOKENS).collect();
+        let all = all.strip_suffix(&[&b";"[..]]).unwrap_or(&all);
+        let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
+        let [select, function, b"(", rest @ ..] = all else { return None };
+        let (kind, function) = match unqualified(function) {
+            _ if !is(select, "select") || all.len() >= TOKENS - 1 => return None,
+            name if is(name, "pg_cancel_backend") => (SignalKind::Cancel, name),
+            name if is(name, "pg_terminate_backend") => (SignalKind::Terminate, name),
+            _ => return None,
+        };
+        let mut depth = 1;
+        let end = rest.iter().position(|token| {
+            depth += i32::from(*token == b"(") - i32::from(*token == b")");
+            depth == 0
+        })?;
+        let column = match &rest[end + 1..] {
+            [] => function,
+            [word, alias] if is(word, "as") => *alias,
+            _ => return None,
+        };
+        // Drivers add brackets, quotes and casts to a value.
+        let is_decoration = |token: &[u8]| {
+            ["(", ")", "'", ":", "cast", "as", "int", "int2", "int4", "integer"]
+                .iter()
+                .any(|word| is(token, word))
+        };
+        let arguments: Vec<&[u8]> =
+            rest[..end].iter().copied().filter(|token| !is_decoration(token)).collect();
+        let process = match arguments[..] {
+            [process] => process,
+            [process, b",", timeout] if kind == SignalKind::Terminate && number(timeout).is_some() => process,
+            _ => return None,
+        };
+        let process = match process {
+            b"$1" => Process::FirstParameter,
+            name if is(unqualified(name), "pg_backend_pid") => Process::Own,
+            digits => Process::Id(number(digits)?),
+        };
+        Some(Self { kind, process, column })
+    }
+
+    /// The text with the same result and no effect.
+    pub fn substitute(&self) -> Vec<u8> {
+        [b"SELECT true AS ", self.column].concat()
+    }
+}
+
+/// The only parameter of a Bind as a number, and the Bind's result formats. `bind` begins behind its two names.
+pub(super) fn bound_process_id(mut bind: Fields<'_>) -> Option<(Option<i32>, &[u8])> {
+    let formats = bind.count().ok()?;
+    let is_binary = bind.bytes(2 * formats).ok()? == [0, 1];
+    let process_id = match bind.count().ok()? {
+        0 => None,
+        1 => Some(match bind.value().ok()?? {
+            text if !is_binary => number(text)?,
+            &[high, low] => i16::from_be_bytes([high, low]).into(),
+            bytes => i32::from_be_bytes(bytes.try_into().ok()?),
+        }),
+        _ => return None,
+    };
+    Some((process_id, bind.0))
+}
+
+/// What PostgreSQL ends a terminated session with.
+pub fn terminated() -> SqlError {
+    SqlError::fatal(ADMIN_SHUTDOWN, "terminating connection due to administrator command", "")
+}
+
+fn unqualified(name: &[u8]) -> &[u8] {
+    match name.split_at_checked("pg_catalog.".len()) {
+        Some((schema, name)) if schema.eq_ignore_ascii_case(b"pg_catalog.") => name,
+        _ => name,
+    }
+}
+
+fn number(digits: &[u8]) -> Option<i32> {
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_is_recognized_only_if_the_text_does_nothing_else() {
+        for (text, process, substitute) in [
+            ("SELECT pg_cancel_backend($1);", Process::FirstParameter, "pg_cancel_backend"),
+            (
+                "/* job */ select pg_catalog.pg_terminate_backend( 42, 500 ) as \"Ok\"",
+                Process::Id(42),
+                "\"Ok\"",
+            ),
+            ("SELECT pg_cancel_backend(('42'::int4)) -- jdbc", Process::Id(42), "pg_cancel_backend"),
+            ("select pg_terminate_backend(pg_backend_pid())", Process::Own, "pg_terminate_backend"),
+        ] {
+            let call = SignalCall::parse(text.as_bytes()).unwrap();
+            assert_eq!(
+                (call.process, call.substitute()),
+                (process, format!("SELECT true AS {substitute}").into())
+            );
+        }
+        for text in [
+            "SELECT pg_cancel_backend(pid) FROM pg_stat_activity",
+            "SELECT pg_cancel_backend(42) WHERE false",
+            "SELECT pg_cancel_backend(41 + 1)",
+            "SELECT pg_cancel_backend(42)::int",
+            "SELECT pg_cancel_backend(42); DELETE FROM orders",
+            "SELECT other.pg_cancel_backend(42)",
+            "SELECT pg_cancel_backend(42",
+        ] {
+            assert_eq!(SignalCall::parse(text.as_bytes()), None, "{text}");
+        }
+    }
+}
