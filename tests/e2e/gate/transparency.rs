@@ -32,8 +32,8 @@ async fn prepared_statements_and_process_ids_mean_the_same_after_a_migration_and
     let admin = scene.postgres.admin().await;
     admin.batch_execute(TABLES).await.unwrap();
     let (app, untouched) = (application(&gate).await, application(&gate).await);
-    let setup = "SET TimeZone = 'Europe/Berlin'; SET search_path = shop; PREPARE reading AS TABLE readings;
-        PREPARE pay AS INSERT INTO payments (amount) VALUES ($1); BEGIN; DECLARE c CURSOR FOR SELECT 1";
+    let setup = "SET TimeZone = 'Europe/Berlin'; SET search_path = shop; PREPARE reading AS TABLE shop.readings;
+        PREPARE pay AS INSERT INTO shop.payments (amount) VALUES ($1); BEGIN; DECLARE c CURSOR FOR SELECT 1";
     app.batch_execute(setup).await.unwrap();
     let fetch = app.prepare("FETCH c").await.unwrap();
     app.batch_execute("COMMIT").await.unwrap();

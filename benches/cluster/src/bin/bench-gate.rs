@@ -1,5 +1,5 @@
-//! What `cargo xtask bench gate` runs: pgbench's one-row `SELECT` through a gate that passes it on, through one that judges and
-//! records it, and through PgBouncer.
+//! What `cargo xtask bench gate` runs: pgbench's one-row `SELECT` through a gate that only counts it (`passed`), through one with
+//! the default settings to which no policy applies (`recorded`), through one that a policy applies to (`judged`), and through PgBouncer.
 #![expect(clippy::print_stdout, reason = "it talks to its terminal")]
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
 
@@ -32,7 +32,7 @@ const RESOURCES: [(&str, &str); 6] = [
     ("Consumer", "owner: team, gate: true, required: false, subscription: {all: true}"),
     (
         "Policy",
-        r#"policy: 'forbid (principal, action == Action::"query", resource) when { context.tables.contains("public.pgbench_history") };'"#,
+        r#"policy: 'forbid (principal, action == Action::"query", resource) when { context.listener == "judged" && context.tables.contains("public.pgbench_history") };'"#,
     ),
 ];
 
@@ -70,11 +70,11 @@ async fn main() {
     for mode in &options.modes {
         let theirs = measure(&options, mode, pooler.port(), pooler.pid());
         show(mode, "PgBouncer", &theirs, &theirs);
-        for listener in ["passed", "judged"] {
+        for listener in ["passed", "recorded", "judged"] {
             show(mode, listener, &measure(&options, mode, gate.address(listener).port(), pid), &theirs);
         }
     }
-    println!("wanted: a ratio of 0.8 when passed on and 0.5 when judged, and at most 0.15 ms more");
+    println!("wanted: a ratio of 0.9 when passed or recorded and 0.5 when judged, and at most 0.15 ms more");
 }
 
 fn show(mode: &str, through: &str, ours: &Figures, theirs: &Figures) {
@@ -91,8 +91,8 @@ async fn start_gate(cluster: &Cluster, postgres: &Postgres) -> Gate {
         )
     };
     let token = cluster.folder().join("gate.token");
-    let listeners = format!("listeners:\n{}{}", listener("passed", false), listener("judged", true));
-    let mut gate = Gate::new(cluster, &token, &listeners);
+    let listeners = [listener("passed", false), listener("recorded", true), listener("judged", true)];
+    let mut gate = Gate::new(cluster, &token, &format!("listeners:\n{}", listeners.concat()));
     let documents = RESOURCES.map(|(kind, spec)| {
         format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: bench}}\nspec: {{{spec}}}\n")
     });
