@@ -26,7 +26,8 @@ struct CurrentUpstream {
 
 impl Backend {
     pub fn new(caller: Arc<Caller>, canceller: Canceller) -> Self {
-        let upstream = CurrentUpstream { canceller, former_ids: Vec::new(), is_moving: false, is_cancelled: false };
+        let upstream =
+            CurrentUpstream { canceller, former_ids: Vec::new(), is_moving: false, is_cancelled: false };
         Self { caller, terminated: CancellationToken::new(), upstream: Mutex::new(upstream) }
     }
 

@@ -1,6 +1,7 @@
 //! PostgreSQL's wire protocol, with one upstream connection for each caller's. `greeting` lets a caller in, `relay` decides
 //! what passes, `connection` moves the bytes, and `carry` takes a session along to a new login.
 
+mod backend;
 mod buffer;
 mod carry;
 mod catalog;
@@ -29,7 +30,7 @@ pub(crate) use self::catalog::CatalogConnections;
 pub use self::settings::{Settings, SslMode};
 use self::{
     scram::{Keys, Salt},
-    upstream::{Canceller, SaltedPasswords, Upstream, UpstreamError},
+    upstream::{SaltedPasswords, Upstream, UpstreamError},
     visit::Visit,
 };
 use crate::{
@@ -71,7 +72,7 @@ struct Shared {
     readers: Mutex<HashMap<String, Arc<Reader>>>,
     catalogs: CatalogConnections,
     /// By the keys that callers were given.
-    cancellers: Mutex<HashMap<Vec<u8>, Canceller>>,
+    cancellers: Mutex<HashMap<Vec<u8>, Arc<backend::Backend>>>,
     moves: Semaphore,
     logged: tls::Throttle,
 }

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Shared, database_of, relay::Guard};
+use super::{
+    Shared, database_of, lock,
+    relay::{Guard, Mode},
+    wire::CancelKey,
+};
 use crate::{
     Database, Refusal, Request, Statement,
     record::Call,
@@ -17,13 +21,33 @@ pub(super) struct Visit {
     pub session: Session,
     pub database: Arc<str>,
     is_default_database: bool,
+    /// Whether rows and bytes have to be counted as they pass. The task of a fixed password has no other listener than this.
+    counts_answers: bool,
     pub reader: Arc<Reader>,
 }
 
 impl Visit {
     pub fn new(shared: &Arc<Shared>, session: Session, database: Arc<str>, login: &Login) -> Self {
         let (reader, is_default_database) = (shared.reader(&database), *database == *database_of(login));
-        Self { shared: Arc::clone(shared), session, database, is_default_database, reader }
+        let limits = shared.entrance.listener().limits;
+        let counts_answers = shared.fixed.is_none() || limits.rows.is_some() || limits.bytes.is_some();
+        Self { shared: Arc::clone(shared), session, database, is_default_database, counts_answers, reader }
+    }
+
+    /// By the current rules.
+    pub fn mode(&self) -> Mode {
+        if !self.shared.settings.judge {
+            Mode::Counted
+        } else if self.session.needs_sql_verdict() {
+            Mode::Judged
+        } else {
+            Mode::Recorded
+        }
+    }
+
+    /// Whether a connection of the listener had this process id before a move.
+    pub fn is_former_process_id(&self, process_id: i32) -> bool {
+        lock(&self.shared.cancellers).values().any(|backend| backend.had_process_id(process_id))
     }
 
     /// Reads a text for a verdict. It loads a catalog only if a policy on `query` applies to the caller.
@@ -49,19 +73,30 @@ impl Guard for Visit {
         }
     }
 
+    fn read_without_catalog(&self, text: &str) -> Arc<Statement> {
+        self.reader.read_without_catalog(text)
+    }
+
+    fn can_judge(&self, statement: &Statement) -> bool {
+        self.session.can_judge(statement)
+    }
+
     fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal> {
         self.session.judge(&self.request(statement))
     }
 
-    fn check(&self, statement: Option<&Arc<Statement>>) -> Result<(), Refusal> {
-        match statement {
-            Some(statement) => self.session.check(&self.request(statement)),
-            None => self.session.count_request(),
-        }
+    fn count_request(&self) -> Result<(), Refusal> {
+        self.session.count_request()
     }
 
     fn spend(&self, rows: u64, bytes: u64) -> Result<(), Refusal> {
-        self.session.spend(rows, bytes)
+        if self.counts_answers { self.session.spend(rows, bytes) } else { Ok(()) }
+    }
+
+    fn connection_of(&self, process_id: i32) -> Option<CancelKey> {
+        let backends = lock(&self.shared.cancellers);
+        let mut found = backends.iter().filter(|(_, it)| it.is_known_as(process_id, self.session.caller()));
+        found.next().filter(|_| found.next().is_none())?.0.first_chunk().copied()
     }
 
     fn record(&self, call: Call) {

@@ -66,6 +66,8 @@ pub enum Outcome {
     Cut(String),
     /// That many requests were passed on without being judged.
     Passed(u64),
+    /// That many requests with the same text were done.
+    Summed(u64),
 }
 
 impl Call {
@@ -77,7 +79,7 @@ impl Call {
     /// PostgreSQL parses a whole text before it runs any of it.
     pub(crate) fn was_parsed_upstream(&self) -> bool {
         match self.outcome {
-            Outcome::Done | Outcome::Passed(_) => true,
+            Outcome::Done | Outcome::Passed(_) | Outcome::Summed(_) => true,
             Outcome::Failed(_) => !self.is_syntax_error(),
             Outcome::Refused(_) | Outcome::Cut(_) => self.rows > 0,
         }

@@ -47,7 +47,7 @@ impl Queue {
         let (count, reason) = match &call.outcome {
             Outcome::Done => (1, 0),
             Outcome::Failed(why) | Outcome::Refused(why) | Outcome::Cut(why) => (1, why.len()),
-            Outcome::Passed(count) => (*count, 0),
+            Outcome::Passed(count) | Outcome::Summed(count) => (*count, 0),
         };
         let bytes =
             size_of::<Finished>() + call.what.len() + call.literals.as_ref().map_or(0, String::len) + reason;

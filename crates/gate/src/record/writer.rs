@@ -148,7 +148,7 @@ impl Writer {
         let known = self.session_of(caller, now).number;
         let number = known.unwrap_or_else(|| self.introduce(Arc::as_ptr(caller).addr(), now));
         let (outcome, reason) = match &call.outcome {
-            Outcome::Done => (CallOutcome::Done, ""),
+            Outcome::Done | Outcome::Summed(_) => (CallOutcome::Done, ""),
             Outcome::Failed(code) => (CallOutcome::Failed, code.as_str()),
             Outcome::Refused(why) => (CallOutcome::Refused, why.as_str()),
             Outcome::Cut(why) => (CallOutcome::Cut, why.as_str()),

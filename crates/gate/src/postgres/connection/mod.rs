@@ -19,7 +19,7 @@ use super::{
     backend::Backend,
     buffer::{BATCH_BYTES, Peer},
     lock,
-    relay::{ADMIN_SHUTDOWN, Mode, Pause, Relay, SUM_WINDOW, SignalKind, Standing, Stop, terminated},
+    relay::{ADMIN_SHUTDOWN, Mode, Pause, Relay, SUM_WINDOW, SignalKind, Stop, terminated},
     upstream::{Upstream, UpstreamError},
     wire::{CancelKey, SqlError},
 };
@@ -178,7 +178,7 @@ impl Connection {
         let mut key: CancelKey = rand::random();
         key[..4].copy_from_slice(&self.backend.process_id().to_be_bytes());
         self.relay.key = key;
-        lock(&self.relay.guard.shared.backends).insert(key, Arc::clone(&self.backend));
+        lock(&self.relay.guard.shared.cancellers).insert(key.into(), Arc::clone(&self.backend));
         self.pass_parameters()?;
         self.caller.output.message(b'K', &[&key]);
         self.caller.output.message(b'Z', &[b"I"]);
@@ -219,7 +219,7 @@ impl Connection {
     /// The caller gets its answer only afterwards, so a signal cannot hit a statement that is sent after that answer.
     async fn deliver_signals(&mut self) {
         for signal in std::mem::take(&mut self.relay.signals) {
-            let backend = lock(&self.relay.guard.shared.backends).get(&signal.connection).cloned();
+            let backend = lock(&self.relay.guard.shared.cancellers).get(&signal.connection[..]).cloned();
             match (backend, signal.kind) {
                 (Some(backend), SignalKind::Cancel) => backend.cancel().await,
                 (Some(backend), SignalKind::Terminate) => backend.terminate(),
@@ -244,10 +244,11 @@ impl Connection {
                 return Poll::Ready(event);
             }
         }
-        match self.pump(context) {
-            Poll::Pending if !self.is_summing && self.relay.is_summing() => Poll::Ready(Event::Summing),
-            pumped => pumped.map(|event| event.unwrap_or_else(Event::Over)),
+        let pumped = self.pump(context);
+        if pumped.is_pending() && !self.is_summing && self.relay.is_summing() {
+            return Poll::Ready(Event::Summing);
         }
+        pumped.map(|event| event.unwrap_or_else(Event::Over))
     }
 
     /// Reads and writes until neither side can go on. The runtime's budget for a task keeps that from being for ever.
@@ -317,7 +318,7 @@ impl Connection {
     async fn end(self, end: End) {
         let Self { mut relay, mut caller, login, upstream, events, login_events, .. } = self;
         drop((events, login_events));
-        lock(&relay.guard.shared.backends).remove(&relay.key);
+        lock(&relay.guard.shared.cancellers).remove(&relay.key[..]);
         let is_running = relay.is_running() && !matches!(end, End::Lost(_));
         let error = match end {
             End::Left => None,

@@ -293,10 +293,6 @@ impl<G: Guard> Relay<G> {
         }
     }
 
-    pub const fn mode(&self) -> Mode {
-        self.mode
-    }
-
     pub fn is_running(&self) -> bool {
         !self.pending.is_empty()
     }
