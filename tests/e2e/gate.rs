@@ -8,3 +8,4 @@ mod process;
 mod records;
 pub mod scene;
 mod sql;
+mod tasks;

@@ -53,6 +53,17 @@ pub fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Fie
     text.parse().map_err(|error| FieldError::new(field, error))
 }
 
+/// Refuses a token in a field that is stored and audited as plain text.
+pub fn check_no_token(field: &str, text: &str) -> Result<(), FieldError> {
+    if crate::contains_token(text) {
+        return Err(FieldError::new(
+            field,
+            "contains a token, which would be stored in the audit log; use a name instead",
+        ));
+    }
+    Ok(())
+}
+
 /// Reads one of a set of words.
 pub(crate) fn word<T: Copy>(field: &str, text: &str, words: &[(&str, T)]) -> Result<T, FieldError> {
     words.iter().find(|(word, _)| *word == text).map(|(_, value)| *value).ok_or_else(|| {

@@ -12,6 +12,8 @@ pub struct Caller {
     pub identity: String,
     /// For a caller with a fixed password, the name of the listener.
     pub task: String,
+    /// For a subtask of a declared task, the name of that task. Policies see it in place of `task`, and `step` is its step.
+    pub root_task: Option<String>,
     pub step: String,
     pub on_behalf_of: String,
     /// `password` for a fixed one; otherwise as the cluster says.

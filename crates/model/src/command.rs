@@ -274,6 +274,8 @@ crate::resource::commands_with_resources! {
     184 "lease.end" EndLeases in process::lease;
     185 "lease.show" ShowLease in process::lease;
     500 "gate.admit" AdmitCaller in process::gate_caller;
+    501 "gate.passwords" ReportPasswords in process::gate_password;
+    502 "gate.use" ReportLimitUse in process::task::limits;
     200 "task.start" StartTask in process::task;
     201 "task.step" EnterStep in process::task;
     420 "task.declare" DeclareTask in process::task;

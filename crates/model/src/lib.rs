@@ -30,6 +30,7 @@ pub mod sealed;
 pub mod table;
 pub mod time;
 pub mod timing;
+pub mod token_text;
 pub mod usage;
 pub mod watch;
 

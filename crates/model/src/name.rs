@@ -7,7 +7,7 @@ use serde::{
     de::{self, Visitor},
 };
 
-use crate::caps;
+use crate::{caps, token_text::redact_token};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -39,7 +39,7 @@ macro_rules! names {
                 if is_name(text) {
                     Ok(Self(shared(text)))
                 } else {
-                    Err(NameError { kind: $kind, given: text.chars().take(caps::NAME_BYTES + 1).collect() })
+                    Err(NameError { kind: $kind, given: redact_token(text).chars().take(caps::NAME_BYTES + 1).collect() })
                 }
             }
         }
@@ -145,7 +145,7 @@ macro_rules! ids {
                     .unwrap_or(text)
                     .parse()
                     .map(Self)
-                    .map_err(|_| IdError { given: text.chars().take(80).collect(), example: concat!($prefix, "42") })
+                    .map_err(|_| IdError::of(text, concat!($prefix, "42")))
             }
         }
     )*};
@@ -161,7 +161,7 @@ pub struct IdError {
 impl IdError {
     /// `given` should have looked like `example`.
     pub(crate) fn of(given: &str, example: &'static str) -> Self {
-        Self { given: given.chars().take(80).collect(), example }
+        Self { given: redact_token(given).chars().take(80).collect(), example }
     }
 }
 

@@ -215,6 +215,8 @@ crate::resource::tables_with_resources! {
     /// By lease.
     origins: crate::access::origin::Origin;
     gate_callers: crate::process::gate_caller::GateCaller;
+    gate_passwords: crate::process::gate_password::GatePasswords;
+    limit_counters: crate::process::task::limits::LimitCounters;
     login_usages: crate::usage::LoginUsage;
     usage_sums: crate::usage::UsageSum;
     usage_counters: crate::usage::UsageCounters;

@@ -250,7 +250,7 @@ impl State {
     }
 
     /// Whether anything of `subject` falls under `subscription`.
-    fn concerns(&self, subject: &Subject, subscription: &Subscription) -> bool {
+    pub(crate) fn concerns(&self, subject: &Subject, subscription: &Subscription) -> bool {
         let covers = |row: &Credential| subscription.covers_credential(&row.name, &row.target);
         match subject {
             Subject::Credential(name) | Subject::Version(name, _) => {

@@ -10,7 +10,7 @@ use secrecy::SecretString;
 use serde::Serialize;
 
 use super::{Timestamp, field::document, grant::end_reason, secret::exposed};
-use crate::{FieldError, or_zero, parse, v1};
+use crate::{FieldError, check_no_token, or_zero, parse, v1};
 
 document! {
     /// A temporary login of a machine, without its secret
@@ -76,6 +76,9 @@ impl TryFrom<v1::IssueLeaseRequest> for IssueLease {
     type Error = FieldError;
 
     fn try_from(wire: v1::IssueLeaseRequest) -> Result<Self, FieldError> {
+        check_no_token("role", &wire.role)?;
+        check_no_token("task", &wire.task)?;
+        check_no_token("step", &wire.step)?;
         Ok(Self {
             identity: parse("identity", &wire.identity)?,
             target: parse("target", &wire.target)?,
@@ -101,6 +104,8 @@ impl TryFrom<v1::EndLeasesRequest> for EndLeases {
     type Error = FieldError;
 
     fn try_from(wire: v1::EndLeasesRequest) -> Result<Self, FieldError> {
+        check_no_token("task", &wire.task)?;
+        check_no_token("step", &wire.step)?;
         Ok(Self {
             id: if wire.id.is_empty() { None } else { Some(parse("id", &wire.id)?) },
             task: wire.task,

@@ -6,6 +6,7 @@ use model::{
     feed::event::{self, EventSubject, Subject},
     process::{
         attempt::{self, PlaceStatus},
+        gate_password::PasswordEvidence,
         grant::Grant,
     },
     resource::{
@@ -22,6 +23,8 @@ use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
 
 /// The default time that consumers have to enforce a revocation.
 const ACK_WITHIN: Span = Span::minutes(15);
+/// The state of a gate's fixed password that the revocation could not end.
+const UNVERIFIED: &str = "unverified";
 
 document! {
     /// The statement that something is no longer valid
@@ -99,6 +102,13 @@ fn receipt_state(wire: &v1::ReceiptStanding) -> &'static str {
 }
 
 impl Evidence {
+    /// What an operator has to do now that a listener refuses its fixed password.
+    #[must_use]
+    pub fn next_step(&self) -> Option<&str> {
+        let is_password = self.subject.starts_with(PasswordEvidence::SUBJECT) && self.refused.0 > 0;
+        self.places.first().map(|at| at.note.as_str()).filter(|note| is_password && !note.is_empty())
+    }
+
     /// The places that were not seen to refuse it, with what is known of them.
     #[must_use]
     pub fn open_places(&self) -> Vec<String> {
@@ -121,7 +131,9 @@ impl RevocationStatus {
     /// What can still be seen to be refused, or was ended without being seen everywhere.
     #[must_use]
     pub fn is_ended(&self) -> bool {
-        let is_over = |it: &Evidence| it.refused.0 > 0 || it.state == VersionState::Destroyed.as_str();
+        let is_over = |it: &Evidence| {
+            it.refused.0 > 0 || [VersionState::Destroyed.as_str(), UNVERIFIED].contains(&it.state.as_str())
+        };
         !self.evidence.is_empty() && self.evidence.iter().all(is_over)
     }
 
@@ -208,9 +220,15 @@ pub fn receipts(state: &State, row: &event::Revocation, now: Time) -> Vec<v1::Re
     row.revisions.iter().flat_map(standings).collect()
 }
 
-/// The evidence for every version or grant that the revocation covers.
+/// The evidence for every version or grant that the revocation covers, and then for the fixed passwords of gates.
 #[must_use]
 pub fn evidence(state: &State, row: &event::Revocation) -> Vec<v1::Evidence> {
+    let mut all = target_evidence(state, row);
+    all.extend(state.password_evidence(row).iter().map(v1::Evidence::from));
+    all
+}
+
+fn target_evidence(state: &State, row: &event::Revocation) -> Vec<v1::Evidence> {
     let events = row.revisions.iter().filter_map(|revision| state.events().get(revision));
     let mut about: Vec<&EventSubject> = Vec::new();
     for event in events {
@@ -239,6 +257,20 @@ impl From<&Version> for v1::Evidence {
             state: row.state.as_str().to_owned(),
             refused_ms: or_zero(row.refused),
             places: row.places.iter().map(v1::AtPlace::from).collect(),
+        }
+    }
+}
+
+impl From<&PasswordEvidence<'_>> for v1::Evidence {
+    fn from(it: &PasswordEvidence<'_>) -> Self {
+        let state =
+            if it.found == PlaceStatus::CannotBeAsked { UNVERIFIED } else { VersionState::Revoked.as_str() };
+        let (place, found) = (format!("gate {}", it.gate), it.found.as_str().to_owned());
+        Self {
+            subject: format!("{} at {place}", it.subject()),
+            state: state.to_owned(),
+            refused_ms: or_zero(it.refused),
+            places: vec![v1::AtPlace { place, found, note: it.note.to_owned() }],
         }
     }
 }

@@ -11,7 +11,7 @@ use model::{
 };
 
 use super::{Timestamp, field::document};
-use crate::{FieldError, parse, v1};
+use crate::{FieldError, check_no_token, parse, v1};
 
 document! {
     /// A role at a target
@@ -62,6 +62,7 @@ impl TryFrom<v1::StartTaskRequest> for StartTask {
     type Error = FieldError;
 
     fn try_from(wire: v1::StartTaskRequest) -> Result<Self, FieldError> {
+        check_no_token("on_behalf_of", &wire.on_behalf_of)?;
         Ok(Self {
             name: parse("name", &wire.name)?,
             identity: parse("identity", &wire.identity)?,
@@ -77,6 +78,8 @@ impl TryFrom<v1::DeclareTaskRequest> for DeclareTask {
     type Error = FieldError;
 
     fn try_from(wire: v1::DeclareTaskRequest) -> Result<Self, FieldError> {
+        check_no_token("on_behalf_of", &wire.on_behalf_of)?;
+        wire.claims.keys().chain(wire.claims.values()).try_for_each(|text| check_no_token("claims", text))?;
         Ok(Self {
             name: parse("name", &wire.name)?,
             identity: parse("identity", &wire.identity)?,
@@ -90,9 +93,11 @@ impl TryFrom<v1::DeclareTaskRequest> for DeclareTask {
 
 fn steps(wire: Vec<v1::TaskStep>) -> Result<Vec<Step>, FieldError> {
     let login = |wire: v1::TaskLogin| {
+        check_no_token("steps.logins.role", &wire.role)?;
         Ok(Login { target: parse("steps.logins.target", &wire.target)?, role: wire.role })
     };
     let step = |wire: v1::TaskStep| {
+        check_no_token("steps.name", &wire.name)?;
         let logins = wire.logins.into_iter().map(login).collect::<Result<_, FieldError>>()?;
         Ok(Step { name: wire.name, logins })
     };
@@ -103,6 +108,7 @@ impl TryFrom<v1::EnterStepRequest> for EnterStep {
     type Error = FieldError;
 
     fn try_from(wire: v1::EnterStepRequest) -> Result<Self, FieldError> {
+        check_no_token("step", &wire.step)?;
         Ok(Self { task: parse("task", &wire.task)?, step: wire.step })
     }
 }

@@ -71,8 +71,8 @@ impl Screen for RevocationStatus {
             };
             // Writing to a string does not fail.
             let _ = write!(text, "\nevidence  {}  {}  {seen}", evidence.subject, evidence.state);
-            for place in open {
-                let _ = write!(text, "\n          {}", in_line(&place));
+            for line in open.iter().map(String::as_str).chain(evidence.next_step()) {
+                let _ = write!(text, "\n          {}", in_line(line));
             }
         }
         if !self.evidence.is_empty() {

@@ -157,7 +157,7 @@ impl Hearing<'_> {
         let caller = self.caller;
         let mut context = PolicyContext {
             role: caller.role.clone(),
-            task: caller.task.clone(),
+            task: caller.root_task.as_ref().unwrap_or(&caller.task).clone(),
             step: caller.step.clone(),
             on_behalf_of: caller.on_behalf_of.clone(),
             proof: caller.proof.clone(),

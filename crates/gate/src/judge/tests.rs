@@ -214,6 +214,7 @@ fn caller() -> Caller {
     Caller {
         identity: "agent".into(),
         task: "nightly".into(),
+        root_task: None,
         step: "read".into(),
         on_behalf_of: "ann".into(),
         proof: "token".into(),

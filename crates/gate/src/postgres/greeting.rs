@@ -171,7 +171,13 @@ async fn prove(
             str::from_utf8(Fields(&token).text()?).ok().map(|token| Proof::Token(token.into()))
         }
     };
-    let message = || format!("password authentication failed for user \"{}\"", startup.user.escape_debug());
+    // The message is logged, and an unknown user name may be a password or a token in the wrong field.
+    let message = || match shared.fixed.as_ref().filter(|(username, _)| *username == startup.user) {
+        Some((username, _)) => {
+            format!("password authentication failed for user \"{}\"", username.escape_debug())
+        }
+        None => "password authentication failed".to_owned(),
+    };
     Ok(proof.ok_or_else(|| Refusal::new(Cause::Unproven, message(), "").into()))
 }
 
@@ -201,6 +207,7 @@ async fn enter(
     proof: Proof,
     from: IpAddr,
 ) -> Result<(Visit, Login, Upstream), SqlError> {
+    check_no_token(startup, &proof)?;
     let is_fixed = shared.fixed.is_some();
     let (task, linger) = if is_fixed { ("", LINGER) } else { (startup.user.as_str(), Duration::ZERO) };
     let session = shared.entrance.admit(proof, task, from, linger).await?;
@@ -221,6 +228,16 @@ async fn enter(
         return Err(error);
     }
     Ok((visit, login, upstream))
+}
+
+/// Records and the server's log keep what a startup packet says. A setting may well hold another token than the caller's own.
+fn check_no_token(startup: &Startup, proof: &Proof) -> Result<(), Refusal> {
+    proof.check_name("the user name", &startup.user)?;
+    proof.check_name("the name of the database", &startup.database)?;
+    startup.parameters.iter().try_for_each(|(name, value)| match name.as_str() {
+        "application_name" => proof.check_name("`application_name`", value),
+        _ => proof.check_absent_from("a startup parameter", value),
+    })
 }
 
 async fn connect(

@@ -336,6 +336,7 @@ fn agent(task: &str) -> Arc<Caller> {
     Arc::new(Caller {
         identity: "agent".into(),
         task: task.into(),
+        root_task: None,
         step: String::new(),
         on_behalf_of: String::new(),
         proof: "token".into(),

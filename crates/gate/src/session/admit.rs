@@ -42,6 +42,7 @@ pub(super) async fn admit(
         gate.stopping.run_until_cancelled(timeout(WAIT, gate.reviewed())).await;
     }
     gate.check_standing(listener)?;
+    gate.passwords.check(listener)?;
     let mut answer = {
         let mut sessions = gate.sessions();
         if let Some(answer) = sessions.asking.get(&key) {
@@ -73,6 +74,7 @@ fn key(listener: &Listener, proof: &Proof, task: &str, from: IpAddr) -> Result<K
         let message = format!("listener `{}` does not take {proof:?}", listener.name);
         return Err(Refusal::new(Cause::Unproven, message, format!("show {wanted}")));
     }
+    proof.check_name("the name of the task", task)?;
     proof.check_size()?;
     let digest = proof.digest();
     let task = match task {
@@ -120,6 +122,11 @@ impl Entry {
         if gate.stopping.is_cancelled() {
             gate.cut(session.id(), stopping());
         }
+        // A review may have ended the password before the session was registered.
+        if let Err(refusal) = gate.passwords.check(listener) {
+            gate.cut(session.id(), refusal);
+        }
+        lock(&gate.tasks).share(&admitted, Instant::now());
         let Caller { identity, task, lease, address, .. } = &*admitted.caller;
         tracing::debug!(listener = listener.name, identity, task, lease, %address, "a caller is let in");
         session.is_open().map(|()| session)
@@ -227,9 +234,14 @@ impl Entry {
     ) -> Admitted {
         let Self { gate, listener, key, .. } = self;
         let wire = v1::GateSession { id: gate.next_session(), ..answer.session.unwrap_or_default() };
-        let usage = lock(&gate.tasks).of(&wire.identity, &key.task, Instant::now());
+        // Neither a fixed password nor a node of 0.3 has a key.
+        let limit_key = Some(answer.limit_key.clone()).filter(|it| !it.is_empty());
+        let limit_key = limit_key.unwrap_or_else(|| format!("{}/0/{}", wire.identity, key.task));
+        let usage = lock(&gate.tasks).of(limit_key, Instant::now());
         usage.turn_day(listener, gate.now_ms());
-        usage.raise_to(answer.used_rows, answer.used_bytes);
+        let total =
+            v1::LimitUse { rows: answer.used_rows, bytes: answer.used_bytes, requests: answer.used_requests };
+        usage.raise_to(total, Instant::now());
         let (target, provider, role, lease) = match &listener.login {
             LoginSource::Lease { target, role } => {
                 let v1::AdmitResponse { username, password, connection, .. } = answer;
@@ -243,6 +255,7 @@ impl Entry {
         let caller = Arc::new(Caller {
             identity: wire.identity.clone(),
             task: key.task.clone(),
+            root_task: Some(answer.root_task).filter(|it| !it.is_empty()),
             step: answer.step,
             on_behalf_of: answer.on_behalf_of,
             proof: answer.proof,

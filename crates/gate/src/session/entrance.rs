@@ -40,6 +40,7 @@ struct Inner {
 
 impl Entrance {
     pub(crate) fn new(gate: &Arc<Shared>, listener: Listener, alpn: &str) -> Result<Self, String> {
+        gate.passwords.register(&listener);
         let certificate = listener.tls.as_ref().map(|tls| Certificate::load(tls, alpn)).transpose();
         Ok(Self(Arc::new(Inner {
             gate: Arc::clone(gate),

@@ -8,6 +8,7 @@ mod feed;
 mod lease;
 mod link;
 mod login;
+mod password;
 mod proof;
 mod registry;
 mod review;

@@ -9,6 +9,8 @@ use sha2::{Digest as _, Sha256};
 use crate::{Cause, Refusal};
 
 const PROOF_BYTES: usize = 32 << 10;
+/// A shorter password is no token, and may well be a part of an ordinary name.
+const SECRET_BYTES_MIN: usize = 16;
 
 #[derive(Clone)]
 pub enum Proof {
@@ -22,6 +24,21 @@ pub enum Proof {
 pub(super) type Digest = [u8; 32];
 
 impl Proof {
+    /// Refuses a name that contains a token, because names are stored and logged. `what` is such as `the user name`.
+    pub fn check_name(&self, what: &str, name: &str) -> Result<(), Refusal> {
+        if api::contains_token(name) && !matches!(self, Self::Password) {
+            return Err(token_in(what));
+        }
+        self.check_absent_from(what, name)
+    }
+
+    /// Refuses a text that contains the secret part of this token.
+    pub fn check_absent_from(&self, what: &str, text: &str) -> Result<(), Refusal> {
+        let Self::Token(token) = self else { return Ok(()) };
+        let secret = token.expose_secret().trim().rsplit('.').next().unwrap_or_default();
+        if secret.len() >= SECRET_BYTES_MIN && text.contains(secret) { Err(token_in(what)) } else { Ok(()) }
+    }
+
     pub(super) fn check_size(&self) -> Result<(), Refusal> {
         let bytes = match self {
             Self::Password => return Ok(()),
@@ -54,6 +71,11 @@ impl Proof {
     }
 }
 
+fn token_in(what: &str) -> Refusal {
+    let message = format!("{what} contains a token, which would be stored in logs and records");
+    Refusal::new(Cause::Malformed, message, "send the token only as the password or bearer token")
+}
+
 impl fmt::Debug for Proof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -61,5 +83,26 @@ impl fmt::Debug for Proof {
             Self::Token(_) => "a token",
             Self::Certificate(_) => "a certificate",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_may_hold_neither_a_token_nor_the_secret_of_the_callers_own() {
+        let secret = "q83vEjRWeJA_q83vEjRWeJA-q83vEjRWeJAq83vEjRW";
+        let token = format!("rvlt_agent.{secret}");
+        let (own, swapped) = (Proof::Token(token.as_str().into()), Proof::Token("nightly".into()));
+        for (proof, name) in
+            [(&own, &*token), (&own, secret), (&swapped, &token), (&Proof::Certificate(vec![]), &token)]
+        {
+            let refusal = proof.check_name("the name", name).unwrap_err();
+            assert!(!refusal.line().contains(secret), "{refusal}");
+        }
+        for proof in [own, swapped] {
+            proof.check_name("the name", "nightly").unwrap();
+        }
     }
 }

@@ -110,6 +110,11 @@ impl<'a> Reviewer<'a> {
             policy_version: policy_version.clone(),
             sessions: sessions.iter().map(|admitted| admitted.wire.clone()).collect(),
             credentials: self.gate.credentials.keys().cloned().collect(),
+            fixed_passwords: Some(v1::FixedPasswordReport {
+                passwords: self.gate.passwords.report(),
+                complete: self.gate.instance.is_some(),
+            }),
+            uses: lock(&self.gate.tasks).report(&sessions, Instant::now()),
         };
         (Question { node, at: Instant::now(), policy_version }, request)
     }
@@ -126,6 +131,13 @@ impl<'a> Reviewer<'a> {
         for (id, why) in answer.ended {
             gate.cut(id, Refusal::new(Cause::Ended, why, ""));
         }
+        if !answer.ended_passwords.is_empty() {
+            for (listener, revocation) in &answer.ended_passwords {
+                gate.passwords.end(listener, revocation);
+            }
+            gate.cut_where(|admitted| gate.passwords.check(&admitted.listener).err());
+        }
+        lock(&gate.tasks).learn(&answer.used_elsewhere, Instant::now());
         let has_texts = answer.policy_version != question.policy_version || self.policy_version.is_none();
         let mut policies = None;
         if has_texts && self.policy_version.as_ref() != Some(&answer.policy_version) {

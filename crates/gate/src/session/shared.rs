@@ -21,6 +21,7 @@ use super::{
     Link,
     credential::Credential,
     lock,
+    password::FixedPasswords,
     registry::{self, Admitted, Registry},
     throttle::Throttle,
     usage::Tasks,
@@ -50,6 +51,7 @@ pub(crate) struct Shared {
     pub(super) standing: watch::Sender<Option<Standing>>,
     pub(super) feed_heard_at: Mutex<Instant>,
     pub(super) tasks: Mutex<Tasks>,
+    pub(super) passwords: FixedPasswords,
     pub(super) throttle: Mutex<Throttle>,
     /// Keeps refused callers from filling the log.
     pub(super) logged: tls::Throttle,
@@ -98,6 +100,7 @@ impl Shared {
             standing: watch::Sender::new(None),
             feed_heard_at: Mutex::new(Instant::now()),
             tasks: Mutex::default(),
+            passwords: FixedPasswords::default(),
             throttle: Mutex::default(),
             logged: tls::Throttle::default(),
             admissions: Semaphore::new(CALLS),

@@ -1,14 +1,16 @@
-//! What a task has used. It outlives the task's sessions, so that connecting again does not lift a limit.
+//! What a task has used. It outlives the task's sessions, so that connecting again does not lift a limit. Each review reports
+//! what tasks have used here, and returns what they have used at other gates.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, VecDeque},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
+use api::v1;
 use tokio::time::Instant;
 
-use super::lock;
+use super::{lock, registry::Admitted};
 use crate::{
     Cause, Refusal,
     config::{Callers, Limits, Listener},
@@ -21,9 +23,16 @@ const MINUTE: Duration = Duration::from_secs(60);
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Requests that come within this time leave the minute together.
 const GRAIN: Duration = Duration::from_secs(1);
+/// How long a task is still reported after its last session. The cluster writes a counter only once a second.
+const REPORTED_FOR: Duration = Duration::from_secs(5);
+/// Most tasks in one review. Beyond that, they take turns.
+const REPORTED_TASKS: usize = 1_000;
 
-#[derive(Default)]
-pub(super) struct Usage(Mutex<Counts>);
+pub(super) struct Usage {
+    /// Tells these counts from those of other gates, and of earlier runs of this one.
+    id: u64,
+    counts: Mutex<Counts>,
+}
 
 #[derive(Default)]
 struct Counts {
@@ -34,22 +43,50 @@ struct Counts {
     /// Those of the last minute, by when they leave it, and their sum.
     requests: VecDeque<(Instant, u64)>,
     in_minute: u64,
+    /// What other gates and earlier runs of this one have counted, and when the cluster last said so.
+    elsewhere: v1::LimitUse,
+    elsewhere_at: Option<Instant>,
 }
 
-/// By identity and task, with when each was last seen with a session.
 #[derive(Default)]
-pub(super) struct Tasks(HashMap<(String, String), (Arc<Usage>, Instant)>);
+pub(super) struct Tasks {
+    /// By the cluster's limit key, with when each was last seen with a session.
+    all: HashMap<String, (Arc<Usage>, Instant)>,
+    /// Those at listeners with limits, by the id of their usage.
+    shared: HashMap<u64, SharedUsage>,
+}
+
+struct SharedUsage {
+    usage: Arc<Usage>,
+    /// Shows the cluster which task it is, and that this gate has admitted it.
+    session: v1::GateSession,
+    /// When that session was last seen open.
+    seen: Instant,
+    reported: Option<Instant>,
+}
+
+impl Default for Usage {
+    fn default() -> Self {
+        Self { id: rand::random::<u64>().max(1), counts: Mutex::default() }
+    }
+}
 
 impl Usage {
-    /// Other gates, and earlier runs of this one, have committed that much.
-    pub fn raise_to(&self, rows: u64, bytes: u64) {
-        let mut counts = lock(&self.0);
-        (counts.rows, counts.bytes) = (counts.rows.max(rows), counts.bytes.max(bytes));
+    /// The cluster knows of that much at all gates together, this one included.
+    pub fn raise_to(&self, total: v1::LimitUse, now: Instant) {
+        let mut counts = lock(&self.counts);
+        let own = counts.own(now);
+        let elsewhere = v1::LimitUse {
+            rows: total.rows.saturating_sub(own.rows),
+            bytes: total.bytes.saturating_sub(own.bytes),
+            requests: total.requests.saturating_sub(own.requests).max(counts.elsewhere.requests),
+        };
+        counts.learn(elsewhere, now);
     }
 
     /// The task of a fixed password never ends, so its rows and bytes start afresh each day, as its run does.
     pub fn turn_day(&self, listener: &Listener, now_ms: u64) {
-        let mut counts = lock(&self.0);
+        let mut counts = lock(&self.counts);
         if matches!(listener.callers, Callers::Password { .. }) && now_ms / DAY_MS > counts.day {
             (counts.day, counts.rows, counts.bytes) = (now_ms / DAY_MS, 0, 0);
         }
@@ -57,9 +94,9 @@ impl Usage {
 
     pub fn count_request(&self, listener: &Listener, now: Instant) -> Result<(), Refusal> {
         let Some(limit) = listener.limits.requests_per_minute else { return Ok(()) };
-        let mut counts = lock(&self.0);
+        let mut counts = lock(&self.counts);
         counts.advance(now);
-        if counts.in_minute >= limit {
+        if counts.in_minute.saturating_add(counts.elsewhere.requests) >= limit {
             let wait = counts.requests.front().map_or(MINUTE, |(leaves, _)| *leaves - now);
             let message = format!(
                 "the task has reached the limit of {limit} requests a minute (`limits.requestsPerMinute` of listener `{}`)",
@@ -76,9 +113,9 @@ impl Usage {
     }
 
     pub fn spend(&self, listener: &Listener, rows: u64, bytes: u64) -> Result<(), Refusal> {
-        let mut counts = lock(&self.0);
-        let within = |unit: &str, limit: Option<u64>, used: u64, more: u64| match limit {
-            Some(limit) if more > limit.saturating_sub(used) => Err(Refusal::new(
+        let mut counts = lock(&self.counts);
+        let within = |unit: &str, limit: Option<u64>, used: u64, elsewhere: u64, more: u64| match limit {
+            Some(limit) if more > limit.saturating_sub(used).saturating_sub(elsewhere) => Err(Refusal::new(
                 Cause::Limit,
                 format!(
                     "the task would pass the limit of {limit} {unit} (`limits.{unit}` of listener `{}`)",
@@ -88,20 +125,26 @@ impl Usage {
             )),
             Some(_) | None => Ok(used.saturating_add(more)),
         };
-        let rows = within("rows", listener.limits.rows, counts.rows, rows)?;
-        let bytes = within("bytes", listener.limits.bytes, counts.bytes, bytes)?;
+        let rows = within("rows", listener.limits.rows, counts.rows, counts.elsewhere.rows, rows)?;
+        let bytes = within("bytes", listener.limits.bytes, counts.bytes, counts.elsewhere.bytes, bytes)?;
         (counts.rows, counts.bytes) = (rows, bytes);
         Ok(())
     }
 
     pub fn left(&self, limits: Limits, now: Instant) -> Limits {
-        let mut counts = lock(&self.0);
+        let mut counts = lock(&self.counts);
         counts.advance(now);
-        let left = |limit: Option<u64>, used| limit.map(|limit| limit.saturating_sub(used));
+        let left = |limit: Option<u64>, used, elsewhere| {
+            limit.map(|it| it.saturating_sub(used).saturating_sub(elsewhere))
+        };
         Limits {
-            rows: left(limits.rows, counts.rows),
-            bytes: left(limits.bytes, counts.bytes),
-            requests_per_minute: left(limits.requests_per_minute, counts.in_minute),
+            rows: left(limits.rows, counts.rows, counts.elsewhere.rows),
+            bytes: left(limits.bytes, counts.bytes, counts.elsewhere.bytes),
+            requests_per_minute: left(
+                limits.requests_per_minute,
+                counts.in_minute,
+                counts.elsewhere.requests,
+            ),
         }
     }
 }
@@ -112,20 +155,70 @@ impl Counts {
             self.in_minute -= count;
             self.requests.pop_front();
         }
+        if self.elsewhere_at.is_some_and(|at| now - at >= MINUTE) {
+            self.elsewhere.requests = 0;
+        }
+    }
+
+    fn own(&mut self, now: Instant) -> v1::LimitUse {
+        self.advance(now);
+        v1::LimitUse { rows: self.rows, bytes: self.bytes, requests: self.in_minute }
+    }
+
+    fn learn(&mut self, elsewhere: v1::LimitUse, now: Instant) {
+        let (rows, bytes) =
+            (self.elsewhere.rows.max(elsewhere.rows), self.elsewhere.bytes.max(elsewhere.bytes));
+        (self.elsewhere, self.elsewhere_at) = (v1::LimitUse { rows, bytes, ..elsewhere }, Some(now));
     }
 }
 
 impl Tasks {
-    pub fn of(&mut self, identity: &str, task: &str, now: Instant) -> Arc<Usage> {
-        if self.0.len() >= TASKS {
-            let mut seen: Vec<Instant> = self.0.values().map(|(_, seen)| *seen).collect();
+    pub fn of(&mut self, limit_key: String, now: Instant) -> Arc<Usage> {
+        if self.all.len() >= TASKS {
+            let mut seen: Vec<Instant> = self.all.values().map(|(_, seen)| *seen).collect();
             let (_, &mut median, _) = seen.select_nth_unstable(TASKS / 2);
             self.forget(now, |seen| seen <= median);
         }
-        let entry =
-            self.0.entry((identity.to_owned(), task.to_owned())).or_insert_with(|| (Arc::default(), now));
+        let entry = self.all.entry(limit_key).or_insert_with(|| (Arc::default(), now));
         entry.1 = now;
         Arc::clone(&entry.0)
+    }
+
+    /// Has the session's task reported, if its listener has limits. Callers with a fixed password are counted at each gate alone.
+    pub fn share(&mut self, admitted: &Admitted, now: Instant) {
+        let Admitted { wire, listener, usage, .. } = admitted;
+        if listener.limits == Limits::default() || matches!(listener.callers, Callers::Password { .. }) {
+            return;
+        }
+        let known = self.shared.get(&usage.id);
+        if known.is_none_or(|it| it.seen < now) {
+            let reported = known.and_then(|it| it.reported);
+            let shared = SharedUsage { usage: Arc::clone(usage), session: wire.clone(), seen: now, reported };
+            self.shared.insert(usage.id, shared);
+        }
+    }
+
+    /// What the next review says about the tasks of these open sessions, and of those that have just ended.
+    pub fn report(&mut self, open: &[Arc<Admitted>], now: Instant) -> Vec<v1::TaskUseReport> {
+        open.iter().for_each(|admitted| self.share(admitted, now));
+        self.shared.retain(|_, it| it.reported.is_none_or(|at| at - it.seen < REPORTED_FOR));
+        let mut due: Vec<&mut SharedUsage> = self.shared.values_mut().collect();
+        due.sort_unstable_by_key(|it| it.reported);
+        let report = |it: &mut SharedUsage| {
+            it.reported = Some(now);
+            let used = lock(&it.usage.counts).own(now);
+            v1::TaskUseReport { session: Some(it.session.clone()), counter: it.usage.id, used: Some(used) }
+        };
+        due.into_iter().take(REPORTED_TASKS).map(report).collect()
+    }
+
+    /// Takes the cluster's answer to a report.
+    pub fn learn(&self, elsewhere: &BTreeMap<u64, v1::LimitUse>, now: Instant) {
+        for (id, used) in elsewhere {
+            if let Some(shared) = self.shared.get(id) {
+                lock(&shared.usage.counts).learn(*used, now);
+            }
+        }
     }
 
     pub fn sweep(&mut self, now: Instant) {
@@ -133,7 +226,7 @@ impl Tasks {
     }
 
     fn forget(&mut self, now: Instant, is_old: impl Fn(Instant) -> bool) {
-        self.0.retain(|_, (usage, seen)| {
+        self.all.retain(|_, (usage, seen)| {
             let is_in_use = Arc::strong_count(usage) > 1;
             if is_in_use {
                 *seen = now;
@@ -171,11 +264,12 @@ mod tests {
     fn what_a_task_has_used_outlives_its_sessions_and_a_refusal_uses_nothing() {
         let listener = listener(Limits { rows: Some(10), bytes: Some(100), ..Limits::default() });
         let (mut tasks, now) = (Tasks::default(), Instant::now());
-        tasks.of("agent", "one", now).raise_to(4, 0);
-        tasks.of("agent", "one", now).spend(&listener, 3, 30).unwrap();
+        let rows = |rows| v1::LimitUse { rows, ..Default::default() };
+        tasks.of("one".into(), now).raise_to(rows(4), now);
+        tasks.of("one".into(), now).spend(&listener, 3, 30).unwrap();
         tasks.sweep(now);
-        let usage = tasks.of("agent", "one", now);
-        usage.raise_to(5, 0);
+        let usage = tasks.of("one".into(), now);
+        usage.raise_to(rows(5), now);
         assert!(usage.spend(&listener, 4, 1).unwrap_err().message.contains("`limits.rows`"));
         assert!(usage.spend(&listener, 1, 71).unwrap_err().message.contains("`limits.bytes`"));
         usage.spend(&listener, 3, 0).unwrap();
@@ -183,10 +277,23 @@ mod tests {
             usage.left(listener.limits, now),
             Limits { rows: Some(0), bytes: Some(70), ..Limits::default() }
         );
-        assert_eq!(tasks.of("agent", "two", now).left(listener.limits, now), listener.limits);
-        assert_eq!(tasks.of("other", "one", now).left(listener.limits, now), listener.limits);
+        assert_eq!(tasks.of("two".into(), now).left(listener.limits, now), listener.limits);
 
         tasks.sweep(now + KEPT * 2);
-        assert_eq!(tasks.0.len(), 1, "only the one in use stays");
+        assert_eq!(tasks.all.len(), 1, "only the one in use stays");
+    }
+
+    #[test]
+    fn use_at_other_gates_counts_and_their_requests_expire() {
+        let listener = listener(Limits { rows: Some(10), bytes: None, requests_per_minute: Some(3) });
+        let (usage, now) = (Usage::default(), Instant::now());
+        usage.spend(&listener, 2, 0).unwrap();
+        lock(&usage.counts).learn(v1::LimitUse { rows: 7, bytes: 0, requests: 2 }, now);
+        assert!(usage.spend(&listener, 2, 0).is_err());
+        usage.count_request(&listener, now).unwrap();
+        assert!(usage.count_request(&listener, now).is_err());
+        assert_eq!(lock(&usage.counts).own(now), v1::LimitUse { rows: 2, bytes: 0, requests: 1 });
+        let left = usage.left(listener.limits, now + MINUTE * 2);
+        assert_eq!((left.rows, left.requests_per_minute), (Some(1), Some(3)));
     }
 }

@@ -153,6 +153,8 @@ impl State {
             (Vec::new(), Vec::new(), false)
         };
         let bars = !leases.is_empty() || !callers.is_empty() || may_lease && standing.is_none();
+        let is_repeat = standing.as_ref().is_some_and(|row| row.code == command.code);
+        let bars = bars || !is_repeat && self.ends_fixed_password(command);
         let nothing_new =
             versions.is_empty() && unwanted.is_empty() && !bars && !(always && standing.is_none());
         let announced = match standing {
@@ -263,6 +265,7 @@ impl State {
 
     pub(crate) fn write_revocation(&mut self, row: Revocation) {
         self.index.note_revocation(&row);
+        self.end_fixed_passwords(&row);
         self.revocations.put(row.id, row);
     }
 

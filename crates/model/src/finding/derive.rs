@@ -82,11 +82,12 @@ impl<'a> Search<'a> {
             Kind::IdentityUnused => Box::new(self.unused()),
             Kind::BreakglassRoutine => Box::new(self.routine()),
             Kind::RotationMissing => Box::new(self.never_rotated()),
-            Kind::EndOutstanding => Box::new(self.ends_outstanding()),
+            Kind::EndOutstanding => Box::new(self.ends_outstanding().chain(self.ended_passwords(kind))),
             Kind::OldLoginUsed => Box::new(self.rotations().filter_map(move |row| self.old_login_used(row))),
             Kind::RolloutHalted => Box::new(self.rotations().filter_map(move |row| self.rollout_halted(row))),
             Kind::ReplacementMissing => {
-                Box::new(self.rotations().filter_map(move |row| self.replacement_missing(row)))
+                let missing = self.rotations().filter_map(move |row| self.replacement_missing(row));
+                Box::new(missing.chain(self.ended_passwords(kind)))
             }
             Kind::StoreOutdated => Box::new(self.wrong_stores()),
             Kind::EnvironmentsMixed => Box::new(self.environments_mixed()),

@@ -17,6 +17,7 @@ mod delay;
 mod derive;
 mod ending;
 mod envelope;
+mod gate_password;
 mod kind;
 mod legacy;
 mod lifetime;

@@ -115,6 +115,22 @@ impl State {
         self.origin_of(lease)?.gate.as_ref()
     }
 
+    /// Whether the gate has admitted a caller for this task, with this lease or without one.
+    #[must_use]
+    pub fn was_admitted_by(
+        &self,
+        gate: &ConsumerName,
+        identity: &IdentityName,
+        task: &str,
+        lease: Option<GrantId>,
+    ) -> bool {
+        let Some(id) = lease else {
+            return self.gate_callers.contains(&(identity.clone(), task.to_owned(), gate.clone()));
+        };
+        let lease = self.grants.get(&id).and_then(|row| row.lease.as_ref());
+        self.gate_of(id) == Some(gate) && lease.is_some_and(|it| it.identity == *identity && it.task == task)
+    }
+
     /// Why a session without a lease, which was admitted at that instant, has to end; none while it goes on.
     #[must_use]
     pub fn end_of_caller(&self, key: &Key, admitted: Time, now: Time) -> Option<String> {
@@ -176,6 +192,7 @@ impl State {
         self.end_leases(leases.collect(), &GrantEnd::Ended { by: actor.to_owned() });
         let callers = self.gate_callers.keys().filter(|(_, _, at)| at == gate).cloned().collect();
         self.forget_callers(callers);
+        self.forget_passwords_of(gate);
     }
 
     /// What a lease asks of its identity and task, apart from the lock. Returns the task if it has steps.

@@ -20,6 +20,7 @@ pub mod attempt;
 pub mod consumer_job;
 pub mod envelope;
 pub mod gate_caller;
+pub mod gate_password;
 pub mod grant;
 pub mod lease;
 pub mod rotation;

@@ -2,6 +2,7 @@
 //! identity; the subtask gets at most the current step's logins and ends with that step.
 
 mod declared;
+pub mod limits;
 
 use std::collections::BTreeSet;
 
@@ -73,6 +74,12 @@ impl Task {
     #[must_use]
     pub fn is_open(&self, now: Time) -> bool {
         self.ended.is_none() && now < self.ends
+    }
+
+    /// The name of the step that was entered last; empty before the first.
+    #[must_use]
+    pub fn step_name(&self) -> &str {
+        self.present().map_or("", |step| &step.name)
     }
 
     /// The step that was entered last.
@@ -316,6 +323,24 @@ impl State {
             }
             None => refuse(Code::OutsideStep, format!("task `{name}` has not entered a step")),
         }
+    }
+
+    /// The task of this name, if it has steps and belongs to `identity`.
+    #[must_use]
+    pub fn task_of(&self, identity: &IdentityName, name: &str) -> Option<&Task> {
+        self.tasks.get(&name.parse().ok()?).filter(|row| row.identity == *identity)
+    }
+
+    /// The outermost declared task that a subtask is a part of. Policies and limits go by that task, because the workload
+    /// chooses the names of its subtasks and of their steps.
+    #[must_use]
+    pub fn declared_root(&self, identity: &IdentityName, subtask: &str) -> Option<&Task> {
+        let subtask = self.task_of(identity, subtask)?;
+        let mut started = subtask.started;
+        // The name of a parent that has ended may belong to a newer task.
+        let parents = self.parents_of(&subtask.name);
+        let parents = parents.take_while(|it| it.started <= std::mem::replace(&mut started, it.started));
+        parents.filter(|it| it.declaration.is_some()).last()
     }
 
     /// The tasks that a task is a part of, the nearest first.

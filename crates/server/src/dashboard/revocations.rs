@@ -178,7 +178,8 @@ fn checks(report: &Report<'_>) -> Markup {
                 td {
                     @match it.version {
                         Some(version) => { (resource(Kind::Credential, version.credential.as_str())) "@" (version.number) },
-                        None => (object(&format!("grant/{}", it.login))),
+                        None if it.login.parse::<model::name::GrantId>().is_ok() => (object(&format!("grant/{}", it.login))),
+                        None => (it.login),
                     }
                 }
                 td { (it.place) }

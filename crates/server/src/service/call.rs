@@ -94,6 +94,7 @@ impl Call {
 
     /// Says what the call is about, for its span, and for the audit log if it is refused.
     pub(crate) fn note_object(&self, kind: &'static str, name: &str) {
+        let name = model::token_text::redact_token(name);
         trace::note_object(kind, name);
         *self.object.lock().unwrap_or_else(PoisonError::into_inner) = format!("{kind}/{name}");
     }

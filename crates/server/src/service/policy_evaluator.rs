@@ -170,7 +170,7 @@ fn for_lease(state: &State, caller: &Caller, command: &Command, now: Time) -> Op
         };
         let question =
             PolicyRequest::new(Action::Issue, identity(state, &it.identity), target(state, &it.target), now);
-        return Some(PolicyRequest { context, ..question });
+        return Some(PolicyRequest { context: as_declared(state, &it.identity, context), ..question });
     }
     let Command::RenewLease(it) = command else { return None };
     let question = of_lease(state, Action::Renew, state.grants().get(&it.id)?, now)?;
@@ -198,7 +198,13 @@ fn of_lease(state: &State, action: Action, row: &Grant, now: Time) -> Option<Pol
     };
     let question =
         PolicyRequest::new(action, identity(state, &lease.identity), target(state, &row.target), now);
-    Some(PolicyRequest { context, ..question })
+    Some(PolicyRequest { context: as_declared(state, &lease.identity, context), ..question })
+}
+
+/// Gives a subtask the name and the step of its declared task, because the workload has chosen its own.
+fn as_declared(state: &State, identity: &IdentityName, context: PolicyContext) -> PolicyContext {
+    let Some(root) = state.declared_root(identity, &context.task) else { return context };
+    PolicyContext { task: root.name.to_string(), step: root.step_name().to_owned(), ..context }
 }
 
 /// Older nodes could not read a recorded request that has one.

@@ -18,6 +18,7 @@ mod findings;
 mod former_servers;
 mod fuzz;
 mod gate_caller;
+mod gate_password;
 mod golden;
 mod inherited;
 mod instances;

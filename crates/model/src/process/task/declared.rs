@@ -214,6 +214,13 @@ impl State {
             };
             declaration.by.as_ref().map_or(Ok(()), |by| self.check_declarer(by, identity))?;
         }
+        // A subtask that was delegated to another identity also depends on the author of the declared task.
+        if let Some(root) = self.declared_root(identity, task).filter(|_| self.level() >= Level::FOURTH)
+            && let Some(by) = root.declaration.as_ref().and_then(|it| it.by.as_ref())
+            && self.needs_declared_tasks(&root.identity)
+        {
+            self.check_declarer(by, &root.identity)?;
+        }
         own.map_or(Ok(()), |_| self.check_run(requester, task))
     }
 

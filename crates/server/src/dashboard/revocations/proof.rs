@@ -137,6 +137,11 @@ impl<'a> Proof<'a> {
         // A request that ends before a user was made for it has no login.
         let grants = grants.into_iter().filter(|it| it.principal.is_some());
         checks.extend(grants.map(|it| Check::at_target(it.id.to_string(), it.target.as_str(), it.refused)));
+        checks.extend(state.password_evidence(row).into_iter().map(|it| Check {
+            found: Some(it.found),
+            note: it.note,
+            ..Check::at_target(it.subject(), it.gate.as_str(), it.refused)
+        }));
         checks.sort_by_key(Check::is_refused);
         let (tone, verdict) = verdict(row, &checks, row.revisions.len().saturating_sub(announced));
         Self { checks, tone, verdict }

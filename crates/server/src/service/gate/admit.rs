@@ -75,11 +75,11 @@ impl Wanted {
     }
 }
 
-fn check_name(field: &str, name: &str, bytes: usize) -> Result<(), FieldError> {
+pub(super) fn check_name(field: &str, name: &str, bytes: usize) -> Result<(), FieldError> {
     if name.trim().is_empty() || name.len() > bytes || name.contains(char::is_control) {
         return Err(FieldError::new(field, format!("use 1 to {bytes} bytes of printable characters")));
     }
-    Ok(())
+    api::check_no_token(field, name)
 }
 
 /// The identities to which templates lend the login through this gate. No other proof is looked at, because a certificate
@@ -192,7 +192,9 @@ fn response(
     let task = with_steps(&state, &wanted.task);
     let lent = lent.unwrap_or_default();
     let target = wanted.login.as_ref().and_then(|login| state.targets().get(&login.target));
-    let (used_rows, used_bytes) = state.gate_use(&proven.identity, &wanted.task, call.now());
+    let root = state.declared_root(&proven.identity, &wanted.task);
+    let used = state.limit_use(&proven.identity, &wanted.task, call.now());
+    let (identity, limited_task, started) = state.limit_key(&proven.identity, &wanted.task);
     v1::AdmitResponse {
         session: Some(v1::GateSession {
             id: 0,
@@ -204,7 +206,8 @@ fn response(
             admitted_ms: state.now().0,
         }),
         identity: Some(gate_identity(&state, &proven.identity)),
-        step: task.and_then(Task::present).map(|step| step.name.clone()).unwrap_or_default(),
+        step: root.or(task).map(Task::step_name).unwrap_or_default().to_owned(),
+        root_task: root.map(|root| root.name.to_string()).unwrap_or_default(),
         on_behalf_of: task.map(|task| task.on_behalf_of.clone()).unwrap_or_default(),
         proof: proof_word(proven.caller.token.as_str().starts_with(EXCHANGED)).to_owned(),
         username: lent.username,
@@ -212,8 +215,10 @@ fn response(
         connection: target.map(crate::service::admin::secret::address_for_gate).unwrap_or_default(),
         expires_ms: lent.expires_ms,
         provider: target.map(|row| row.provider.clone()).unwrap_or_default(),
-        used_rows,
-        used_bytes,
+        limit_key: format!("{identity}/{}/{limited_task}", started.0),
+        used_rows: used.rows,
+        used_bytes: used.bytes,
+        used_requests: used.requests,
         proof_expires_ms: proven.expires.map_or(0, |at| at.0),
     }
 }

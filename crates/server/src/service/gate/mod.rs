@@ -3,6 +3,7 @@
 mod admit;
 mod lease;
 mod login;
+mod reports;
 mod review;
 #[cfg(test)]
 mod tests;

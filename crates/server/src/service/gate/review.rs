@@ -1,4 +1,5 @@
-//! Tells a gate which sessions have to end. It is asked several times a second, so it only looks rows up, and writes nothing.
+//! Tells a gate which sessions have to end. It is asked several times a second, so it only looks rows up, and writes only
+//! what is new in the gate's reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use model::{
     time::Time,
 };
 
-use super::own_gate;
+use super::{own_gate, reports::Reports};
 use crate::{
     error::CallError,
     reconcile::task::target_of,
@@ -33,6 +34,8 @@ pub(super) async fn review(call: &Call, request: v1::ReviewRequest) -> Result<v1
     let gate = own_gate(call, &state)?;
     check_count("sessions", request.sessions.len(), caps::GATE_SESSIONS)?;
     check_count("credentials", request.credentials.len(), caps::LIST)?;
+    let reports = Reports::read(&state, &gate, &request)?;
+    let state = reports.commit(call, state).await;
     let credentials: Vec<&Credential> =
         request.credentials.iter().filter_map(|name| covered(&state, &gate, name)).collect();
     let of_credentials = credentials.iter().map(|row| row.identity.clone()).collect();
@@ -60,10 +63,12 @@ pub(super) async fn review(call: &Call, request: v1::ReviewRequest) -> Result<v1
         credentials: credentials.iter().map(|row| gate_credential(&state, row)).collect(),
         ended,
         now_ms: review.now.0,
+        ended_passwords: reports.ended_passwords(&state),
+        used_elsewhere: reports.used_elsewhere(&state, review.now),
     })
 }
 
-fn check_count(field: &str, count: usize, most: usize) -> Result<(), FieldError> {
+pub(super) fn check_count(field: &str, count: usize, most: usize) -> Result<(), FieldError> {
     if count > most {
         Err(FieldError::new(field, format!("holds {count}, more than {most}")))
     } else {
@@ -71,7 +76,7 @@ fn check_count(field: &str, count: usize, most: usize) -> Result<(), FieldError>
     }
 }
 
-fn covered<'a>(state: &'a State, gate: &ConsumerName, name: &str) -> Option<&'a Credential> {
+pub(super) fn covered<'a>(state: &'a State, gate: &ConsumerName, name: &str) -> Option<&'a Credential> {
     let row = state.credentials().get(&name.parse().ok()?).filter(|row| row.access_for.is_none())?;
     state.consumers().get(gate)?.subscription.covers_credential(&row.name, &row.target).then_some(row)
 }

@@ -2,6 +2,7 @@
 
 mod admit;
 mod review;
+mod subtasks;
 
 use std::time::Duration;
 

@@ -202,6 +202,8 @@ fn leases() -> Vec<Command> {
         RenewLease { id, ttl, from: "10.0.0.7".into() }.into(),
         ShowLease { id }.into(),
         super::super::gate_caller::admit("nightly").into(),
+        super::super::gate_password::report(1, true).into(),
+        super::super::gate_password::limit_use(7, 90).into(),
         EndLeases { id: Some(id), task, step: String::new(), identity: None, reason: "done".into() }.into(),
     ]
 }

@@ -93,6 +93,9 @@ impl Move {
             // Every value is sealed under a key there was, mostly the active one.
             3 | 7 | 11 | 19 => self.keys(state),
             23 | 27 | 31 if state.level() >= Level::THIRD => self.job(state),
+            57 if state.level() >= Level::FOURTH && self.b.is_multiple_of(3) => {
+                crate::apply::tests::gate_password::any_move(self.a)
+            }
             57 if state.level() >= Level::THIRD && self.b.is_multiple_of(2) => {
                 crate::apply::tests::gate_caller::any_move(self.a)
             }

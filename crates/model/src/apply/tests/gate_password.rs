@@ -1,0 +1,187 @@
+//! What gates report: their fixed passwords, which a revocation for compromise ends, and the use of their limits.
+
+use super::{
+    Machine,
+    machine::{consumer, revoke},
+    name,
+};
+use crate::{
+    command::{Command, PutConsumer, RaiseLevel, RemoveConsumer, ReportLimitUse, ReportPasswords},
+    feed::event::{ReasonCode, Subject},
+    finding::Kind,
+    ledger::BrokenLedger,
+    level::Level,
+    name::RevocationId,
+    process::{
+        attempt::PlaceStatus::{self, CannotBeAsked, NotReached, Refused},
+        gate_password::{FixedPassword, GatePasswords, PasswordStatus, ReportedPassword},
+        task::limits::{LimitCounter, LimitCounters, LimitUse, ReportedUse},
+    },
+    refusal::Code,
+    resource::notification::Selector,
+    restore::Restore,
+    table::Row as _,
+    time::{Span, Time},
+};
+
+const FIRST: RevocationId = RevocationId(1);
+
+#[test]
+fn a_compromise_ends_the_password_until_it_is_replaced_and_the_evidence_follows_the_gate() {
+    let mut machine = with_gate();
+    machine.ok(report(1, false));
+    assert!(!report(1, false).is_news(&machine.state));
+    compromise(&mut machine);
+    assert_eq!(report(1, false).ended(&machine.state), [("legacy", FIRST)]);
+    assert_eq!((evidence(&machine), findings(&machine)), (vec![(Some("legacy"), NotReached)], vec![]));
+    machine.wait(Span::seconds(5));
+    assert_eq!(findings(&machine), [Kind::EndOutstanding]);
+
+    machine.ok(report(1, true));
+    assert_eq!(evidence(&machine), [(Some("legacy"), Refused)]);
+    assert_eq!(findings(&machine), [Kind::ReplacementMissing]);
+    machine.ok(report(2, false));
+    assert!(report(2, false).ended(&machine.state).is_empty());
+    assert_eq!((evidence(&machine), findings(&machine)), (vec![(Some("legacy"), Refused)], vec![]));
+
+    machine.ok(RemoveConsumer { name: name("edge") });
+    machine.ok(gate("other"));
+    let moved = ReportPasswords { gate: name("other"), ..report(1, false) };
+    assert_eq!(moved.ended(&machine.state), [("legacy", FIRST)]);
+}
+
+#[test]
+fn other_reasons_leave_the_password_and_a_version_that_is_gone_still_ends_it() {
+    let mut machine = with_gate();
+    machine.ok(report(1, false));
+    let version = |code| revoke(Subject::Version(name("orders-db"), 1), code);
+    machine.ok(version(ReasonCode::Superseded));
+    assert!(report(1, false).ended(&machine.state).is_empty() && evidence(&machine).is_empty());
+
+    machine.ok(version(ReasonCode::KeyCompromise));
+    assert_eq!(report(1, false).ended(&machine.state), [("legacy", RevocationId(2))]);
+    machine.ok(report(2, false));
+    machine.ok(version(ReasonCode::KeyCompromise));
+    assert!(report(2, false).ended(&machine.state).is_empty(), "a repeat does not end the new password");
+    machine.refused(Code::UnknownConsumer, ReportPasswords { gate: name("none"), ..report(1, false) });
+}
+
+#[test]
+fn a_gate_that_had_not_reported_is_named_until_its_password_changes() {
+    let mut machine = with_gate();
+    machine.ok(ReportPasswords { passwords: Vec::new(), is_complete: false, ..report(1, false) });
+    compromise(&mut machine);
+    assert_eq!(
+        (evidence(&machine), findings(&machine)),
+        (vec![(None, CannotBeAsked)], vec![Kind::EndOutstanding])
+    );
+    machine.ok(gate("later"));
+    machine.ok(report(1, false));
+    assert_eq!(evidence(&machine), [(Some("legacy"), CannotBeAsked)]);
+    machine.ok(report(2, false));
+    assert_eq!(evidence(&machine), []);
+}
+
+#[test]
+fn a_restore_ends_the_passwords_of_the_backup_and_names_a_listener_with_another() {
+    let mut machine = with_gate();
+    machine.ok(report(1, false));
+    machine.state.drain_ledger();
+    let (mut restored, backup_at) = (machine.state.clone(), machine.now);
+    machine.wait(Span::seconds(1));
+    machine.ok(report(2, false));
+    compromise(&mut machine);
+    let how = Restore {
+        at: machine.now,
+        by: "ann".into(),
+        backup_at,
+        accepted_loss: None,
+        gap: 0,
+        seen: Default::default(),
+    };
+    restored.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, BrokenLedger>), &how).unwrap();
+    machine.state = restored;
+    assert_eq!(report(1, false).ended(&machine.state), [("legacy", FIRST)]);
+    machine.ok(report(2, false));
+    assert_eq!(evidence(&machine), [(Some("legacy"), CannotBeAsked)]);
+    assert_eq!(findings(&machine), [Kind::EndOutstanding]);
+}
+
+#[test]
+fn counters_add_up_also_when_there_are_too_many_and_a_name_starts_again_after_a_pause() {
+    let mut machine = with_gate();
+    let rows = |machine: &Machine| machine.state.limit_use(&name("orders"), "chat", machine.now).rows;
+    for counter in 1..=300 {
+        machine.ok(limit_use(counter, 2));
+    }
+    machine.ok(limit_use(300, 1));
+    assert_eq!(rows(&machine), 600);
+    machine.wait(Span::hours(2));
+    assert_eq!(rows(&machine), 0);
+}
+
+#[test]
+fn the_rows_keep_their_numbers_and_fields() {
+    let ended = PasswordStatus::Ended { by: RevocationId(3), refused: Some(Time(4)), is_replaced: true };
+    let password =
+        FixedPassword { listener: "l".into(), credential: name("c"), fingerprint: [7; 16], status: ended };
+    let passwords = GatePasswords { reported: Some(Time(2)), passwords: vec![password] };
+    let counter = LimitCounter { id: 1, used: LimitUse { rows: 2, bytes: 3, requests: 4 }, at: Time(5) };
+    let all = (
+        passwords,
+        PasswordStatus::Accepted,
+        PasswordStatus::Unverified(FIRST),
+        LimitCounters(vec![counter]),
+    );
+    let expected =
+        [&[1, 2, 1, 1, b'l', 1, b'c'][..], &[7; 16], &[2, 3, 1, 4, 1], &[0, 1, 1], &[1, 1, 2, 3, 4, 5]];
+    assert_eq!(postcard::to_stdvec(&all).unwrap(), expected.concat());
+    assert_eq!([GatePasswords::TAG, LimitCounters::TAG], [161, 162]);
+}
+
+/// A move of the property tests.
+pub(super) fn any_move(number: u8) -> Command {
+    match number % 4 {
+        0 => limit_use(u64::from(number % 3), u64::from(number)).into(),
+        _ => report(number % 3, number.is_multiple_of(2)).into(),
+    }
+}
+
+pub(super) fn limit_use(counter: u64, rows: u64) -> ReportLimitUse {
+    let (task, used) =
+        ((name("orders"), "chat".to_owned(), Time(0)), LimitUse { rows, bytes: 2, requests: 3 });
+    ReportLimitUse { gate: name("edge"), counters: vec![ReportedUse { task, counter, used }] }
+}
+
+pub(super) fn report(fingerprint: u8, is_refused: bool) -> ReportPasswords {
+    let (listener, credential) = ("legacy".to_owned(), name("orders-db"));
+    let password = ReportedPassword { listener, credential, fingerprint: [fingerprint; 16], is_refused };
+    ReportPasswords { gate: name("edge"), passwords: vec![password], is_complete: true }
+}
+
+fn with_gate() -> Machine {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(gate("edge"));
+    machine
+}
+
+fn gate(text: &str) -> PutConsumer {
+    PutConsumer { gate: true, ..consumer(text, true) }
+}
+
+fn compromise(machine: &mut Machine) {
+    machine.ok(revoke(Subject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+}
+
+fn evidence(machine: &Machine) -> Vec<(Option<&str>, PlaceStatus)> {
+    let all = machine.state.password_evidence(machine.state.revocations.get(&FIRST).unwrap());
+    all.into_iter().map(|it| (it.listener, it.found)).collect()
+}
+
+/// Those about gates.
+fn findings(machine: &Machine) -> Vec<Kind> {
+    let kinds = [Kind::EndOutstanding, Kind::ReplacementMissing];
+    let all = machine.state.found(kinds, &Selector::default(), machine.now, &[].into());
+    all.into_iter().filter(|it| it.object.starts_with("consumer/")).map(|it| it.kind).collect()
+}

@@ -1,0 +1,389 @@
+//! The fixed passwords that gates accept in place of a credential. A revocation for compromise ends them, and the gate then refuses
+//! them. The cluster knows only their fingerprints.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    apply::Apply,
+    caps,
+    feed::event::{ReasonCode, Revocation, Revoke, Subject},
+    finding::Kind,
+    level::Level,
+    name::{ConsumerName, CredentialName, RevocationId},
+    outcome::{CommandEffect, Outcome},
+    process::attempt::PlaceStatus,
+    resource::consumer::Consumer,
+    table::Row,
+    time::Time,
+};
+
+/// Most passwords that are remembered for one gate, including those that it has replaced.
+const REMEMBERED_PASSWORDS: usize = 2 * caps::LIST;
+
+/// A slow hash of a fixed password, which is the same at every gate.
+pub type PasswordFingerprint = [u8; 16];
+
+/// The fixed passwords that a gate has reported, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GatePasswords {
+    /// When a complete report last changed this row. None while only gates on standard input have reported.
+    pub reported: Option<Time>,
+    pub passwords: Vec<FixedPassword>,
+}
+
+impl Row for GatePasswords {
+    type Key = ConsumerName;
+    const TAG: u8 = 161;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FixedPassword {
+    pub listener: String,
+    pub credential: CredentialName,
+    pub fingerprint: PasswordFingerprint,
+    pub status: PasswordStatus,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PasswordStatus {
+    Accepted,
+    /// Accepted, but the cluster does not know which password the listener had at the time of this revocation.
+    Unverified(RevocationId),
+    Ended {
+        by: RevocationId,
+        /// When the gate confirmed that it does not accept the password.
+        refused: Option<Time>,
+        /// The listener has another password now, or was removed.
+        is_replaced: bool,
+    },
+}
+
+/// Records the fixed passwords of a running gate, and which of them it refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportPasswords {
+    pub gate: ConsumerName,
+    pub passwords: Vec<ReportedPassword>,
+    /// False for a gate on standard input, which runs only one listener of its configuration.
+    pub is_complete: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedPassword {
+    pub listener: String,
+    pub credential: CredentialName,
+    pub fingerprint: PasswordFingerprint,
+    pub is_refused: bool,
+}
+
+/// What is known about one listener, or one whole gate, after a revocation for compromise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PasswordEvidence<'a> {
+    pub gate: &'a ConsumerName,
+    /// None for a gate that has not reported its listeners.
+    pub listener: Option<&'a str>,
+    pub found: PlaceStatus,
+    pub refused: Option<Time>,
+    /// The next step; may be empty.
+    pub note: &'static str,
+}
+
+impl Apply for ReportPasswords {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        format!("consumer/{}", self.gate)
+    }
+
+    fn detail(&self) -> String {
+        let describe = |it: &ReportedPassword| {
+            format!(
+                "listener {} {} its password",
+                it.listener,
+                if it.is_refused { "refuses" } else { "accepts" }
+            )
+        };
+        let all: Vec<String> = self.passwords.iter().map(describe).collect();
+        if all.is_empty() { "no fixed password".to_owned() } else { all.join("; ") }
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        state.check_gate(&self.gate)?;
+        if !self.is_news(state) {
+            return Ok(CommandEffect::Unchanged);
+        }
+        let before = state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
+        let passwords = self.merged(state);
+        for new in passwords.iter().filter(|it| !before.passwords.contains(it)) {
+            if let PasswordStatus::Unverified(id) = new.status {
+                let text = format!(
+                    "listener `{}` of gate `{}` may still accept the fixed password that it had before {id}. Replace the \
+                     password unless you have done so since",
+                    new.listener, self.gate
+                );
+                state.note_open_gate(&self.gate, &format!("listener/{}", new.listener), text);
+            }
+        }
+        let reported = if self.is_complete { Some(state.now()) } else { before.reported };
+        state.gate_passwords.put(self.gate.clone(), GatePasswords { reported, passwords });
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl ReportPasswords {
+    /// Whether applying it would change the state.
+    #[must_use]
+    pub fn is_news(&self, state: &State) -> bool {
+        state.gate_passwords.get(&self.gate).is_none_or(|row| {
+            self.is_complete && row.reported.is_none() || row.passwords != self.merged(state)
+        })
+    }
+
+    /// The listeners that must refuse their passwords, each with the revocation that ended it.
+    #[must_use]
+    pub fn ended(&self, state: &State) -> Vec<(&str, RevocationId)> {
+        let known = self.merged(state);
+        let ended_by = |reported| known.iter().find(|it| it.is(reported))?.status.ended_by();
+        self.passwords.iter().filter_map(|it| Some((it.listener.as_str(), ended_by(it)?))).collect()
+    }
+
+    /// The gate's passwords after this report. A status changes only in one direction, so that instances with different
+    /// configurations do not undo each other's reports.
+    fn merged(&self, state: &State) -> Vec<FixedPassword> {
+        let mut all =
+            state.gate_passwords.get(&self.gate).map(|row| row.passwords.clone()).unwrap_or_default();
+        for reported in &self.passwords {
+            if !all.iter().any(|it| it.is(reported)) {
+                let ReportedPassword { listener, credential, fingerprint, .. } = reported.clone();
+                let status = state.first_status(&self.gate, reported);
+                all.push(FixedPassword { listener, credential, fingerprint, status });
+            }
+        }
+        if !self.is_complete {
+            return all;
+        }
+        let mut surplus = all.len().saturating_sub(REMEMBERED_PASSWORDS);
+        all.retain_mut(|password| {
+            let reported = self.passwords.iter().find(|it| password.is(it));
+            match &mut password.status {
+                PasswordStatus::Unverified(_) if reported.is_none() => {
+                    password.status = PasswordStatus::Accepted
+                }
+                PasswordStatus::Ended { refused, is_replaced, .. }
+                    if reported.is_none_or(|it| it.is_refused) =>
+                {
+                    refused.get_or_insert(state.now());
+                    *is_replaced |= reported.is_none();
+                }
+                PasswordStatus::Accepted | PasswordStatus::Unverified(_) | PasswordStatus::Ended { .. } => {}
+            }
+            let is_dropped = surplus > 0 && reported.is_none();
+            surplus -= usize::from(is_dropped);
+            !is_dropped
+        });
+        all
+    }
+}
+
+impl FixedPassword {
+    fn is(&self, reported: &ReportedPassword) -> bool {
+        (&self.listener, &self.credential, self.fingerprint)
+            == (&reported.listener, &reported.credential, reported.fingerprint)
+    }
+}
+
+impl PasswordStatus {
+    const fn ended(by: RevocationId) -> Self {
+        Self::Ended { by, refused: None, is_replaced: false }
+    }
+
+    const fn ended_by(self) -> Option<RevocationId> {
+        if let Self::Ended { by, .. } = self { Some(by) } else { None }
+    }
+}
+
+impl PasswordEvidence<'_> {
+    /// How every [`Self::subject`] begins.
+    pub const SUBJECT: &'static str = "fixed password";
+
+    /// Such as `fixed password of listener orders`.
+    #[must_use]
+    pub fn subject(&self) -> String {
+        self.listener
+            .map_or_else(|| Self::SUBJECT.to_owned(), |it| format!("{} of listener {it}", Self::SUBJECT))
+    }
+}
+
+impl State {
+    /// The listeners that a revocation closes or may have left open. There are none unless it is for compromise.
+    #[must_use]
+    pub fn password_evidence(&self, revocation: &Revocation) -> Vec<PasswordEvidence<'_>> {
+        if revocation.code != ReasonCode::KeyCompromise {
+            return Vec::new();
+        }
+        let mut all: Vec<PasswordEvidence<'_>> = Vec::new();
+        for (gate, password) in self.passwords_of_gates() {
+            let Some((found, refused, note)) = self.password_outcome(password, revocation) else { continue };
+            let listener = Some(password.listener.as_str());
+            let evidence = PasswordEvidence { gate, listener, found, refused, note };
+            // Of the passwords that a listener has had, the newest counts unless an earlier one is still open.
+            match all.iter_mut().find(|it| (it.gate, it.listener) == (gate, listener)) {
+                Some(earlier) if earlier.found == PlaceStatus::Refused => *earlier = evidence,
+                Some(_) => {}
+                None => all.push(evidence),
+            }
+        }
+        all.extend(self.unreported_gates(revocation).map(|gate| PasswordEvidence {
+            gate: &gate.name,
+            listener: None,
+            found: PlaceStatus::CannotBeAsked,
+            refused: None,
+            note: "the gate has not reported its listeners, so any fixed password still works there; replace it, and \
+                   upgrade the gate",
+        }));
+        all
+    }
+
+    /// The passwords of the consumers that are gates now.
+    pub(crate) fn passwords_of_gates(&self) -> impl Iterator<Item = (&ConsumerName, &FixedPassword)> {
+        let rows = self.gate_passwords.iter().filter(|(gate, _)| self.check_gate(gate).is_ok());
+        rows.flat_map(|(gate, row)| row.passwords.iter().map(move |password| (gate, password)))
+    }
+
+    /// Whether the command ends a fixed password. One may outlive every version that the command names.
+    pub(crate) fn ends_fixed_password(&self, command: &Revoke) -> bool {
+        command.code == ReasonCode::KeyCompromise && !self.open_fingerprints(&command.subject).is_empty()
+    }
+
+    /// Ends the passwords of the revoked credentials, also at other listeners that have the same ones. A restore calls this
+    /// too, for each revocation in the ledger.
+    pub(crate) fn end_fixed_passwords(&mut self, revocation: &Revocation) {
+        if revocation.code != ReasonCode::KeyCompromise || self.level() < Level::FOURTH {
+            return;
+        }
+        let leaked = self.open_fingerprints(&revocation.subject);
+        let is_hit = |it: &FixedPassword| leaked.contains(&it.fingerprint) && it.status.ended_by().is_none();
+        let gates = self.gate_passwords.iter().filter(|(_, row)| row.passwords.iter().any(is_hit));
+        for gate in gates.map(|(gate, _)| gate.clone()).collect::<Vec<_>>() {
+            self.gate_passwords.update(&gate, |row| {
+                for password in row.passwords.iter_mut().filter(|it| is_hit(it)) {
+                    password.status = PasswordStatus::ended(revocation.id);
+                }
+            });
+        }
+        for gate in self.unreported_gates(revocation).map(|it| it.name.clone()).collect::<Vec<_>>() {
+            let text = format!(
+                "gate `{gate}` has not reported its listeners, so {} cannot end a fixed password there. Replace the \
+                 password if it has one, and upgrade the gate",
+                revocation.id
+            );
+            self.note_open_gate(&gate, "passwords", text);
+        }
+    }
+
+    /// Call it when a consumer is a gate no longer. Ended passwords are kept, so that declaring it again revives none.
+    pub(super) fn forget_passwords_of(&mut self, gate: &ConsumerName) {
+        let Some(mut row) = self.gate_passwords.remove(gate) else { return };
+        row.passwords.retain(|it| it.status.ended_by().is_some());
+        if !row.passwords.is_empty() {
+            self.gate_passwords.put(gate.clone(), row);
+        }
+    }
+
+    fn password_outcome(
+        &self,
+        password: &FixedPassword,
+        revocation: &Revocation,
+    ) -> Option<(PlaceStatus, Option<Time>, &'static str)> {
+        let is_covered = || self.names_credential(&revocation.subject, &password.credential);
+        match password.status {
+            PasswordStatus::Unverified(id) if id >= revocation.id && is_covered() => Some((
+                PlaceStatus::CannotBeAsked,
+                None,
+                "the listener may still have the password of that time; replace it unless you have done so since",
+            )),
+            PasswordStatus::Ended { by, refused, is_replaced }
+                if by == revocation.id || by < revocation.id && !is_replaced && is_covered() =>
+            {
+                Some(match (refused, is_replaced) {
+                    (None, _) => (
+                        PlaceStatus::NotReached,
+                        None,
+                        "the listener is open until the gate reaches the cluster",
+                    ),
+                    (Some(_), false) => (
+                        PlaceStatus::Refused,
+                        refused,
+                        "give the application and the listener's `password.file` a new password, and restart the gate",
+                    ),
+                    (Some(_), true) => (PlaceStatus::Refused, refused, ""),
+                })
+            }
+            PasswordStatus::Accepted | PasswordStatus::Unverified(_) | PasswordStatus::Ended { .. } => None,
+        }
+    }
+
+    /// The status of a password that a listener reports for the first time.
+    fn first_status(&self, gate: &ConsumerName, reported: &ReportedPassword) -> PasswordStatus {
+        let mut known = self.gate_passwords.values().flat_map(|row| &row.passwords);
+        if let Some(by) =
+            known.find_map(|it| it.status.ended_by().filter(|_| it.fingerprint == reported.fingerprint))
+        {
+            return PasswordStatus::ended(by);
+        }
+        let last_report = self.gate_passwords.get(gate).and_then(|row| row.reported);
+        // The ledger brings revocations back after a restore, but not the reports between them.
+        let restore = self.restoration.get(&0).filter(|it| last_report.is_some_and(|at| at < it.at));
+        let is_missed = |row: &&Revocation| {
+            row.code == ReasonCode::KeyCompromise
+                && (last_report.is_none()
+                    || restore.is_some_and(|it| (it.backup_at..=it.at).contains(&row.at)))
+                && self.consumers.get(gate).is_some_and(|consumer| existed_at(consumer, row))
+                && self.names_credential(&row.subject, &reported.credential)
+        };
+        let missed = self.revocations.values().rev().find(is_missed);
+        missed.map_or(PasswordStatus::Accepted, |row| PasswordStatus::Unverified(row.id))
+    }
+
+    /// The gates that may use a revoked credential and have never said with which passwords, as gates of 0.3 do not.
+    fn unreported_gates<'s>(&'s self, revocation: &Revocation) -> impl Iterator<Item = &'s Consumer> {
+        // A gate on standard input needs a consumer that is not required.
+        let has_reported = |gate: &Consumer| {
+            self.gate_passwords.get(&gate.name).is_some_and(|row| row.reported.is_some() || !gate.required)
+        };
+        self.consumers.values().filter(move |it| {
+            it.gate
+                && !has_reported(it)
+                && existed_at(it, revocation)
+                && self.concerns(&revocation.subject, &it.subscription)
+                && !matches!(revocation.subject, Subject::Grant(_))
+        })
+    }
+
+    fn open_fingerprints(&self, subject: &Subject) -> BTreeSet<PasswordFingerprint> {
+        let open = self.passwords_of_gates().map(|(_, it)| it).filter(|it| it.status.ended_by().is_none());
+        open.filter(|it| self.names_credential(subject, &it.credential)).map(|it| it.fingerprint).collect()
+    }
+
+    fn names_credential(&self, subject: &Subject, credential: &CredentialName) -> bool {
+        match subject {
+            Subject::Credential(name) | Subject::Version(name, _) => name == credential,
+            Subject::Credentials(names) => names.contains(credential),
+            Subject::Identity(name) => {
+                self.credentials.get(credential).is_some_and(|row| row.identity == *name)
+            }
+            Subject::Grant(_) => false,
+        }
+    }
+
+    fn note_open_gate(&mut self, gate: &ConsumerName, part: &str, text: String) {
+        let owners = self.consumers.get(gate).map(|row| row.owner.clone()).into_iter().collect();
+        self.note_finding(Kind::EndOutstanding, format!("consumer/{gate}/{part}"), text, owners);
+    }
+}
+
+fn existed_at(consumer: &Consumer, revocation: &Revocation) -> bool {
+    revocation.revisions.iter().any(|revision| *revision > consumer.since)
+}

@@ -1,0 +1,207 @@
+//! What tasks have used of the limits of gates. Gates report their own counts and learn those of the others, so that a limit holds
+//! across gates, and across the subtasks of a declared task.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    apply::Apply,
+    calls::{RunKey, RunKind},
+    caps,
+    level::Level,
+    name::{ConsumerName, IdentityName},
+    outcome::{CommandEffect, Outcome},
+    table::Row,
+    time::{Span, Time},
+};
+
+/// Most counters of one task. The oldest are then added to [`MERGED_COUNTERS`].
+const COUNTERS_PER_TASK: usize = 256;
+const MERGED_COUNTERS: u64 = 0;
+/// Most rows of the table; there is room for all open tasks.
+const COUNTED_TASKS: usize = 2 * caps::TASKS;
+/// A counter is written at most this often.
+const WRITE_INTERVAL: Span = Span::seconds(1);
+
+/// The counters of one task. The key is that of [`State::limit_key`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitCounters(pub Vec<LimitCounter>);
+
+impl Row for LimitCounters {
+    type Key = RunKey;
+    const TAG: u8 = 162;
+}
+
+/// What one gate process has counted for a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitCounter {
+    /// Chosen at random by the gate.
+    pub id: u64,
+    pub used: LimitUse,
+    pub at: Time,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitUse {
+    pub rows: u64,
+    pub bytes: u64,
+    /// Within the last minute.
+    pub requests: u64,
+}
+
+/// Records the counters of a gate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportLimitUse {
+    pub gate: ConsumerName,
+    pub counters: Vec<ReportedUse>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedUse {
+    pub task: RunKey,
+    pub counter: u64,
+    pub used: LimitUse,
+}
+
+impl Apply for ReportLimitUse {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        format!("consumer/{}", self.gate)
+    }
+
+    fn is_audited(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        let now = state.now();
+        for ReportedUse { task, counter: id, used } in &self.counters {
+            let mut counters = state.live_counters(task, now).to_vec();
+            let before = counters.iter().position(|it| it.id == *id).map(|at| counters.remove(at).used);
+            // Reports through different nodes can overtake each other.
+            let before = before.unwrap_or_default();
+            let used =
+                LimitUse { rows: used.rows.max(before.rows), bytes: used.bytes.max(before.bytes), ..*used };
+            counters.push(LimitCounter { id: *id, used, at: now });
+            if counters.len() > COUNTERS_PER_TASK {
+                let oldest = counters.remove(1);
+                counters[0] =
+                    LimitCounter { id: MERGED_COUNTERS, used: oldest.used.plus(counters[0].used), ..oldest };
+            }
+            state.limit_counters.put(task.clone(), LimitCounters(counters));
+        }
+        state.forget_old_counters();
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl ReportedUse {
+    /// Whether it differs from the stored counter, and that was not written just now.
+    #[must_use]
+    pub fn is_due(&self, state: &State, now: Time) -> bool {
+        match state.live_counters(&self.task, now).iter().find(|it| it.id == self.counter) {
+            Some(stored) => stored.used != self.used && now.since(stored.at) >= WRITE_INTERVAL,
+            None => self.used != LimitUse::default(),
+        }
+    }
+
+    /// What the task has used beside this counter. Gates that report no counters are known through their records.
+    #[must_use]
+    pub fn used_elsewhere(&self, state: &State, now: Time) -> LimitUse {
+        let others = state.live_counters(&self.task, now).iter().filter(|it| it.id != self.counter);
+        let (rows, bytes) = state.recorded_use(&self.task, now);
+        sum(others, now).at_least(rows.saturating_sub(self.used.rows), bytes.saturating_sub(self.used.bytes))
+    }
+}
+
+impl LimitUse {
+    const fn plus(self, more: Self) -> Self {
+        Self {
+            rows: self.rows.saturating_add(more.rows),
+            bytes: self.bytes.saturating_add(more.bytes),
+            requests: self.requests.saturating_add(more.requests),
+        }
+    }
+
+    fn at_least(self, rows: u64, bytes: u64) -> Self {
+        Self { rows: self.rows.max(rows), bytes: self.bytes.max(bytes), ..self }
+    }
+}
+
+impl State {
+    /// The task against whose limits this one counts: the declared task that it is a part of, or else itself. The time is when
+    /// that task started, and 0 for a task without steps.
+    #[must_use]
+    pub fn limit_key(&self, identity: &IdentityName, task: &str) -> RunKey {
+        match self.declared_root(identity, task).or_else(|| self.task_of(identity, task)) {
+            Some(row) => (row.identity.clone(), row.name.to_string(), row.started),
+            None => (identity.clone(), task.to_owned(), Time(0)),
+        }
+    }
+
+    /// What a task has used at all gates, together with the tasks that share its limits.
+    #[must_use]
+    pub fn limit_use(&self, identity: &IdentityName, task: &str, now: Time) -> LimitUse {
+        let key = self.limit_key(identity, task);
+        let (mut rows, mut bytes) = self.gate_use(&key.0, &key.1, now);
+        if self.declared_task(&key.1).is_some() {
+            let subtasks =
+                self.tasks.values().filter(|row| row.parent.is_some() && row.name.as_str() != key.1);
+            for row in subtasks.filter(|row| self.limit_key(&row.identity, row.name.as_str()) == key) {
+                let more = self.recorded_use(&(row.identity.clone(), row.name.to_string(), row.started), now);
+                (rows, bytes) = (rows.saturating_add(more.0), bytes.saturating_add(more.1));
+            }
+        }
+        sum(self.live_counters(&key, now).iter(), now).at_least(rows, bytes)
+    }
+
+    /// The rows and bytes in the committed records of this one run.
+    fn recorded_use(&self, key: &RunKey, now: Time) -> (u64, u64) {
+        let row = if key.2 == Time(0) {
+            let newest =
+                self.task_calls.range(key.clone()..=(key.0.clone(), key.1.clone(), Time::MAX)).next_back();
+            newest
+                .map(|(_, row)| row)
+                .filter(|row| row.run == RunKind::Named && now.since(row.last) <= caps::RUN_PAUSE)
+        } else {
+            self.task_calls.get(key)
+        };
+        row.map_or((0, 0), |row| (row.totals.rows, row.totals.bytes))
+    }
+
+    /// The oldest comes first. A task without steps starts again after a pause, as its run does.
+    fn live_counters(&self, key: &RunKey, now: Time) -> &[LimitCounter] {
+        let is_live = |row: &&LimitCounters| key.2 != Time(0) || now.since(row.written()) <= caps::RUN_PAUSE;
+        self.limit_counters.get(key).filter(is_live).map_or(&[], |row| &row.0)
+    }
+
+    /// Drops the oldest tenth of a full table. Open tasks with steps go last, so that no flood of names resets their limits.
+    fn forget_old_counters(&mut self) {
+        if self.limit_counters.len() <= COUNTED_TASKS {
+            return;
+        }
+        let is_open = |(identity, task, started): &RunKey| {
+            self.task_of(identity, task).is_some_and(|row| row.started == *started && row.is_open(self.now()))
+        };
+        let mut all: Vec<_> =
+            self.limit_counters.iter().map(|(key, row)| (is_open(key), row.written(), key.clone())).collect();
+        all.sort();
+        for (_, _, key) in &all[..all.len() / 10] {
+            self.limit_counters.remove(key);
+        }
+    }
+}
+
+impl LimitCounters {
+    fn written(&self) -> Time {
+        self.0.last().map_or(Time(0), |it| it.at)
+    }
+}
+
+fn sum<'a>(counters: impl Iterator<Item = &'a LimitCounter>, now: Time) -> LimitUse {
+    counters.fold(LimitUse::default(), |sum, it| {
+        let is_recent = now.since(it.at) < Span::minutes(1);
+        sum.plus(LimitUse { requests: if is_recent { it.used.requests } else { 0 }, ..it.used })
+    })
+}

@@ -1,0 +1,125 @@
+//! What a gate reports with each review: its fixed passwords, and what tasks have used of its limits.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use api::{FieldError, v1};
+use model::{
+    State, caps,
+    command::{Command, ReportLimitUse, ReportPasswords},
+    level::Level,
+    name::{ConsumerName, IdentityName},
+    process::{
+        gate_password::ReportedPassword,
+        task::limits::{LimitUse, ReportedUse},
+    },
+    time::Time,
+};
+
+use super::{
+    admit::check_name,
+    review::{check_count, covered},
+};
+use crate::service::call::Call;
+
+/// The longest that a review waits for its writes. Its answer may have to cut sessions, which is more urgent.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
+
+pub(super) struct Reports {
+    /// None from a gate of 0.3.
+    passwords: Option<ReportPasswords>,
+    uses: ReportLimitUse,
+}
+
+impl Reports {
+    /// Leaves out credentials and tasks that are not the gate's own.
+    pub(super) fn read(
+        state: &State,
+        gate: &ConsumerName,
+        request: &v1::ReviewRequest,
+    ) -> Result<Self, FieldError> {
+        check_count("uses", request.uses.len(), caps::LIST)?;
+        let counters = request.uses.iter().filter_map(|wire| read_use(state, gate, wire)).collect();
+        let passwords = request.fixed_passwords.as_ref().map(|wire| read_passwords(state, gate, wire));
+        Ok(Self { passwords: passwords.transpose()?, uses: ReportLimitUse { gate: gate.clone(), counters } })
+    }
+
+    /// Commits what is new, and returns the state after that. The next review repeats whatever fails.
+    pub(super) async fn commit(&self, call: &Call, state: Arc<State>) -> Arc<State> {
+        if state.level() < Level::FOURTH {
+            return state;
+        }
+        let now = call.now().max(state.now());
+        let counters: Vec<_> =
+            self.uses.counters.iter().filter(|it| it.is_due(&state, now)).cloned().collect();
+        let mut commands: Vec<Command> =
+            self.passwords.iter().filter(|it| it.is_news(&state)).map(|it| it.clone().into()).collect();
+        if !counters.is_empty() {
+            commands.push(ReportLimitUse { gate: self.uses.gate.clone(), counters }.into());
+        }
+        if commands.is_empty() {
+            return state;
+        }
+        let writing = async {
+            for command in commands {
+                if let Err(error) = call.propose(command).await {
+                    tracing::debug!(%error, "failed to record the report of a gate");
+                }
+            }
+        };
+        if tokio::time::timeout(WRITE_TIMEOUT, writing).await.is_err() {
+            tracing::debug!("answering a gate before its report is committed");
+        }
+        call.local_state()
+    }
+
+    /// The revocation that ended its password, by listener.
+    pub(super) fn ended_passwords(&self, state: &State) -> BTreeMap<String, String> {
+        let ended = self.passwords.iter().flat_map(|report| report.ended(state));
+        ended.map(|(listener, revocation)| (listener.to_owned(), revocation.to_string())).collect()
+    }
+
+    /// By counter.
+    pub(super) fn used_elsewhere(&self, state: &State, now: Time) -> BTreeMap<u64, v1::LimitUse> {
+        let of = |reported: &ReportedUse| {
+            let LimitUse { rows, bytes, requests } = reported.used_elsewhere(state, now);
+            (reported.counter, v1::LimitUse { rows, bytes, requests })
+        };
+        self.uses.counters.iter().map(of).collect()
+    }
+}
+
+fn read_passwords(
+    state: &State,
+    gate: &ConsumerName,
+    wire: &v1::FixedPasswordReport,
+) -> Result<ReportPasswords, FieldError> {
+    check_count("fixed_passwords", wire.passwords.len(), caps::LIST)?;
+    let mut passwords = Vec::new();
+    for password in &wire.passwords {
+        check_name("listener", &password.listener, caps::NAME_BYTES)?;
+        let fingerprint = password.fingerprint.as_slice().try_into();
+        let fingerprint = fingerprint.map_err(|_| FieldError::new("fingerprint", "must be 16 bytes long"))?;
+        passwords.extend(covered(state, gate, &password.credential).map(|row| ReportedPassword {
+            listener: password.listener.clone(),
+            credential: row.name.clone(),
+            fingerprint,
+            is_refused: password.refused,
+        }));
+    }
+    Ok(ReportPasswords { gate: gate.clone(), passwords, is_complete: wire.complete })
+}
+
+fn read_use(state: &State, gate: &ConsumerName, wire: &v1::TaskUseReport) -> Option<ReportedUse> {
+    let session = wire.session.as_ref()?;
+    let identity: IdentityName = session.identity.parse().ok()?;
+    let is_own = state.was_admitted_by(gate, &identity, &session.task, session.lease.parse().ok());
+    // The name may belong to a newer task by now.
+    let is_replaced =
+        state.task_of(&identity, &session.task).is_some_and(|it| it.started.0 > session.admitted_ms);
+    let v1::LimitUse { rows, bytes, requests } = wire.used.unwrap_or_default();
+    (is_own && !is_replaced).then(|| ReportedUse {
+        task: state.limit_key(&identity, &session.task),
+        counter: wire.counter,
+        used: LimitUse { rows, bytes, requests },
+    })
+}

@@ -1,0 +1,176 @@
+//! A declared task and its subtasks are one unit, and no name of a task holds a token.
+
+use model::{
+    command::{DeclareTask, EnterStep, LockIdentity, StartTask},
+    process::task::{TaskLogin, TaskStep},
+    resource::identity::DeclaredTasks,
+    time::Span,
+};
+
+use super::*;
+
+#[tokio::test]
+async fn policies_see_the_declared_task_and_its_step_whatever_a_subtask_is_called() {
+    let scene = with_declared_task();
+    for (task, parent) in [("part", "nightly"), ("deeper", "part")] {
+        start_subtask(&scene, task, parent, "job");
+        for request in [with_lease(&scene.token), without_lease(&scene.token)] {
+            let admitted = scene.admit(for_task(task, request)).await.unwrap();
+            assert_eq!((admitted.root_task.as_str(), admitted.step.as_str()), ("nightly", "extract"));
+        }
+    }
+    let session = scene.session(for_task("deeper", with_lease(&scene.token))).await;
+    let extend = async || {
+        let request = v1::ExtendRequest { lease: session.lease.clone() };
+        answer(scene.service().extend(scene.request("gate-1", request)).await)
+    };
+    let only = |condition: &str| {
+        scene.policy(&format!("forbid (principal, action, resource) unless {{ {condition} }};"))
+    };
+    only(r#"context.task == "nightly" && context.step == "extract""#);
+    scene.admit(for_task("deeper", with_lease(&scene.token))).await.unwrap();
+    extend().await.unwrap();
+    only(r#"context.task == "deeper" || context.step == "notify""#);
+    assert_refused(
+        scene.admit(for_task("deeper", with_lease(&scene.token))).await,
+        "denied_by_policy",
+        "guard",
+    );
+    assert_refused(extend().await, "denied_by_policy", "guard");
+}
+
+#[tokio::test]
+async fn gates_share_what_a_declared_task_and_its_subtasks_have_used() {
+    let scene = with_declared_task();
+    start_subtask(&scene, "part", "nightly", "agent");
+    let root = scene.admit(with_lease(&scene.token)).await.unwrap();
+    let part = for_task("part", without_lease(&scene.jwt("7")));
+    let delegated = scene.admit_at("gate-2", part.clone()).await.unwrap();
+    assert_eq!(root.limit_key, delegated.limit_key);
+    let report = async |gate: &str, admitted: &v1::AdmitResponse, counter: u64, rows: u64| {
+        let used = Some(v1::LimitUse { rows, bytes: 0, requests: 1 });
+        let uses = vec![v1::TaskUseReport { session: admitted.session.clone(), counter, used }];
+        let mut answer =
+            scene.review_at(gate, v1::ReviewRequest { uses, ..Default::default() }).await.unwrap();
+        answer.used_elsewhere.remove(&counter).map(|it| (it.rows, it.requests))
+    };
+    assert_eq!(report("gate-1", &root, 1, 90).await, Some((0, 0)));
+    assert_eq!(report("gate-2", &root, 3, 500).await, None, "another gate has admitted that session");
+    assert_eq!(report("gate-2", &delegated, 2, 5).await, Some((90, 1)));
+    let proposed = scene.node.cluster.proposed().len();
+    assert_eq!(report("gate-1", &root, 1, 90).await, Some((5, 1)));
+    assert_eq!(scene.node.cluster.proposed().len(), proposed);
+
+    scene.node.cluster.advance(Span::minutes(2));
+    scene.end_task("part").await.unwrap();
+    start_subtask(&scene, "part", "nightly", "agent");
+    let again = scene.admit_at("gate-2", part.clone()).await.unwrap();
+    assert_eq!((again.used_rows, again.used_requests), (95, 0));
+
+    scene.end_task("nightly").await.unwrap();
+    scene.node.cluster.advance(Span::seconds(1));
+    scene.apply(declaration());
+    let next_run = scene.admit(with_lease(&scene.token)).await.unwrap();
+    assert!(next_run.used_rows == 0 && next_run.limit_key != root.limit_key);
+}
+
+#[tokio::test]
+async fn a_delegated_subtask_stops_when_the_author_of_the_declared_task_is_locked() {
+    let scene = Scene::start();
+    let from = ["robot".parse().unwrap()].into();
+    scene.apply(PutIdentity {
+        declared_tasks: Some(Box::new(DeclaredTasks { from })),
+        ..scene.identity("job")
+    });
+    scene.issue("robot", Role::Workload);
+    let author = model::command::acting("robot", &"robot".parse().unwrap());
+    scene.node.cluster.apply(&author, declaration().into()).unwrap();
+    enter(&scene, "nightly", "extract");
+    start_subtask(&scene, "part", "nightly", "agent");
+    let session = scene.session(for_task("part", without_lease(&scene.jwt("7")))).await;
+    scene.apply(LockIdentity { name: "robot".parse().unwrap(), reason: "odd".into() });
+    assert!(scene.end_of(&session).await.unwrap().contains("on hold"));
+}
+
+#[tokio::test]
+async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
+    let scene = Scene::start();
+    let (admin, proposed) = (scene.node.admin(), scene.node.cluster.proposed().len());
+    for token in [scene.token.clone(), scene.jwt("7")] {
+        let lease = v1::IssueLeaseRequest {
+            identity: "job".into(),
+            target: "db".into(),
+            role: "readers".into(),
+            task: "nightly".into(),
+            ..Default::default()
+        };
+        let mut refusals = vec![scene.admit(for_task(&token, with_lease(&scene.token))).await.unwrap_err()];
+        for request in [
+            v1::IssueLeaseRequest { task: token.clone(), ..lease.clone() },
+            v1::IssueLeaseRequest { step: token.clone(), ..lease.clone() },
+            v1::IssueLeaseRequest { role: token.clone(), ..lease.clone() },
+            v1::IssueLeaseRequest { identity: token.clone(), ..lease },
+        ] {
+            refusals.push(answer(admin.issue_lease(scene.node.request("admin", request)).await).unwrap_err());
+        }
+        let task =
+            v1::StartTaskRequest { name: "nightly".into(), identity: "job".into(), ..Default::default() };
+        let steps = vec![v1::TaskStep { name: token.clone(), logins: Vec::new() }];
+        for request in [
+            v1::StartTaskRequest { name: token.clone(), ..task.clone() },
+            v1::StartTaskRequest { on_behalf_of: token.clone(), ..task.clone() },
+            v1::StartTaskRequest { steps, ..task },
+        ] {
+            refusals.push(answer(admin.start_task(scene.node.request("admin", request)).await).unwrap_err());
+        }
+        for (code, message) in refusals {
+            assert!(code == "invalid_request" && !api::contains_token(&message), "{code}: {message}");
+        }
+    }
+    assert_eq!(scene.node.cluster.proposed().len(), proposed);
+}
+
+/// `job` is in the step `extract` of `nightly`.
+fn with_declared_task() -> Scene {
+    let scene = Scene::start();
+    scene.apply(declaration());
+    enter(&scene, "nightly", "extract");
+    scene
+}
+
+fn declaration() -> DeclareTask {
+    DeclareTask {
+        name: "nightly".parse().unwrap(),
+        identity: "job".parse().unwrap(),
+        steps: steps("extract"),
+        on_behalf_of: String::new(),
+        ttl: Span(0),
+        claims: [].into(),
+    }
+}
+
+/// Starts a subtask, and enters its step `notify`.
+fn start_subtask(scene: &Scene, name: &str, parent: &str, identity: &str) {
+    scene.apply(StartTask {
+        name: name.parse().unwrap(),
+        identity: identity.parse().unwrap(),
+        steps: steps("notify"),
+        parent: Some(parent.parse().unwrap()),
+        on_behalf_of: String::new(),
+        lasts: Span(0),
+    });
+    enter(scene, name, "notify");
+}
+
+fn enter(scene: &Scene, task: &str, step: &str) {
+    scene.apply(EnterStep { task: task.parse().unwrap(), step: step.into() });
+}
+
+fn steps(name: &str) -> Vec<TaskStep> {
+    let login = TaskLogin { target: "db".parse().unwrap(), role: "readers".into() };
+    vec![TaskStep { name: name.into(), logins: [login].into() }]
+}
+
+fn for_task(task: &str, request: v1::AdmitRequest) -> v1::AdmitRequest {
+    v1::AdmitRequest { task: task.into(), ..request }
+}
