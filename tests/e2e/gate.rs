@@ -3,6 +3,7 @@
 mod http;
 mod mcp;
 mod outage;
+mod policies;
 mod postgres;
 mod process;
 mod records;

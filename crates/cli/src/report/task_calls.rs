@@ -55,7 +55,8 @@ impl Screen for GateCalls {
 }
 
 impl Show for CallGroup {
-    const HEADS: &'static [&'static str] = &["calls", "rows", "bytes", "listener", "request", "outcome"];
+    const HEADS: &'static [&'static str] =
+        &["calls", "rows", "bytes", "listener", "database", "request", "outcome"];
 
     fn name(&self) -> String {
         self.what.clone()
@@ -66,7 +67,12 @@ impl Show for CallGroup {
         let numbers = [self.count, self.rows, self.bytes].map(|number| number.to_string());
         numbers
             .into_iter()
-            .chain([self.listener.clone(), self.what.clone(), outcome])
+            .chain([
+                self.listener.clone(),
+                self.database.clone().unwrap_or_default(),
+                self.what.clone(),
+                outcome,
+            ])
             .map(Cell::from)
             .collect()
     }

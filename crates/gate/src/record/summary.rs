@@ -19,8 +19,12 @@ const REQUEST_BYTES: usize = 64;
 /// The cluster lists no more than this of one sort.
 const OF_A_SORT: usize = 32;
 
-/// What, outcome, reason and approver.
-type Key = (String, CallOutcome, String, String);
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Key {
+    outcome: CallOutcome,
+    /// The database, the request, the reason and the approver.
+    texts: [String; 4],
+}
 
 #[derive(Default)]
 pub(super) struct Sums {
@@ -147,22 +151,24 @@ impl Sum {
         add(&mut totals.rows, call.rows);
         add(&mut totals.bytes, call.bytes);
 
-        let key = key.get_or_insert_with(|| (String::new(), call.outcome, String::new(), String::new()));
-        key.1 = call.outcome;
+        let key = key.get_or_insert_with(|| Key { outcome: call.outcome, texts: Default::default() });
+        key.outcome = call.outcome;
         for (part, text) in
-            [(&mut key.0, &call.what), (&mut key.2, &call.reason), (&mut key.3, &call.approved_by)]
+            key.texts.iter_mut().zip([&call.database, &call.what, &call.reason, &call.approved_by])
         {
             clip(text, TEXT_BYTES).clone_into(part);
         }
         let place = self.places.get(key).copied().unwrap_or_else(|| {
             self.places.insert(key.clone(), self.requests.len());
+            let [database, what, reason, approved_by] = key.texts.clone();
             self.requests.push(v1::CallGroup {
                 listener: self.listener.clone(),
                 protocol: clip(&call.protocol, NAME_BYTES).to_owned(),
-                what: key.0.clone(),
+                database,
+                what,
                 outcome: call.outcome.as_str().to_owned(),
-                reason: key.2.clone(),
-                approved_by: key.3.clone(),
+                reason,
+                approved_by,
                 ..Default::default()
             });
             self.requests.len() - 1

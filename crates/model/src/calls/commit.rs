@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{CallGroup, CallTotals, Chain, ChainKey, Head, RunKey, RunKind, TaskCalls, runs_of};
+use super::{
+    CallGroup, CallTotals, Chain, ChainKey, Head, RunKey, RunKind, TaskCalls, runs_of, with_databases,
+};
 use crate::{
     State,
     apply::{Apply, clip, refuse},
     caps,
+    growth::AddedFields,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName},
     outcome::{CommandEffect, Outcome},
@@ -30,6 +33,8 @@ pub struct CommitSegment {
     pub sealed: Time,
     pub sent: Time,
     pub summaries: Vec<CallSummary>,
+    /// For each summary, the databases of its requests. Empty entries at the end of each list are left out.
+    pub databases: Vec<Vec<String>>,
 }
 
 /// What one session did in a segment; for a fixed password, all sessions of a listener.
@@ -55,6 +60,10 @@ impl Apply for CommitSegment {
 
     fn object(&self) -> String {
         format!("consumer/{}", self.gate)
+    }
+
+    fn added_fields(&self) -> AddedFields {
+        AddedFields::default().with(4, &self.databases)
     }
 
     /// Losses and foreign calls are audited.
@@ -108,7 +117,8 @@ impl CommitSegment {
 
     fn add_summaries(&self, state: &mut State) {
         let mut changed = BTreeMap::new();
-        for summary in self.summaries.iter().filter(|it| state.serves(&self.gate, it)) {
+        for (at, summary) in self.summaries.iter().enumerate().filter(|(_, it)| state.serves(&self.gate, it))
+        {
             let (key, run) = self.run_of(state, &changed, summary);
             let known = state.task_calls.get(&key);
             // A chain that was forgotten is committed again from its start.
@@ -120,7 +130,7 @@ impl CommitSegment {
             let last = self.shifted(state, summary.last);
             let row = changed.entry(key).or_insert_with(|| known.cloned().unwrap_or_else(|| empty(run)));
             row.last = row.last.max(last);
-            self.add(summary, row);
+            self.add(summary, self.databases.get(at).map_or(&[], Vec::as_slice), row);
         }
         changed.into_iter().for_each(|(key, row)| state.put_calls(key, row));
         state.forget_calls(caps::CALL_BYTES);
@@ -151,9 +161,11 @@ impl CommitSegment {
         (key(new.or(stored).map_or(at, |(key, _)| key.2)), RunKind::Named)
     }
 
-    fn add(&self, summary: &CallSummary, row: &mut TaskCalls) {
+    fn add(&self, summary: &CallSummary, databases: &[String], row: &mut TaskCalls) {
         row.totals.add(&summary.totals);
-        summary.requests.iter().for_each(|group| group.add_to(&mut row.requests));
+        for (group, database) in with_databases(&summary.requests, databases) {
+            group.add_to(database, &mut row.requests, &mut row.databases);
+        }
         if summary.has_ended && row.closed.len() < caps::CALL_LEASES {
             row.closed.extend(summary.lease);
         }
@@ -225,5 +237,13 @@ impl State {
 
 fn empty(run: RunKind) -> TaskCalls {
     let (totals, closed) = (CallTotals::default(), BTreeSet::new());
-    TaskCalls { run, last: Time(0), totals, requests: Vec::new(), heads: Vec::new(), closed }
+    TaskCalls {
+        run,
+        last: Time(0),
+        totals,
+        requests: Vec::new(),
+        heads: Vec::new(),
+        closed,
+        databases: Vec::new(),
+    }
 }

@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     commit::{CallSummary, CommitSegment},
-    summary::{CallGroup, CallOutcome, CallTotals},
+    summary::{CallGroup, CallOutcome, CallTotals, with_databases},
 };
 use crate::{
     State, caps,
+    growth::AddedFields,
     name::{ConsumerName, GrantId, IdentityName},
     process::task_receipt::Retention,
     table::Row,
@@ -52,11 +53,18 @@ pub struct TaskCalls {
     pub heads: Vec<Head>,
     /// The leases whose sessions have ended, with all their calls counted here.
     pub closed: BTreeSet<GrantId>,
+    /// The database in which each of `requests` ran; read them with [`with_databases`]. A missing or empty entry means that the
+    /// request was not SQL, or came from an older gate. A table's name in a request means that database's table.
+    pub databases: Vec<String>,
 }
 
 impl Row for TaskCalls {
     type Key = RunKey;
     const TAG: u8 = 166;
+
+    fn added_fields(&self) -> AddedFields {
+        AddedFields::default().with(4, &self.databases)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,5 +182,8 @@ fn runs_of(identity: &IdentityName, task: &str) -> std::ops::RangeInclusive<RunK
 }
 
 fn bytes(key: &RunKey, row: &TaskCalls) -> u64 {
-    postcard::to_stdvec(&(key, row)).expect("plain data always encodes into memory").len() as u64
+    let mut encoded = postcard::to_stdvec(&(key, row)).expect("plain data always encodes into memory");
+    // The size is stored, so it must be the same in builds that lack the added fields.
+    row.added_fields().shorten(&mut encoded);
+    encoded.len() as u64
 }

@@ -88,9 +88,12 @@ impl CallTotals {
 impl CallGroup {
     /// Adds it to its like, or lists it if there is room. Approved, stopped and other calls each have room of their own, and
     /// no rule takes all of that for refusals; so a flood of one sort hides no other.
-    pub fn add_to(&self, groups: &mut Vec<Self>) {
-        let new = self.clipped();
-        if let Some(known) = groups.iter_mut().find(|it| it.key() == new.key()) {
+    /// `databases` are those of `groups`, as in [`super::TaskCalls::databases`].
+    pub fn add_to(&self, database: &str, groups: &mut Vec<Self>, databases: &mut Vec<String>) {
+        let (new, database) = (self.clipped(), clip(database, caps::NAME_BYTES));
+        let same =
+            with_databases(groups, databases).position(|(it, of)| it.key() == new.key() && of == database);
+        if let Some(known) = same.and_then(|at| groups.get_mut(at)) {
             known.count = known.count.saturating_add(new.count);
             known.rows = known.rows.saturating_add(new.rows);
             known.bytes = known.bytes.saturating_add(new.bytes);
@@ -99,6 +102,10 @@ impl CallGroup {
         let of_its_sort = || groups.iter().filter(|it| it.sort() == new.sort());
         let of_its_rule = of_its_sort().filter(|it| it.is_stopped() && it.reason == new.reason).count();
         if of_its_sort().count() < caps::CALL_GROUPS && of_its_rule < caps::CALL_GROUPS_OF_RULE {
+            if !database.is_empty() {
+                databases.resize(groups.len(), String::new());
+                databases.push(database.to_owned());
+            }
             groups.push(new);
         }
     }
@@ -130,4 +137,12 @@ impl CallGroup {
     const fn is_stopped(&self) -> bool {
         matches!(self.outcome, CallOutcome::Refused | CallOutcome::Cut)
     }
+}
+
+/// Each group with its database, which is empty if it is not known.
+pub fn with_databases<'a>(
+    groups: &'a [CallGroup],
+    databases: &'a [String],
+) -> impl Iterator<Item = (&'a CallGroup, &'a str)> {
+    groups.iter().zip(databases.iter().map(String::as_str).chain(std::iter::repeat("")))
 }

@@ -51,6 +51,9 @@ pub struct CallTotals {
 pub struct CallGroup {
     pub listener: String,
     pub protocol: String,
+    /// Where its SQL ran
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<String>,
     /// Without literals
     pub what: String,
     /// `done`, `failed`, `refused`, `cut` or `passed`
@@ -110,10 +113,21 @@ impl From<v1::GetTaskCallsResponse> for TaskCalls {
 
 impl From<v1::CallGroup> for CallGroup {
     fn from(wire: v1::CallGroup) -> Self {
-        let v1::CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes } =
-            wire;
-        let [reason, approved_by] = [reason, approved_by].map(|text| (!text.is_empty()).then_some(text));
-        Self { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes }
+        let v1::CallGroup {
+            listener,
+            protocol,
+            what,
+            outcome,
+            reason,
+            approved_by,
+            count,
+            rows,
+            bytes,
+            database,
+        } = wire;
+        let [reason, approved_by, database] =
+            [reason, approved_by, database].map(|text| (!text.is_empty()).then_some(text));
+        Self { listener, protocol, database, what, outcome, reason, approved_by, count, rows, bytes }
     }
 }
 

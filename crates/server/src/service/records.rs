@@ -13,6 +13,7 @@ use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use model::{
     calls::{CallGroup, CallOutcome, CallSummary, CallTotals},
     command::CommitSegment,
+    level::Level,
     name::IdentityName,
     time::Time,
 };
@@ -81,6 +82,7 @@ async fn commit(
     // What is refused here would hold up the chain for good.
     let (named, nameless): (Vec<_>, Vec<_>) =
         request.summaries.into_iter().partition(|it| it.identity.parse::<IdentityName>().is_ok());
+    let databases = if state.level() >= Level::FOURTH { databases(&named) } else { Vec::new() };
     let command = CommitSegment {
         gate,
         chain,
@@ -91,11 +93,24 @@ async fn commit(
         sealed: Time(request.sealed_ms),
         sent: Time(request.sent_ms),
         summaries: named.into_iter().map(summary).collect::<Result<_, _>>()?,
+        databases,
     };
     let mut foreign: Vec<String> = nameless.into_iter().map(|it| it.identity).collect();
     foreign.extend(state.foreign_identities(&command).iter().map(ToString::to_string));
     call.propose(command).await?;
     Ok(v1::CommitSegmentResponse { foreign })
+}
+
+/// Empty entries at the end of a list are left out, because a stored command must not end with a long run of zero bytes.
+fn databases(summaries: &[v1::CallSummary]) -> Vec<Vec<String>> {
+    fn trimmed<T: Default + PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+        let mut items: Vec<T> = items.collect();
+        items.truncate(items.iter().rposition(|it| *it != T::default()).map_or(0, |last| last + 1));
+        items
+    }
+    let of_summary =
+        |it: &v1::CallSummary| trimmed(it.requests.iter().map(|group| group.database.replace('\0', "")));
+    trimmed(summaries.iter().map(of_summary))
 }
 
 fn summary(wire: v1::CallSummary) -> Result<CallSummary, FieldError> {
@@ -116,7 +131,18 @@ fn summary(wire: v1::CallSummary) -> Result<CallSummary, FieldError> {
 }
 
 fn group(wire: v1::CallGroup) -> Result<CallGroup, FieldError> {
-    let v1::CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes } = wire;
+    let v1::CallGroup {
+        listener,
+        protocol,
+        what,
+        outcome,
+        reason,
+        approved_by,
+        count,
+        rows,
+        bytes,
+        database: _,
+    } = wire;
     let known = CallOutcome::ALL.into_iter().find(|it| it.as_str() == outcome);
     let outcome = known.ok_or_else(|| FieldError::new("outcome", "it is not known to this node"))?;
     Ok(CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes })

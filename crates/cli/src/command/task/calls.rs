@@ -45,6 +45,7 @@ struct Call<'a> {
     at: Timestamp,
     took_us: u64,
     protocol: &'a str,
+    database: Option<&'a str>,
     what: &'a str,
     literals: Option<&'a str>,
     outcome: &'static str,
@@ -129,6 +130,7 @@ impl<'a> From<&'a ListedCall<'_>> for Call<'a> {
             at: Timestamp(call.at_ms),
             took_us: call.took_us,
             protocol: &call.protocol,
+            database: said(&call.database),
             what: &call.what,
             literals: call.literals.as_deref(),
             outcome: call.outcome.as_str(),
@@ -144,7 +146,7 @@ impl<'a> From<&'a ListedCall<'_>> for Call<'a> {
 }
 
 impl Show for Call<'_> {
-    const HEADS: &'static [&'static str] = &["at", "listener", "outcome", "rows", "request"];
+    const HEADS: &'static [&'static str] = &["at", "listener", "database", "outcome", "rows", "request"];
     const WIDE: &'static [&'static str] = &["bytes", "took", "from", "lease"];
 
     fn name(&self) -> String {
@@ -157,6 +159,7 @@ impl Show for Call<'_> {
         let mut cells = vec![
             Time(self.at.0).to_string().into(),
             self.caller.listener.as_str().into(),
+            self.database.unwrap_or_default().into(),
             format!("{outcome}{times}").into(),
             format!("{} rows", self.rows).into(),
             self.what.into(),

@@ -184,13 +184,31 @@ fn rows_keep_their_numbers_and_fields() {
         requests: Vec::new(),
         heads: vec![head],
         closed: [GrantId(10)].into(),
+        databases: vec!["d".into()],
     };
-    let parts = [&[2, 2][..], &[0; 9], b"\x01\x01g", &[3; 32], &[4, 5], &[6; 32], &[7, 8, 9, 1, 1, 10]];
+    let parts =
+        [&[2, 2][..], &[0; 9], b"\x01\x01g", &[3; 32], &[4, 5], &[6; 32], &[7, 8, 9, 1, 1, 10], b"\x01\x01d"];
     assert_eq!(postcard::to_stdvec(&row).unwrap(), parts.concat());
     assert_eq!(
         postcard::to_stdvec(&(CallOutcome::ALL, RunKind::Named, RunKind::Declared)).unwrap(),
         [0, 1, 2, 3, 4, 0, 1]
     );
+}
+
+#[test]
+fn the_same_request_is_listed_once_for_each_database() {
+    let mut machine = machine();
+    let now = machine.state.now();
+    for (number, database) in [(1, ""), (2, "shop"), (3, "globex"), (4, "shop")] {
+        let databases = vec![vec![database.to_owned()]];
+        let commit = CommitSegment { databases, ..segment(number, now, vec![summary("t", now)]) };
+        assert_eq!(Command::from(commit.clone()).level(), crate::level::Level::FOURTH);
+        machine.ok(commit);
+    }
+    let row = rows(&machine).remove(0);
+    let listed = crate::calls::with_databases(&row.requests, &row.databases)
+        .map(|(it, database)| (database, it.count));
+    assert_eq!(listed.collect::<Vec<_>>(), [("", 1), ("shop", 2), ("globex", 1)]);
 }
 
 pub(super) fn golden() -> Vec<Command> {
@@ -231,6 +249,7 @@ pub(super) fn golden() -> Vec<Command> {
         sealed: Time(4),
         sent: Time(5),
         summaries: vec![summary],
+        databases: Vec::new(),
     };
     vec![commit.into()]
 }
@@ -265,6 +284,7 @@ pub(super) fn segment(number: u8, sent: Time, summaries: Vec<CallSummary>) -> Co
         sealed: sent,
         sent,
         summaries,
+        databases: Vec::new(),
     }
 }
 

@@ -3,7 +3,7 @@
 use api::v1;
 use model::{
     State,
-    calls::{CallGroup, CallTotals, Head},
+    calls::{CallGroup, CallTotals, Head, with_databases},
     caps,
     time::{Span, Time},
 };
@@ -21,10 +21,12 @@ pub(super) struct Gap {
 
 /// `runs` is left 0.
 pub(crate) fn calls_of(state: &State, run: &Run<'_>) -> v1::GetTaskCallsResponse {
-    let (mut totals, mut requests) = (CallTotals::default(), Vec::new());
+    let (mut totals, mut requests, mut databases) = (CallTotals::default(), Vec::new(), Vec::new());
     for row in &run.calls {
         totals.add(&row.totals);
-        row.requests.iter().for_each(|group| group.add_to(&mut requests));
+        for (group, database) in with_databases(&row.requests, &row.databases) {
+            group.add_to(database, &mut requests, &mut databases);
+        }
     }
     let CallTotals { done, failed, refused, cut, passed, approved, rows, bytes } = totals;
     let with_calls = heads(run).into_iter().filter(|head| head.calls > 0);
@@ -35,7 +37,9 @@ pub(crate) fn calls_of(state: &State, run: &Run<'_>) -> v1::GetTaskCallsResponse
         runs: 0,
         gaps: gaps(state, run).into_iter().map(|gap| gap.text).collect(),
         totals: Some(v1::CallTotals { done, failed, refused, cut, passed, approved, rows, bytes }),
-        requests: requests.into_iter().map(group_to_wire).collect(),
+        requests: with_databases(&requests, &databases)
+            .map(|(group, database)| group_to_wire(group.clone(), database))
+            .collect(),
         heads: with_calls.map(head_to_wire).collect(),
     }
 }
@@ -111,10 +115,10 @@ fn heads(run: &Run<'_>) -> Vec<Head> {
     all
 }
 
-fn group_to_wire(group: CallGroup) -> v1::CallGroup {
+fn group_to_wire(group: CallGroup, database: &str) -> v1::CallGroup {
     let CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes } = group;
-    let outcome = outcome.as_str().to_owned();
-    v1::CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes }
+    let (outcome, database) = (outcome.as_str().to_owned(), database.to_owned());
+    v1::CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes, database }
 }
 
 fn head_to_wire(head: Head) -> v1::RecordsHead {

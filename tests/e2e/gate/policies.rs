@@ -1,0 +1,102 @@
+//! What policies see of a caller's SQL, and what the records keep of it.
+
+use harness::{eventually, postgres::connect};
+use tokio_postgres::Client;
+
+use super::scene::{AGENT, OLD_PASSWORD, Scene, WITHIN, said};
+
+const LISTENERS: &str = "
+listeners:
+  - {name: agents, listen: 127.0.0.1:0, lease: pg-main/readonly, postgres: {}}
+  - {name: orders, listen: 127.0.0.1:0, credential: orders-db, password: {username: orders, file: old.password}, postgres: {}}
+";
+const ONLY_ORDERS: &str = r#"forbid (principal == Identity::"agent-7", action == Action::"query", resource)
+    unless { ["shop.orders"].containsAll(context.tables) };"#;
+const NO_CUSTOMERS: &str = r#"forbid (principal, action == Action::"query", resource) when { context.tables.contains("shop.customers") };"#;
+const OTHER_SHOP: &str =
+    "CREATE SCHEMA shop; CREATE TABLE shop.orders (id int); GRANT USAGE ON SCHEMA shop TO readonly;
+    GRANT SELECT ON shop.orders TO readonly";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_reads_schema_catalogs_stays_in_its_database_and_leaves_no_values_on_record() {
+    let scene = Scene::start().await;
+    let admin = scene.postgres.admin().await;
+    admin.batch_execute("CREATE DATABASE globex").await.unwrap();
+    let address = ([127, 0, 0, 1], scene.postgres.port()).into();
+    admin.batch_execute("CREATE ROLE owner SUPERUSER LOGIN PASSWORD 'owner'").await.unwrap();
+    connect(address, "owner", "owner", "globex").await.unwrap().batch_execute(OTHER_SHOP).await.unwrap();
+    admin.batch_execute("CREATE TYPE shop.size AS ENUM ('small')").await.unwrap();
+    scene.policy("only-orders", ONLY_ORDERS);
+    let mut gate = scene.gate(LISTENERS).await;
+
+    let agent = scene.connect_agent(gate.address("agents"), "report").await.unwrap();
+    // The driver looks the type up in the catalog.
+    agent.prepare("SELECT $1::shop.size[] FROM shop.orders").await.unwrap();
+    agent.batch_execute("TABLE information_schema.columns; TABLE shop.orders").await.unwrap();
+    for table in
+        ["pg_shadow", "pg_stats", "pg_largeobject", "pg_stat_activity", "pg_user_mappings", "pg_roles"]
+    {
+        let refusal = said(&agent.batch_execute(&format!("TABLE {table}")).await.unwrap_err());
+        assert!(refusal.contains("policy") && refusal.contains(table), "{refusal}");
+    }
+    let elsewhere = connect(gate.address("agents"), "report", &scene.agent_token, "globex").await.unwrap();
+    let refusal = said(&elsewhere.batch_execute("TABLE shop.orders").await.unwrap_err());
+    assert!(refusal.contains("in database `globex`") && refusal.contains("context.database"), "{refusal}");
+
+    // The agent's text is parsed by the gate, the application's only by the server.
+    let application = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap();
+    for caller in [&agent, &application] {
+        for text in ["SELECT 'O'Brien', 'hunter2'", "SELECT 'O'Brien', 'hunter2', 'D'Arcy'"] {
+            caller.batch_execute(text).await.unwrap_err();
+        }
+    }
+    application.batch_execute("DO $$ BEGIN END $$").await.unwrap();
+    drop((agent, elsewhere, application));
+    gate.stop().await;
+
+    let summary = scene.json(&format!("task calls report --identity {AGENT}"));
+    let requests = summary["calls"]["requests"].as_array().unwrap();
+    assert!(requests.iter().any(|it| it["database"] == "globex" && it["outcome"] == "refused"), "{summary}");
+    for task in ["report", "orders"] {
+        let calls = scene.run(&format!("task calls {task} --records {} -o json", gate.state().display()));
+        assert!(calls.contains("SELECT…") && calls.contains(r#""database":"postgres""#), "{calls}");
+        assert!(!calls.contains("hunter2") && !calls.contains("Brien"), "{calls}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_tables_share_a_catalog_connection_and_a_full_pool_is_explained() {
+    let scene = Scene::start().await;
+    let admin = scene.postgres.admin().await;
+    admin.batch_execute("GRANT CREATE ON SCHEMA shop TO orders").await.unwrap();
+    scene.policy("no-customers", NO_CUSTOMERS);
+    let gate = scene.gate(LISTENERS).await;
+    let application = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap();
+
+    let mut backends = Vec::new();
+    for number in 0..10 {
+        application.batch_execute(&format!("CREATE TABLE shop.t{number} (id int)")).await.unwrap();
+        application.batch_execute(&format!("INSERT INTO shop.t{number} VALUES (1)")).await.unwrap();
+        backends.extend(catalog_backends(&admin).await);
+    }
+    backends.dedup();
+    // On a very slow host the connection may expire in between.
+    assert!((1..5).contains(&backends.len()), "{backends:?}");
+    admin.batch_execute("CREATE VIEW shop.names AS SELECT name FROM shop.customers").await.unwrap();
+    let refusal = said(&application.batch_execute("TABLE shop.names").await.unwrap_err());
+    assert!(refusal.contains("no-customers"), "{refusal}");
+
+    eventually("the idle connection to close", WITHIN, async || catalog_backends(&admin).await.is_empty())
+        .await;
+    admin
+        .batch_execute("ALTER ROLE app_a CONNECTION LIMIT 1; ALTER ROLE app_b CONNECTION LIMIT 1")
+        .await
+        .unwrap();
+    let refusal = said(&application.batch_execute("TABLE shop.unknown").await.unwrap_err());
+    assert!(refusal.contains("a policy applies") && refusal.contains("CONNECTION LIMIT"), "{refusal}");
+}
+
+async fn catalog_backends(admin: &Client) -> Vec<i32> {
+    let query = "SELECT pid FROM pg_stat_activity WHERE application_name = 'revolve gate'";
+    admin.query(query, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
+}
