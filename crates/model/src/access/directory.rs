@@ -50,7 +50,7 @@ impl Row for DirectoryUser {
 
 impl DirectoryUser {
     #[must_use]
-    pub const fn new(id: String, name: String) -> Self {
+    pub fn new(id: String, name: String) -> Self {
         let (external_id, earlier_names) = (String::new(), Vec::new());
         Self { id, name, external_id, active: Some(true), earlier_names, deleted: None }
     }
