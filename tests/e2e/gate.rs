@@ -10,3 +10,4 @@ mod records;
 pub mod scene;
 mod sql;
 mod tasks;
+mod transparency;

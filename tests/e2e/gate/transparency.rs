@@ -32,12 +32,14 @@ async fn prepared_statements_and_process_ids_mean_the_same_after_a_migration_and
     let admin = scene.postgres.admin().await;
     admin.batch_execute(TABLES).await.unwrap();
     let (app, untouched) = (application(&gate).await, application(&gate).await);
-    let setup = "SET TimeZone = 'Europe/Berlin'; SET search_path = shop; PREPARE reading AS TABLE shop.readings;
+    let setup =
+        "SET TimeZone = 'Europe/Berlin'; SET search_path = shop; PREPARE reading AS TABLE shop.readings;
         PREPARE pay AS INSERT INTO shop.payments (amount) VALUES ($1); BEGIN; DECLARE c CURSOR FOR SELECT 1";
     app.batch_execute(setup).await.unwrap();
     let fetch = app.prepare("FETCH c").await.unwrap();
     app.batch_execute("COMMIT").await.unwrap();
-    let pay = app.prepare("INSERT INTO shop.payments (amount, paid, quantity) VALUES ($1, $2, $3)").await.unwrap();
+    let pay =
+        app.prepare("INSERT INTO shop.payments (amount, paid, quantity) VALUES ($1, $2, $3)").await.unwrap();
     let tenant = app.prepare("TABLE tenant").await.unwrap();
     let mut changed = Vec::new();
     for text in CHANGED_RESULTS {
@@ -61,15 +63,19 @@ async fn prepared_statements_and_process_ids_mean_the_same_after_a_migration_and
         assert!(failure(&app.batch_execute("EXECUTE reading").await.unwrap_err()).starts_with("0A000"));
         assert_eq!(value(&untouched, "SHOW search_path").await, r#""$user", public"#);
     }
-    let stored = "SELECT string_agg(DISTINCT concat_ws(' ', amount, paid::time, quantity), ', ') FROM shop.payments";
+    let stored =
+        "SELECT string_agg(DISTINCT concat_ws(' ', amount, paid::time, quantity), ', ') FROM shop.payments";
     assert_eq!(value(&app, stored).await, "2, 30 12:00:00 7");
-    app.batch_execute("SET search_path = shop; DEALLOCATE reading; BEGIN; DECLARE c CURSOR FOR SELECT 1").await.unwrap();
+    app.batch_execute("SET search_path = shop; DEALLOCATE reading; BEGIN; DECLARE c CURSOR FOR SELECT 1")
+        .await
+        .unwrap();
     assert_eq!((run(&app, &tenant).await, run(&app, &fetch).await), (Ok(0), Ok(1)));
     app.batch_execute("COMMIT").await.unwrap();
 
     let cancel = async {
         let sleeping = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-        eventually("the long query", WITHIN, async || admin.query(sleeping, &[]).await.unwrap().len() == 1).await;
+        eventually("the long query", WITHIN, async || admin.query(sleeping, &[]).await.unwrap().len() == 1)
+            .await;
         let row: Row = untouched.query_one("SELECT pg_cancel_backend($1)", &[&process_id]).await.unwrap();
         assert!(row.get::<_, bool>("pg_cancel_backend"));
     };
@@ -86,12 +92,15 @@ async fn nothing_is_refused_without_a_policy_and_the_first_policy_applies_to_ope
     admin.batch_execute("ALTER ROLE app_a REPLICATION; ALTER ROLE app_b REPLICATION").await.unwrap();
     let (invoice, script) = (scene.file("invoice"), scene.file("script.sql"));
     fs::write(&invoice, "an invoice").unwrap();
-    let import = format!("\\lo_import '{}'\nSELECT convert_from(lo_get(:LASTOID), 'UTF8');\n", invoice.display());
-    let old_habits = b"SET standard_conforming_strings = off; SET escape_string_warning = off; SELECT 'O\\'Brien';
+    let import =
+        format!("\\lo_import '{}'\nSELECT convert_from(lo_get(:LASTOID), 'UTF8');\n", invoice.display());
+    let old_habits =
+        b"SET standard_conforming_strings = off; SET escape_string_warning = off; SELECT 'O\\'Brien';
         SET client_encoding = LATIN1; SELECT length('M\xfcller');";
     let huge = format!("SELECT length('{}');", "x".repeat(17 << 20));
     fs::write(&script, [import.as_bytes(), old_habits, huge.as_bytes()].concat()).unwrap();
-    let output = client("psql", address).args(["-XAtq", "-vON_ERROR_STOP=1", "-f"]).arg(script).output().unwrap();
+    let output =
+        client("psql", address).args(["-XAtq", "-vON_ERROR_STOP=1", "-f"]).arg(script).output().unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(printed, "an invoice\nO'Brien\n6\n17825792\n");
 
@@ -100,7 +109,10 @@ async fn nothing_is_refused_without_a_policy_and_the_first_policy_applies_to_ope
     receive.args(["--no-loop", "--synchronous", "-D"]).arg(folder);
     let mut standby = Child::spawn("pg_receivewal", scene.cluster.folder(), receive);
     let confirmed = "SELECT FROM pg_stat_replication WHERE flush_lsn IS NOT NULL";
-    eventually("a reply of the standby", WITHIN, async || admin.query(confirmed, &[]).await.unwrap().len() == 1).await;
+    eventually("a reply of the standby", WITHIN, async || {
+        admin.query(confirmed, &[]).await.unwrap().len() == 1
+    })
+    .await;
 
     let (idle, writing) = (application(&gate).await, application(&gate).await);
     let allowed = idle.prepare("TABLE shop.orders").await.unwrap();
@@ -109,7 +121,8 @@ async fn nothing_is_refused_without_a_policy_and_the_first_policy_applies_to_ope
     let own = "SELECT count(*) FROM pg_stat_activity WHERE usename IN ('app_a', 'app_b') AND application_name = 'revolve gate'";
     assert_eq!(value(&admin, own).await, "0");
 
-    let read_only = r#"forbid (principal, action == Action::"query", resource) unless { context.writes.isEmpty() };"#;
+    let read_only =
+        r#"forbid (principal, action == Action::"query", resource) unless { context.writes.isEmpty() };"#;
     scene.policy("read-only", read_only);
     eventually("the transaction to be cut", WITHIN, async || writing.is_closed()).await;
     eventually("replication to be cut", WITHIN, async || standby.ended().is_some()).await;
