@@ -6,6 +6,11 @@ cluster:
   clientCert: consumer.pem
   clientKey: consumer.key
 state: state
+# /livez, /readyz and /metrics, without a token; see docs/operate/monitoring.md.
+monitoring: {listen: 127.0.0.1:7810}
+# After SIGTERM the gate keeps serving for drainMin, and up to drainMax while callers are connected.
+drainMin: 2s
+drainMax: 20s
 listeners:
   - name: orders
     listen: 127.0.0.1:5432

@@ -9,5 +9,6 @@ mod process;
 mod records;
 pub mod scene;
 mod sql;
+mod switching;
 mod tasks;
 mod transparency;

@@ -153,9 +153,9 @@ impl Gate {
         self.process.as_mut().expect("the gate is started")
     }
 
-    /// Asks it to end (SIGTERM), and gives how it ended; it can be started again.
+    /// Asks it to end without draining (SIGINT), and gives how it ended; it can be started again.
     pub async fn stop(&mut self) -> ExitStatus {
-        self.process().signal(Signal::SIGTERM);
+        self.process().signal(Signal::SIGINT);
         self.wait().await
     }
 

@@ -7,6 +7,7 @@ pub mod fuzz;
 pub mod http;
 pub mod judge;
 pub mod mcp;
+mod monitoring;
 pub mod postgres;
 pub mod record;
 mod refusal;

@@ -5,15 +5,22 @@ use std::{
     time::Duration,
 };
 
-use tokio::{net::TcpListener, task::JoinSet, time::timeout};
+use futures::FutureExt as _;
+use tokio::{
+    net::TcpListener,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
     Cause, Refusal,
-    config::{Config, Protocol},
-    http, mcp, postgres,
+    config::{Config, Drain, Protocol},
+    http, mcp,
+    monitoring::Monitor,
+    postgres::{self, LoginVerifier},
     record::Recorder,
-    session::{self, Entrance, Link, Proof, Shared},
+    session::{self, Entrance, Link, Proof, Shared, VerifyLogin},
 };
 
 /// After the signal to stop: for transactions to finish, for cut connections to close, and for each of ending the leases and
@@ -21,6 +28,8 @@ use crate::{
 const FINISH_WITHIN: Duration = Duration::from_secs(10);
 const CLOSE_WITHIN: Duration = Duration::from_secs(3);
 const LEAVE_WITHIN: Duration = Duration::from_secs(10);
+/// How often a draining gate checks whether its callers have left.
+const DRAIN_POLL: Duration = Duration::from_millis(100);
 
 /// A gate whose listeners are bound. Clones share it.
 #[derive(Clone)]
@@ -29,8 +38,18 @@ pub struct Gate(Arc<Inner>);
 struct Inner {
     shared: Arc<Shared>,
     listeners: Vec<(Entrance, Protocol)>,
+    verifier: Arc<LoginVerifier>,
+    drain: Drain,
+    draining: CancellationToken,
     /// Taken by the run.
-    sockets: std::sync::Mutex<Vec<(usize, TcpListener)>>,
+    sockets: std::sync::Mutex<Sockets>,
+}
+
+#[derive(Default)]
+struct Sockets {
+    /// In the order of the listeners.
+    listeners: Vec<TcpListener>,
+    monitoring: Option<TcpListener>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +78,7 @@ impl Gate {
         config: Config,
         options: impl Fn() -> Result<client::Options, String> + Send + Sync + 'static,
     ) -> Result<Self, GateError> {
-        let (mut listeners, mut sockets) = (Vec::new(), Vec::new());
+        let (mut listeners, mut sockets) = (Vec::new(), Sockets::default());
         for (mut listener, protocol) in config.listeners {
             let Some(address) = listener.listen else { continue };
             let failed = |source| GateError::Listen { listener: listener.name.clone(), address, source };
@@ -67,11 +86,20 @@ impl Gate {
             let address = socket.local_addr().map_err(failed)?;
             tracing::info!("`{}` listens on {address} for {}", listener.name, protocol.name());
             listener.listen = Some(address);
-            sockets.push((listeners.len(), socket));
+            sockets.listeners.push(socket);
             listeners.push((listener, protocol));
         }
         if listeners.is_empty() {
             return Err(GateError::Config("no listener has `listen`: add it, or use `--stdio`".to_owned()));
+        }
+        if let Some(address) = config.monitoring {
+            let failed = |source| GateError::Listen { listener: "monitoring".to_owned(), address, source };
+            let socket = TcpListener::bind(address).await.map_err(failed)?;
+            tracing::info!(
+                "`monitoring` listens on {} for health checks and metrics",
+                socket.local_addr().map_err(failed)?
+            );
+            sockets.monitoring = Some(socket);
         }
         Self::new(Config { listeners, ..config }, Link::new(options)?, true, sockets)
     }
@@ -88,7 +116,7 @@ impl Gate {
             return Err(GateError::Config(format!("no listener with `mcp` is named `{listener}`")));
         };
         (only.listen, only.tls) = (None, None);
-        Self::new(config, Link::new(options)?, false, Vec::new())
+        Self::new(config, Link::new(options)?, false, Sockets::default())
     }
 
     /// Commits the calls so far within a second, for somebody who is watching.
@@ -114,15 +142,40 @@ impl Gate {
         self.0.shared.link.reconnect();
     }
 
+    /// Reports that the gate is not ready, and resolves when its drain time is over. It serves as before until it is stopped.
+    pub async fn drain(&self) {
+        let Drain { min, max } = self.0.drain;
+        self.0.draining.cancel();
+        tracing::info!("draining: serving for {min:?}, and for up to {max:?} while callers are connected");
+        let unused = async {
+            sleep(min).await;
+            while self.0.listeners.iter().any(|(entrance, _)| entrance.stats().open > 0) {
+                sleep(DRAIN_POLL).await;
+            }
+        };
+        if timeout(max, unused).await.is_err() {
+            tracing::info!("callers are still connected after `drainMax`");
+        }
+    }
+
     /// Serves until `stop`. Then it lets transactions finish, ends the leases and commits the records.
     pub async fn run(&self, stop: CancellationToken) -> Result<(), GateError> {
         let mut serving = JoinSet::new();
         let sockets = std::mem::take(&mut *self.0.sockets.lock().expect("nothing panics under this lock"));
-        for (index, socket) in sockets {
-            let (entrance, protocol) = self.0.listeners[index].clone();
+        let monitor = Monitor {
+            gate: Arc::clone(&self.0.shared),
+            listeners: self.0.listeners.iter().map(|(entrance, _)| entrance.clone()).collect(),
+            draining: self.0.draining.clone(),
+        };
+        let _monitoring =
+            sockets.monitoring.map(|socket| AbortOnDropHandle::new(tokio::spawn(monitor.serve(socket))));
+        for ((entrance, protocol), socket) in self.0.listeners.iter().cloned().zip(sockets.listeners) {
+            let databases = self.0.verifier.databases_of(&entrance.listener().name);
             serving.spawn(async move {
                 match protocol {
-                    Protocol::Postgres(settings) => postgres::serve(entrance, *settings, socket).await,
+                    Protocol::Postgres(settings) => {
+                        postgres::serve(entrance, *settings, databases, socket).await
+                    }
                     Protocol::Http(settings) => http::serve(entrance, *settings, socket).await,
                     Protocol::Mcp(settings) => mcp::serve(entrance, *settings, socket).await,
                 }
@@ -151,18 +204,14 @@ impl Gate {
         self.supervise(serving, stop).await
     }
 
-    fn new(
-        config: Config,
-        link: Link,
-        acknowledges: bool,
-        sockets: Vec<(usize, TcpListener)>,
-    ) -> Result<Self, GateError> {
-        let Config { instance, state, keep, listeners } = config;
-        crate::config::find_programs(&listeners).map_err(GateError::Config)?;
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&state);
+    fn new(config: Config, link: Link, acknowledges: bool, sockets: Sockets) -> Result<Self, GateError> {
+        crate::config::find_programs(&config.listeners).map_err(GateError::Config)?;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&config.state);
         let recorder = made
-            .and_then(|()| Recorder::open(&state, keep))
-            .map_err(|source| GateError::State { path: state, source })?;
+            .and_then(|()| Recorder::open(&config.state, config.keep))
+            .map_err(|source| GateError::State { path: config.state.clone(), source })?;
+        let verifier = Arc::new(LoginVerifier::load(&config).map_err(GateError::Config)?);
+        let Config { instance, drain, listeners, .. } = config;
         let credentials = listeners.iter().filter_map(|(listener, _)| listener.credential());
         let shared = Shared::new(link, recorder, acknowledges.then_some(instance), credentials);
         let mut entrances = Vec::new();
@@ -170,7 +219,14 @@ impl Gate {
             let alpn = if matches!(protocol, Protocol::Postgres(_)) { "postgresql" } else { "http/1.1" };
             entrances.push((Entrance::new(&shared, listener, alpn).map_err(GateError::Config)?, protocol));
         }
-        Ok(Self(Arc::new(Inner { shared, listeners: entrances, sockets: sockets.into() })))
+        Ok(Self(Arc::new(Inner {
+            shared,
+            listeners: entrances,
+            verifier,
+            drain,
+            draining: CancellationToken::new(),
+            sockets: sockets.into(),
+        })))
     }
 
     /// A gate that has lost a part stops: it would go on without hearing of revocations, or without records.
@@ -182,7 +238,7 @@ impl Gate {
         let (shared, seal) = (&self.0.shared, CancellationToken::new());
         let mut background = JoinSet::new();
         background.spawn(session::review(Arc::clone(shared)));
-        background.spawn(session::follow(Arc::clone(shared)));
+        background.spawn(session::follow(Arc::clone(shared), self.verify_login()));
         let mut recording = AbortOnDropHandle::new(tokio::spawn({
             let (shared, seal) = (Arc::clone(shared), seal.clone());
             async move { shared.recorder.run(|| Some(shared.link.client()), seal).await }
@@ -205,7 +261,7 @@ impl Gate {
                 }
             }
         };
-        self.drain(serving, if outcome.is_ok() { FINISH_WITHIN } else { Duration::ZERO }).await;
+        self.close_listeners(serving, if outcome.is_ok() { FINISH_WITHIN } else { Duration::ZERO }).await;
         seal.cancel();
         let committed = async { !is_recording || timeout(LEAVE_WITHIN, recording).await.is_ok() };
         let (ended, committed) = tokio::join!(timeout(LEAVE_WITHIN, shared.leases_ended()), committed);
@@ -218,7 +274,15 @@ impl Gate {
         outcome
     }
 
-    async fn drain(&self, mut serving: JoinSet<Result<(), GateError>>, patience: Duration) {
+    fn verify_login(&self) -> VerifyLogin {
+        let verifier = Arc::clone(&self.0.verifier);
+        Box::new(move |credential, login| {
+            let (verifier, credential) = (Arc::clone(&verifier), credential.to_owned());
+            async move { verifier.verify(&credential, &login).await.map(drop) }.boxed()
+        })
+    }
+
+    async fn close_listeners(&self, mut serving: JoinSet<Result<(), GateError>>, patience: Duration) {
         tracing::info!("stopping: no more callers are let in");
         self.0.shared.stopping.cancel();
         if timeout(patience, finished(&mut serving)).await.is_err() && !patience.is_zero() {

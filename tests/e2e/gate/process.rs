@@ -65,7 +65,7 @@ async fn a_rotation_waits_for_a_transaction_outlives_a_killed_gate_and_a_hold_cu
     let last = application(&gate).await;
 
     last.batch_execute("BEGIN; INSERT INTO shop.orders (item) VALUES ('last')").await.unwrap();
-    gate.process().signal(Signal::SIGTERM);
+    gate.process().signal(Signal::SIGINT);
     eventually("the port to be closed", WITHIN, async || {
         TcpStream::connect(gate.address("orders")).await.is_err()
     })

@@ -131,7 +131,14 @@ fn config(service: SocketAddr, state: &Path) -> anyhow::Result<Config> {
     }))?;
     http.check(&listener, state).map_err(|problem| anyhow!(problem))?;
     let listeners = vec![(listener, Protocol::Http(Box::new(http)))];
-    Ok(Config { instance: "dev".into(), state: state.to_owned(), keep: KEEP, listeners })
+    Ok(Config {
+        instance: "dev".into(),
+        state: state.to_owned(),
+        keep: KEEP,
+        monitoring: None,
+        drain: gate::config::Drain::default(),
+        listeners,
+    })
 }
 
 fn consumer() -> v1::Consumer {

@@ -1,7 +1,14 @@
 //! `revolve gate check`: what a gate would do with its configuration, without listening.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use api::v1;
-use gate::config::{Callers, Config, Listener, LoginSource};
+use client::Client;
+use gate::{
+    config::{Callers, Config, Limits, Listener, LoginSource, Protocol},
+    postgres::LoginVerifier,
+    session::Login,
+};
 use serde_json::json;
 
 use crate::{
@@ -13,7 +20,7 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
     gate::config::find_programs(&config.listeners).map_err(|problem| CommandError::usage(problem, ""))?;
     let client = app.client()?;
     let listeners = || config.listeners.iter().map(|(listener, _)| listener);
-    let mut consumer = None;
+    let (mut consumer, mut verified) = (None, BTreeMap::new());
     if !offline {
         let credentials: Vec<String> =
             listeners().filter_map(Listener::credential).map(str::to_owned).collect();
@@ -31,6 +38,7 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
             ));
         }
         consumer = Some(review.gate);
+        verified = verify_logins(&client, config).await?;
     }
     let (mut text, mut rows) = (String::new(), Vec::new());
     for (listener, protocol) in &config.listeners {
@@ -39,8 +47,18 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
         let place =
             listener.listen.map_or_else(|| "standard input".to_owned(), |address| address.to_string());
         text.push_str(&format!("{name}: {protocol} on {place}, for {callers}, with {login}\n"));
+        text.push_str(&format!("  limits: {}\n", describe_limits(listener.limits)));
+        let databases = verified.get(name);
+        match databases.map(Vec::as_slice) {
+            Some([]) => text.push_str("  login: not tried, because the credential has no active version\n"),
+            Some(databases) => text.push_str(&format!("  login: works at {}\n", databases.join(", "))),
+            None => {}
+        }
+        let Limits { rows: row_limit, bytes, requests_per_minute } = listener.limits;
         rows.push(json!({
             "name": name, "protocol": protocol, "listen": listener.listen, "callers": callers, "login": login,
+            "limits": {"rows": row_limit, "bytes": bytes, "requestsPerMinute": requests_per_minute},
+            "verifiedDatabases": databases,
         }));
     }
     text.push_str(&match &consumer {
@@ -54,6 +72,47 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
     }
     app.output.text(&json!({ "consumer": consumer, "listeners": rows }), &text)?;
     Ok(Exit::Done)
+}
+
+/// By listener, the databases at which the current login works; none if there is no such login.
+async fn verify_logins(
+    client: &Client,
+    config: &Config,
+) -> Result<BTreeMap<String, Vec<String>>, CommandError> {
+    let verifier = LoginVerifier::load(config).map_err(|problem| CommandError::usage(problem, ""))?;
+    let (mut databases, mut credentials) = (BTreeMap::new(), BTreeSet::new());
+    for (listener, protocol) in &config.listeners {
+        if let (Protocol::Postgres(_), Some(credential)) = (protocol, listener.credential()) {
+            databases.insert(listener.name.clone(), Vec::new());
+            credentials.insert(credential);
+        }
+    }
+    for name in credentials {
+        let secret = match client.get_secret(v1::GetSecretRequest { credential: name.to_owned() }).await {
+            Err(error) if error.refused().is_some_and(|refused| refused.code == "no_secret") => continue,
+            outcome => outcome?,
+        };
+        let version = secret.version;
+        let verified = verifier.verify(name, &Login::for_verification(secret)).await.map_err(|failure| {
+            CommandError::refused(
+                format!("version {version} of `{name}` does not work from this host: {failure}"),
+                "check the server's address, its `pg_hba.conf` and the user's privileges; see `revolve help gate`",
+            )
+        })?;
+        databases.extend(verified.into_iter().map(|it| (it.listener, it.databases)));
+    }
+    Ok(databases)
+}
+
+fn describe_limits(limits: Limits) -> String {
+    let Limits { rows, bytes, requests_per_minute } = limits;
+    let amount = |limit: Option<u64>| limit.map_or_else(|| "unlimited".to_owned(), |limit| limit.to_string());
+    format!(
+        "{} rows, {} bytes, {} requests per minute",
+        amount(rows),
+        amount(bytes),
+        amount(requests_per_minute)
+    )
 }
 
 fn login(listener: &Listener) -> String {

@@ -6,9 +6,10 @@ use std::{
 };
 
 use api::document::Span;
-use gate::config::{Config, KEEP, WrittenListener};
+use gate::config::{Config, Drain, KEEP, WrittenListener, parse_address};
 use model::caps::INSTANCE_BYTES;
 use serde::Deserialize;
+use serde_json::Value;
 use server::text;
 
 use crate::{
@@ -28,7 +29,16 @@ struct ConfigFile {
     instance: Option<String>,
     state: PathBuf,
     keep: Option<Span>,
+    monitoring: Option<Monitoring>,
+    drain_min: Option<Span>,
+    drain_max: Option<Span>,
     listeners: Vec<WrittenListener>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Monitoring {
+    listen: String,
 }
 
 /// Reads the file and fills in the connection settings that `flags` lack. Paths are relative to the file.
@@ -36,13 +46,17 @@ pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
     let called = path.display().to_string();
     let unreadable = |error| CommandError::usage(format!("`{called}` cannot be read: {error}"), "");
     let text = text::read(path).map_err(unreadable)?;
-    let ConfigFile { cluster, instance, state, keep, listeners } =
-        parse_one(&text, &called, &Words { page: PAGE, variant: "word" })?;
+    let words = Words { page: PAGE, variant: "word" };
+    let ConfigFile { cluster, instance, state, keep, monitoring, drain_min, drain_max, listeners } =
+        parse_one(&text, &called, &words)?;
     // The programs of MCP listeners may be started in another folder.
     let path = std::path::absolute(path).map_err(unreadable)?;
     let folder = path.parent().unwrap_or(Path::new("/"));
     cluster.fill(flags, folder);
     let wrong = |problem: String| CommandError::usage(format!("{called}: {problem}"), PAGE);
+    if let Some(field) = find_empty(&parse_one(&text, &called, &words)?, "") {
+        return Err(wrong(format!("`{field}` has no value; write one, or leave the field out")));
+    }
     let instance = instance.map_or_else(host_name, Ok)?;
     if !(1..=INSTANCE_BYTES).contains(&instance.len()) || !instance.chars().all(|c| c.is_ascii_graphic()) {
         return Err(wrong(format!(
@@ -54,7 +68,45 @@ pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
         return Err(wrong("`keep` is no time at all; leave it out, or write one such as `30d`".to_owned()));
     }
     let listeners = WrittenListener::check_all(listeners, folder, &read_secret).map_err(wrong)?;
-    Ok(Config { instance, state: folder.join(state), keep, listeners })
+    let monitoring =
+        monitoring.map(|it| parse_address("monitoring.listen", &it.listen)).transpose().map_err(wrong)?;
+    let drain = drain(drain_min, drain_max).map_err(wrong)?;
+    Ok(Config { instance, state: folder.join(state), keep, monitoring, drain, listeners })
+}
+
+/// The path of the first field without a value, as a template with an unset variable leaves it. It would pass for a field
+/// that is left out, and so lift a limit or turn off TLS.
+fn find_empty(value: &Value, path: &str) -> Option<String> {
+    // A server may be given empty arguments, variables and headers, and not every protocol has a user name.
+    let may_be_empty_text =
+        [".command[", ".env.", ".headers.", ".password.username"].iter().any(|it| path.contains(it));
+    match value {
+        Value::Null => (!path.ends_with(".postgres")).then(|| path.to_owned()),
+        Value::String(text) => (text.trim().is_empty() && !may_be_empty_text).then(|| path.to_owned()),
+        Value::Array(items) if items.is_empty() && (path == "cluster.addr" || path.ends_with(".hosts")) => {
+            Some(path.to_owned())
+        }
+        Value::Array(items) => items.iter().enumerate().find_map(|(index, item)| {
+            let name = item["name"]
+                .as_str()
+                .map_or_else(|| index.to_string(), |name| name.escape_debug().to_string());
+            find_empty(item, &format!("{path}[{name}]"))
+        }),
+        Value::Object(fields) => fields.iter().find_map(|(name, field)| {
+            find_empty(field, format!("{path}.{}", name.escape_debug()).trim_start_matches('.'))
+        }),
+        Value::Bool(_) | Value::Number(_) => None,
+    }
+}
+
+fn drain(min: Option<Span>, max: Option<Span>) -> Result<Drain, String> {
+    let (default, duration) = (Drain::default(), |span: Span| Duration::from_millis(span.0));
+    let min = min.map_or(default.min, duration);
+    let max = max.map_or(default.max.max(min), duration);
+    if min > max {
+        return Err("`drainMin` is longer than `drainMax`".to_owned());
+    }
+    Ok(Drain { min, max })
 }
 
 fn read_secret(path: &Path) -> Result<secrecy::SecretString, String> {
@@ -137,6 +189,21 @@ listeners:
     }
 
     #[test]
+    fn empty_values_that_mean_what_they_say_are_accepted() {
+        let mcp = "mcp: {command: [sh, ''], env: {PAGER: ''}, callers: {origins: []}}";
+        let text = format!(
+            "{}drainMax: 0s\n",
+            TEXT.replace("postgres: {judge: true}", mcp).replace("rows: 100, ", "")
+        );
+        assert_eq!(load_bytes(text).unwrap().drain, Drain { min: Duration::ZERO, max: Duration::ZERO });
+        let minute = Duration::from_secs(60);
+        assert_eq!(
+            load_bytes(format!("{TEXT}drainMin: 1m\n")).unwrap().drain,
+            Drain { min: minute, max: minute }
+        );
+    }
+
+    #[test]
     fn the_example_is_understood() {
         let config = load_bytes(include_str!("../../../../deploy/gate/gate.yaml")).unwrap();
         assert_eq!(config.listeners.len(), 2);
@@ -183,6 +250,22 @@ listeners:
             ("    postgres:\n", "", "exactly one of `postgres`, `http` and `mcp`"),
             ("10MiB", "1.5GB", "`limits.bytes` is `1.5GB`"),
             ("rows: 100", "rows: 0", "`limits.rows` is 0"),
+            ("rows: 100", "rows: ", "`listeners[agents].limits.rows` has no value"),
+            ("10MiB", "~", "`listeners[agents].limits.bytes` has no value"),
+            (limits, "tls:", "`listeners[agents].tls` has no value"),
+            (limits, "maxStale:", "`listeners[agents].maxStale` has no value"),
+            (limits, "identities:", "`listeners[agents].identities` has no value"),
+            (limits, "identities: []", "`identities` is empty"),
+            (limits, "identities: ['']", "`listeners[agents].identities[0]` has no value"),
+            ("judge: true", "sslmode: ", "`listeners[agents].postgres.sslmode` has no value"),
+            ("judge: true", "upstream: 'db:0'", "must be `host:port`"),
+            ("tokenFile: gate.token", "tokenFile: ", "`cluster.tokenFile` has no value"),
+            ("state: state", "state: ''", "`state` has no value"),
+            ("state: state", "state: state\nkeep:", "`keep` has no value"),
+            ("username: orders, ", "", "`password.username` is missing"),
+            ("state: state", "state: state\ndrainMin: 5s\ndrainMax: 0s", "longer than `drainMax`"),
+            ("state: state", "state: state\nmonitoring: {listen: '9000'}", "`monitoring.listen` is `9000`"),
+            ("localhost:5433", "/run/postgresql", "no Unix sockets"),
             (limits, "maxStale: 100ms", "write `1s` or more"),
             (limits, "tls: {cert: gate.pem, key: other.key}", "`key` does not belong to"),
             (limits, "tls: {cert: gate.key, key: gate.key}", "there is no certificate in it"),

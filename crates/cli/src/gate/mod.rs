@@ -5,11 +5,13 @@ pub mod config;
 
 use std::{
     path::{Path, PathBuf},
+    pin::pin,
     sync::Arc,
 };
 
 use anyhow::Context as _;
 use clap::Subcommand;
+use futures::{FutureExt as _, future::Fuse};
 use gate::{
     Cause, Gate, GateError,
     config::{Callers, Config},
@@ -52,7 +54,7 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Check a configuration, and that the cluster takes the gate and lets it hear of its credentials
+    /// Check a configuration, that the cluster accepts the gate, and that its logins work at its callers' databases
     Check {
         /// The configuration of the gate
         #[arg(long, value_name = "FILE")]
@@ -92,6 +94,7 @@ pub async fn run(flags: &Flags, args: Args) -> Outcome {
         }
         None => (Gate::bind(config, options).await.map_err(explain)?, None),
     };
+    let drains = proof.is_none();
     let serving = async {
         match proof {
             Some(proof) => gate.run_stdio(proof, &args.task.unwrap_or_default(), stop.clone()).await,
@@ -104,7 +107,7 @@ pub async fn run(flags: &Flags, args: Args) -> Outcome {
             systemd::ready("letting callers in");
         };
         tokio::join!(
-            signals.obey(&gate, &stop),
+            signals.obey(&gate, &stop, drains),
             announcing,
             systemd::feed_watchdog(),
             keep_access(&app, &state)
@@ -198,11 +201,19 @@ impl Signals {
         })
     }
 
-    /// Runs until dropped.
-    async fn obey(mut self, gate: &Gate, stop: &CancellationToken) {
+    /// Runs until dropped. If the gate `drains`, the first SIGTERM lets it serve for its drain time.
+    async fn obey(mut self, gate: &Gate, stop: &CancellationToken, mut drains: bool) {
+        let mut draining = pin!(Fuse::terminated());
         loop {
             tokio::select! {
-                _ = self.terminate.recv() => {}
+                _ = self.terminate.recv() => {
+                    if std::mem::take(&mut drains) {
+                        systemd::stopping();
+                        draining.set(gate.drain().fuse());
+                        continue;
+                    }
+                }
+                () = &mut draining => {}
                 _ = self.interrupt.recv() => {}
                 _ = self.hangup.recv() => {
                     gate.reload();

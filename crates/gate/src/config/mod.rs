@@ -6,7 +6,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use secrecy::SecretString;
 
-pub use written::{ReadSecret, WrittenListener};
+pub use written::{ReadSecret, WrittenListener, parse_address};
 
 use crate::{http, mcp, postgres};
 
@@ -20,7 +20,25 @@ pub struct Config {
     /// The folder of the records.
     pub state: PathBuf,
     pub keep: Duration,
+    /// Where health checks and metrics are served.
+    pub monitoring: Option<SocketAddr>,
+    pub drain: Drain,
     pub listeners: Vec<(Listener, Protocol)>,
+}
+
+/// How long the gate keeps serving after SIGTERM, for an application that is stopped at the same time or later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Drain {
+    /// In any case.
+    pub min: Duration,
+    /// While callers are connected.
+    pub max: Duration,
+}
+
+impl Default for Drain {
+    fn default() -> Self {
+        Self { min: Duration::ZERO, max: Duration::from_secs(10) }
+    }
 }
 
 #[derive(Clone, Debug)]

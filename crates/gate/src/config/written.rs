@@ -41,8 +41,7 @@ pub struct WrittenListener {
     credential: Option<String>,
     lease: Option<String>,
     password: Option<WrittenPassword>,
-    #[serde(default)]
-    identities: Vec<String>,
+    identities: Option<Vec<String>>,
     tls: Option<WrittenTls>,
     #[serde(default)]
     insecure_plaintext: bool,
@@ -139,20 +138,19 @@ impl WrittenListener {
         if listener.limits.rows.is_some() && !matches!(protocol, Protocol::Postgres(_)) {
             return Err("`limits.rows` counts only with `postgres`; write `limits.bytes`".to_owned());
         }
-        if let Protocol::Postgres(settings) = &protocol
-            && let Some((host, port)) = settings.upstream.as_deref().and_then(|it| it.rsplit_once(':'))
-            && port.parse().is_ok_and(|port| listener.is_at(host, port))
-        {
-            return Err("`postgres.upstream` is the listener itself; name the server".to_owned());
+        let has_no_username =
+            matches!(&listener.callers, Callers::Password { username, .. } if username.is_empty());
+        if has_no_username && matches!(protocol, Protocol::Postgres(_)) {
+            return Err(
+                "`password.username` is missing; write the user name that the application sends".to_owned()
+            );
         }
         Ok((listener, protocol))
     }
 
     fn listen(&self) -> Result<Option<SocketAddr>, String> {
         let Some(text) = &self.listen else { return Ok(None) };
-        let address: SocketAddr = (text.replacen("localhost:", "127.0.0.1:", 1).parse()).map_err(|_| {
-            format!("`listen` is `{text}`; write an IP address and a port, such as `127.0.0.1:5432`")
-        })?;
+        let address = parse_address("listen", text)?;
         if !address.ip().is_loopback() && self.tls.is_none() && !self.insecure_plaintext {
             return Err(format!(
                 "on `{address}`, passwords and tokens would cross the network in plain text; add `tls`, or \
@@ -185,16 +183,23 @@ impl WrittenListener {
         folder: &Path,
         read_secret: ReadSecret<'_>,
     ) -> Result<Callers, String> {
+        let identities = self.identities.clone().unwrap_or_default();
         let Some(WrittenPassword { username, file }) = &self.password else {
-            if self.identities.is_empty() && !matches!(login, LoginSource::Lease { .. }) {
+            if self.identities.is_some() && identities.is_empty() {
+                return Err(
+                    "`identities` is empty; name them, or leave it out for those of the lease's template"
+                        .to_owned(),
+                );
+            }
+            if identities.is_empty() && !matches!(login, LoginSource::Lease { .. }) {
                 return Err("nobody could call it; add `identities`, or `password`".to_owned());
             }
-            return Ok(Callers::Proven { identities: self.identities.clone() });
+            return Ok(Callers::Proven { identities });
         };
         if !matches!(login, LoginSource::Credential(_)) {
             return Err("`password` needs `credential`, whose identity its callers act as".to_owned());
         }
-        if !self.identities.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.client_certificates) {
+        if !identities.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.client_certificates) {
             return Err("`password` goes with neither `identities` nor `tls.clientCertificates`; \
                         callers with proofs need a listener of their own"
                 .to_owned());
@@ -247,6 +252,14 @@ impl WrittenLimits {
         }
         Ok(Limits { rows, bytes, requests_per_minute })
     }
+}
+
+/// Parses the address in `field`, at which the gate is to listen.
+pub fn parse_address(field: &str, text: &str) -> Result<SocketAddr, String> {
+    text.replacen("localhost:", "127.0.0.1:", 1).parse().map_err(|_| {
+        let note = if text.contains('/') { ", but the gate has no Unix sockets" } else { "" };
+        format!("`{field}` is `{text}`{note}; write an IP address and a port, such as `127.0.0.1:5432`")
+    })
 }
 
 /// `postgres:` with nothing behind it means the defaults.

@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    io,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -14,7 +13,7 @@ use tokio::{
 };
 
 use super::{
-    Settings, lock, login,
+    Settings, failover, lock, login,
     upstream::{Row, SaltedPasswords, Upstream, UpstreamError},
 };
 use crate::{
@@ -91,8 +90,7 @@ impl CatalogConnections {
     ) -> Result<Upstream, UpstreamError> {
         let parameters = [("application_name", "revolve gate"), ("client_encoding", "UTF8")];
         let parameters = parameters.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let route = settings.route(login).map_err(io::Error::other)?;
-        Upstream::connect(route, &self.salted, login, database, &parameters).await
+        Box::pin(failover::connect(settings, &self.salted, None, login, database, &parameters)).await
     }
 
     fn slot(&self, database: &str) -> Arc<Slot> {

@@ -9,7 +9,7 @@ use super::{
     buffer::Buffer,
     hints::{CustomSettings, Hints, prepare_of, query_of_prepare, resumes_another},
     relay::{Guard, Mode, Pause, Relay, Stop},
-    scram::{Client, Keys, Salt, Server},
+    scram::{Binding, Client, Keys, Salt, Server},
     startup::Packet,
     wire::{self, CancelKey, Fields, HEADER_BYTES, RowShape, SqlError},
 };
@@ -23,13 +23,18 @@ use crate::{Cause, Refusal, SqlDepth, Statement, record::Call};
 pub fn postgres_startup(data: &[u8]) {
     static KEYS: LazyLock<Keys> = LazyLock::new(|| Keys::new(&"pencil".into(), Salt::random()));
     if let Ok(Packet::Startup(startup)) = Packet::read(data) {
-        assert!(startup.parameters.iter().all(|(name, _)| name != "user" && name != "replication"));
+        assert!(startup.parameters.iter().all(|(name, _)| name != "user"));
+        assert!(startup.parameters.iter().all(|(_, value)| !super::startup::to_bytes(value).contains(&0)));
+        drop(startup.negotiation());
         drop(startup.as_statements());
     }
-    for server in [data, b"n,,n=,r=x"].into_iter().flat_map(|first| Server::new(&KEYS, first)) {
-        assert_eq!(server.finish(&KEYS, data), None);
+    for binding in [Binding::Unsupported, Binding::Unused, Binding::Certificate(b"hash")] {
+        let firsts = [data, b"n,,n=,r=x", b"p=tls-server-end-point,,n=,r=x"];
+        for server in firsts.into_iter().flat_map(|first| Server::new(&KEYS, binding, first)) {
+            assert_eq!(server.finish(&KEYS, data), None);
+        }
     }
-    assert!(Client::new().challenge(data).is_err());
+    assert!(Client::new(Binding::Unsupported).challenge(data).is_err());
     drop(SqlError::read(data));
     Hints::of(data, &mut CustomSettings::default());
     prepare_of(data, b"p");

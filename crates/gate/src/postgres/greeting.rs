@@ -13,10 +13,12 @@ use super::{
     Shared, Visit,
     buffer::{Peer, Stream},
     connection::Connection,
-    database_of, lock, login,
+    database_of,
+    databases::Destination,
+    lock, login,
     relay::{Guard as _, call},
-    scram::{self, Keys},
-    startup::{PACKET_BYTES, Packet, Startup, VERSION},
+    scram::{self, Binding, Keys},
+    startup::{PACKET_BYTES, Packet, Startup},
     upstream::{Upstream, UpstreamError},
     wire::{Fields, SqlError, Violation},
 };
@@ -73,6 +75,7 @@ pub(super) async fn greet(shared: &Arc<Shared>, stream: TcpStream, from: IpAddr)
             Err(error) => error,
         },
         Err(error) => {
+            shared.entrance.count_refusal();
             if shared.logged.is_news(Some(from), "refused") {
                 let listener = &shared.entrance.listener().name;
                 tracing::warn!(listener, %from, why = error.message, "a caller is refused");
@@ -155,13 +158,16 @@ async fn prove(
     startup: &Startup,
     certificates: Vec<CertificateDer<'static>>,
 ) -> io::Result<Result<Proof, SqlError>> {
-    if startup.is_newer || !startup.extensions.is_empty() {
-        let names: Vec<u8> = startup.extensions.iter().flat_map(|name| name.bytes().chain([0])).collect();
-        peer.output.message(b'v', &[&VERSION, &(startup.extensions.len() as u32).to_be_bytes(), &names]);
+    if let Some(negotiation) = startup.negotiation() {
+        peer.output.message(b'v', &[&negotiation]);
     }
     let proof = match &shared.fixed {
         Some((username, keys)) => {
-            let last = scram(peer, keys).await?.filter(|_| *username == startup.user);
+            // A listener with a certificate takes only callers with TLS.
+            let binding = shared.entrance.channel_binding();
+            let last = scram(peer, keys, binding.as_deref().map(Vec::as_slice))
+                .await?
+                .filter(|_| *username == startup.user);
             last.map(|last| peer.output.message(b'R', &[&12_u32.to_be_bytes(), last.as_bytes()]))
                 .map(|()| Proof::Password)
         }
@@ -182,13 +188,16 @@ async fn prove(
 }
 
 /// The server's final message, if the caller knows the password.
-async fn scram(peer: &mut Peer, keys: &Keys) -> io::Result<Option<String>> {
-    let initial = ask(peer, 10, &[scram::MECHANISM, &[0, 0]].concat()).await?;
+async fn scram(peer: &mut Peer, keys: &Keys, certificate_hash: Option<&[u8]>) -> io::Result<Option<String>> {
+    let plus = certificate_hash.map(|_| [scram::MECHANISM_PLUS, &[0]].concat()).unwrap_or_default();
+    let initial = ask(peer, 10, &[&plus, scram::MECHANISM, &[0, 0]].concat()).await?;
     let mut fields = Fields(&initial);
-    if fields.text()? != scram::MECHANISM {
+    let chosen = fields.text()?;
+    let binding = Binding::new(certificate_hash, chosen == scram::MECHANISM_PLUS);
+    if chosen != binding.mechanism() {
         return Ok(None);
     }
-    let server = scram::Server::new(keys, fields.value()?.unwrap_or_default())?;
+    let server = scram::Server::new(keys, binding, fields.value()?.unwrap_or_default())?;
     Ok(server.finish(keys, &ask(peer, 11, server.first.as_bytes()).await?))
 }
 
@@ -211,6 +220,13 @@ async fn enter(
     let is_fixed = shared.fixed.is_some();
     let (task, linger) = if is_fixed { ("", LINGER) } else { (startup.user.as_str(), Duration::ZERO) };
     let session = shared.entrance.admit(proof, task, from, linger).await?;
+    let needs_verdict = shared.settings.judge && session.needs_sql_verdict();
+    if needs_verdict && startup.replication().is_some() {
+        let message =
+            "policies apply to this caller's SQL, and cannot be checked on a replication connection";
+        let remedy = "use a listener with a fixed password and `postgres: {judge: false}`";
+        return Err(Refusal::new(Cause::Forbidden, message, remedy).into());
+    }
     let first = login(&session).await?;
     // Drivers fill in the user name for a missing database, and the name of a task is none.
     let database = match startup.database.as_str() {
@@ -220,10 +236,12 @@ async fn enter(
     };
     let database = Arc::<str>::from(database);
     let (login, upstream) = connect(shared, &session, first, &database, startup).await?;
+    if let Some(databases) = &shared.databases {
+        let replication = startup.replication().map(str::to_owned);
+        databases.remember(Destination { database: database.to_string(), replication }).await;
+    }
     let visit = Visit::new(shared, session, database, &login);
-    if shared.settings.judge
-        && let Err(error) = judge_parameters(&visit, startup).await
-    {
+    if needs_verdict && let Err(error) = judge_parameters(&visit, startup).await {
         upstream.close().await;
         return Err(error);
     }
@@ -254,7 +272,12 @@ async fn connect(
             Err(error) => error,
         };
         let mut remedy = "see the gate's log".to_owned();
-        if (error.is_about_the_login() || login.is_superseded()) && retries.next().is_some() {
+        // A newer login is worth waiting for after a refused password, but not where no rule admits the caller.
+        let is_not_admitted =
+            matches!(&error, UpstreamError::Sql(error) if error.message.contains("pg_hba.conf"));
+        if (error.is_about_the_login() && !is_not_admitted || login.is_superseded())
+            && retries.next().is_some()
+        {
             match session.login_after(&login).await {
                 Ok(newer) => {
                     login = newer;

@@ -6,6 +6,8 @@ mod buffer;
 mod carry;
 mod catalog;
 mod connection;
+mod databases;
+mod failover;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod greeting;
@@ -15,6 +17,7 @@ mod scram;
 mod settings;
 mod startup;
 mod upstream;
+mod verify;
 mod visit;
 mod wire;
 
@@ -27,11 +30,15 @@ use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::catalog::CatalogConnections;
-pub use self::settings::{Settings, SslMode};
 use self::{
+    databases::UsedDatabases,
     scram::{Keys, Salt},
     upstream::{SaltedPasswords, Upstream, UpstreamError},
     visit::Visit,
+};
+pub use self::{
+    settings::{Settings, SslMode},
+    verify::{LoginVerifier, VerifiedListener},
 };
 use crate::{
     Cause, Refusal,
@@ -46,8 +53,13 @@ const MOVES: usize = 8;
 const DATABASES: usize = 64;
 
 /// Returns after the gate is stopping, once its connections have finished.
-pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) {
-    let (shared, connections) = (Arc::new(Shared::new(entrance, settings)), TaskTracker::new());
+pub(crate) async fn serve(
+    entrance: Entrance,
+    settings: Settings,
+    databases: Option<Arc<UsedDatabases>>,
+    socket: TcpListener,
+) {
+    let (shared, connections) = (Arc::new(Shared::new(entrance, settings, databases)), TaskTracker::new());
     while let Some((stream, from, permit)) = shared.entrance.accept(&socket).await {
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
@@ -69,6 +81,8 @@ struct Shared {
     /// The user name and keys of the fixed password.
     fixed: Option<(String, Keys)>,
     salted: SaltedPasswords,
+    /// None with leases, whose logins are not rotated.
+    databases: Option<Arc<UsedDatabases>>,
     readers: Mutex<HashMap<String, Arc<Reader>>>,
     catalogs: CatalogConnections,
     /// By the keys that callers were given.
@@ -78,7 +92,7 @@ struct Shared {
 }
 
 impl Shared {
-    fn new(entrance: Entrance, settings: Settings) -> Self {
+    fn new(entrance: Entrance, settings: Settings, databases: Option<Arc<UsedDatabases>>) -> Self {
         let fixed = match &entrance.listener().callers {
             Callers::Password { username, password } => {
                 Some((username.clone(), Keys::new(password, Salt::random())))
@@ -91,6 +105,7 @@ impl Shared {
             settings,
             fixed,
             salted,
+            databases,
             readers,
             catalogs,
             cancellers,
@@ -105,13 +120,10 @@ impl Shared {
         database: &str,
         parameters: &[(String, String)],
     ) -> Result<Upstream, UpstreamError> {
-        let route = self.settings.route(login).map_err(std::io::Error::other)?;
-        if self.entrance.listener().is_at(&route.host, route.port) {
-            return Err(
-                std::io::Error::other("its address is the gate's own; set `postgres.upstream`").into()
-            );
-        }
-        Upstream::connect(route, &self.salted, login, database, parameters).await
+        let own = Some(self.entrance.listener());
+        let connected =
+            Box::pin(failover::connect(&self.settings, &self.salted, own, login, database, parameters)).await;
+        connected.inspect_err(|_| self.entrance.count_upstream_failure())
     }
 
     fn reader(&self, database: &str) -> Arc<Reader> {

@@ -1,5 +1,5 @@
-//! Both sides of SCRAM-SHA-256 (RFC 5802 and 7677), without channel binding. The keys are made apart from an exchange, so
-//! that a password is hashed once and not for each connection.
+//! Both sides of SCRAM-SHA-256 (RFC 5802 and 7677), with channel binding (RFC 5929). The keys are derived apart from an
+//! exchange, so that a password is hashed once and not for each connection.
 
 use std::{borrow::Cow, num::NonZeroU32};
 
@@ -10,11 +10,52 @@ use secrecy::{ExposeSecret as _, SecretBox, SecretString};
 use super::wire::Violation;
 
 pub(super) const MECHANISM: &[u8] = b"SCRAM-SHA-256";
+pub(super) const MECHANISM_PLUS: &[u8] = b"SCRAM-SHA-256-PLUS";
 /// PostgreSQL's default.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
 /// An upstream cannot keep the gate hashing for longer.
 const MOST_ITERATIONS: u32 = 1_000_000;
 const MALFORMED: Violation = Violation("a SCRAM message is malformed");
+
+/// Whether an exchange is bound to its TLS connection.
+#[derive(Clone, Copy)]
+pub(super) enum Binding<'a> {
+    /// This side cannot bind.
+    Unsupported,
+    /// This side could, but the other has not offered or chosen it.
+    Unused,
+    /// To this hash of the server's certificate.
+    Certificate(&'a [u8]),
+}
+
+impl<'a> Binding<'a> {
+    pub fn new(certificate_hash: Option<&'a [u8]>, is_wanted_by_peer: bool) -> Self {
+        match certificate_hash {
+            Some(hash) if is_wanted_by_peer => Self::Certificate(hash),
+            Some(_) => Self::Unused,
+            None => Self::Unsupported,
+        }
+    }
+
+    pub fn mechanism(self) -> &'static [u8] {
+        if matches!(self, Self::Certificate(_)) { MECHANISM_PLUS } else { MECHANISM }
+    }
+
+    /// The GS2 header of a client in this position.
+    fn header(self) -> &'static str {
+        match self {
+            Self::Unsupported => "n,,",
+            Self::Unused => "y,,",
+            Self::Certificate(_) => "p=tls-server-end-point,,",
+        }
+    }
+
+    /// The attribute `c` of the client's final message.
+    fn attribute(self) -> String {
+        let hash = if let Self::Certificate(hash) = self { hash } else { &[] };
+        format!("c={}", STANDARD.encode([self.header().as_bytes(), hash].concat()))
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Salt {
@@ -73,16 +114,23 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub fn new(keys: &Keys, client_first: &[u8]) -> Result<Self, Violation> {
-        let (binding, bare) = text(client_first)?.split_at_checked(3).ok_or(MALFORMED)?;
-        if !["n,,", "y,,"].contains(&binding) {
-            return Err(Violation("the gate offers neither channel binding nor another identity"));
-        }
+    pub fn new(keys: &Keys, binding: Binding<'_>, client_first: &[u8]) -> Result<Self, Violation> {
+        // A client that could bind, and believes that the gate cannot, has had the offer removed on the way.
+        let accepted = match binding {
+            Binding::Unsupported => [Binding::Unsupported, Binding::Unused],
+            Binding::Unused => [Binding::Unsupported; 2],
+            Binding::Certificate(_) => [binding; 2],
+        };
+        let client_first = text(client_first)?;
+        let (claimed, bare) = accepted
+            .into_iter()
+            .find_map(|claimed| Some((claimed, client_first.strip_prefix(claimed.header())?)))
+            .ok_or(Violation("SCRAM channel binding negotiation has failed"))?;
         let [_, theirs] = attributes(bare, ["n=", "r="])?;
         let nonce = format!("{theirs}{}", nonce());
         let Salt { bytes, iterations } = &keys.salt;
         Ok(Self {
-            expected: format!("c={},r={nonce}", STANDARD.encode(binding)),
+            expected: format!("{},r={nonce}", claimed.attribute()),
             client_first: bare.to_owned(),
             first: format!("r={nonce},s={},i={iterations}", STANDARD.encode(bytes)),
         })
@@ -98,7 +146,8 @@ impl Server {
 }
 
 /// The gate's side towards the upstream.
-pub(super) struct Client {
+pub(super) struct Client<'a> {
+    binding: Binding<'a>,
     nonce: String,
 }
 
@@ -108,13 +157,13 @@ pub(super) struct Challenge {
     exchange: String,
 }
 
-impl Client {
-    pub fn new() -> Self {
-        Self { nonce: nonce() }
+impl<'a> Client<'a> {
+    pub fn new(binding: Binding<'a>) -> Self {
+        Self { binding, nonce: nonce() }
     }
 
     pub fn first(&self) -> String {
-        format!("n,,n=,r={}", self.nonce)
+        format!("{}n=,r={}", self.binding.header(), self.nonce)
     }
 
     pub fn challenge(&self, server_first: &[u8]) -> Result<Challenge, Violation> {
@@ -125,7 +174,7 @@ impl Client {
         if !nonce.starts_with(&self.nonce) || iterations.get() > MOST_ITERATIONS {
             return Err(MALFORMED);
         }
-        let start = format!("c=biws,r={nonce}");
+        let start = format!("{},r={nonce}", self.binding.attribute());
         let exchange = format!("n=,r={},{server_first},{start}", self.nonce);
         Ok(Challenge { salt: Salt { bytes, iterations }, start, exchange })
     }
@@ -172,7 +221,8 @@ mod tests {
         let keys = Keys::new(&"pen\u{ad}cil".into(), Salt::random());
         for (password, is_right) in [("pencil", true), ("pen", false)] {
             let mut client = ScramSha256::new(password.as_bytes(), ChannelBinding::unrequested());
-            let [server, other] = [(); 2].map(|()| Server::new(&keys, client.message()).unwrap());
+            let [server, other] =
+                [(); 2].map(|()| Server::new(&keys, Binding::Unsupported, client.message()).unwrap());
             client.update(server.first.as_bytes()).unwrap();
             assert_eq!(other.finish(&keys, client.message()), None);
             let last = server.finish(&keys, client.message());
@@ -181,8 +231,26 @@ mod tests {
     }
 
     #[test]
+    fn channel_binding_needs_the_same_certificate_and_cannot_be_stripped() {
+        let keys = Keys::new(&"pencil".into(), Salt::random());
+        let gets_in = |theirs: ChannelBinding, ours: Binding<'_>| {
+            let mut client = ScramSha256::new(b"pencil", theirs);
+            let Ok(server) = Server::new(&keys, ours, client.message()) else { return false };
+            client.update(server.first.as_bytes()).unwrap();
+            server.finish(&keys, client.message()).is_some()
+        };
+        let bound = |hash: &[u8]| ChannelBinding::tls_server_end_point(hash.to_vec());
+        assert!(gets_in(bound(b"gate"), Binding::Certificate(b"gate")));
+        assert!(gets_in(ChannelBinding::unsupported(), Binding::Unused));
+        assert!(!gets_in(bound(b"proxy"), Binding::Certificate(b"gate")));
+        assert!(!gets_in(bound(b"gate"), Binding::Unsupported));
+        assert!(!gets_in(ChannelBinding::unrequested(), Binding::Unused));
+        assert!(!gets_in(ChannelBinding::unsupported(), Binding::Certificate(b"gate")));
+    }
+
+    #[test]
     fn an_upstream_can_neither_choose_the_nonce_nor_keep_the_gate_hashing() {
-        let client = Client::new();
+        let client = Client::new(Binding::Unsupported);
         let challenge =
             |nonce: &str, count: u32| client.challenge(format!("r={nonce}x,s=AAAA,i={count}").as_bytes());
         assert!(challenge(&client.nonce, 4096).is_ok());

@@ -4,6 +4,7 @@ use std::{
     net::IpAddr,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use rustls::{
@@ -14,17 +15,20 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use serde::Deserialize;
 
+use super::failover::LastPrimary;
 use crate::{
     config::{Listener, LoginSource},
     session::{Login, upstream_tls},
 };
 
 const PORT: u16 = 5432;
+/// How long a host may leave a TCP connection unanswered while there are others to try.
+const FAILOVER_DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Settings {
-    /// `host:port`, in place of the login's.
+    /// `host:port`, or several with commas between them, in place of the target's servers.
     pub upstream: Option<String>,
     /// By default `disable` for a loopback address without `cacert`, and otherwise `verify-full`.
     pub sslmode: Option<SslMode>,
@@ -32,6 +36,8 @@ pub struct Settings {
     pub judge: bool,
     #[serde(skip)]
     tls: OnceLock<Arc<ClientConfig>>,
+    #[serde(skip)]
+    pub(super) last_primary: Arc<LastPrimary>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -51,11 +57,26 @@ pub(super) struct Route {
     pub tls: Option<Arc<ClientConfig>>,
     /// Whether it is certain who listens there. Only then may the upstream ask for less than SCRAM.
     pub is_trusted: bool,
+    pub dial_timeout: Option<Duration>,
+}
+
+impl Route {
+    pub fn address(&self) -> String {
+        let Self { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { upstream: None, sslmode: None, cacert: None, judge: true, tls: OnceLock::new() }
+        Self {
+            upstream: None,
+            sslmode: None,
+            cacert: None,
+            judge: true,
+            tls: OnceLock::new(),
+            last_primary: Arc::default(),
+        }
     }
 }
 
@@ -69,8 +90,12 @@ impl Settings {
         if matches!(listener.login, LoginSource::None) {
             return Err("`postgres` needs a `credential` or a `lease`".to_owned());
         }
-        if self.upstream.as_deref().is_some_and(|upstream| host_and_port(upstream).is_none()) {
-            return Err("`postgres.upstream` must be `host:port`".to_owned());
+        if let Some(upstream) = &self.upstream {
+            let servers = servers(upstream)
+                .ok_or("`postgres.upstream` must be `host:port`, or several with commas between them")?;
+            if servers.iter().any(|(host, port)| listener.is_at(host, *port)) {
+                return Err("`postgres.upstream` is the listener itself; name the server".to_owned());
+            }
         }
         if let Some(cacert) = &mut self.cacert {
             if self.sslmode.is_some_and(|mode| mode != SslMode::VerifyFull) {
@@ -82,22 +107,37 @@ impl Settings {
         Ok(())
     }
 
-    pub(super) fn route(&self, login: &Login) -> Result<Route, String> {
+    /// At least one: the target's host and then its standbys.
+    pub(super) fn routes(&self, login: &Login) -> Result<Vec<Route>, String> {
         if let Some(engine) = login.field("engine").filter(|engine| *engine != "postgres") {
             return Err(format!("the login is one of `{engine}`, not of PostgreSQL"));
         }
         let port = login.field("port").and_then(|port| port.parse().ok()).unwrap_or(PORT);
-        let (host, port) = match &self.upstream {
-            Some(upstream) => host_and_port(upstream),
-            None => login.field("host").map(|host| (host, port)),
+        let servers = match &self.upstream {
+            Some(upstream) => servers(upstream),
+            None => login.field("host").map(|host| {
+                let standbys = login.field("standbys").and_then(servers).unwrap_or_default();
+                [vec![(host, port)], standbys].concat()
+            }),
         }
         .ok_or("the login names no host, and `postgres.upstream` is not set")?;
+        let dial_timeout = (servers.len() > 1).then_some(FAILOVER_DIAL_TIMEOUT);
+        servers.into_iter().map(|(host, port)| self.route(host, port, dial_timeout)).collect()
+    }
+
+    fn route(&self, host: &str, port: u16, dial_timeout: Option<Duration>) -> Result<Route, String> {
         let is_loopback =
             host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
         let usual = if is_loopback && self.cacert.is_none() { SslMode::Disable } else { SslMode::VerifyFull };
         let mode = self.sslmode.unwrap_or(usual);
         let tls = (mode != SslMode::Disable).then(|| self.tls()).transpose()?;
-        Ok(Route { host: host.to_owned(), port, tls, is_trusted: is_loopback || mode == SslMode::VerifyFull })
+        Ok(Route {
+            host: host.to_owned(),
+            port,
+            tls,
+            is_trusted: is_loopback || mode == SslMode::VerifyFull,
+            dial_timeout,
+        })
     }
 
     fn tls(&self) -> Result<Arc<ClientConfig>, String> {
@@ -112,11 +152,15 @@ impl Settings {
     }
 }
 
+fn servers(text: &str) -> Option<Vec<(&str, u16)>> {
+    text.split(',').map(|server| host_and_port(server.trim())).collect()
+}
+
 fn host_and_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host).ok()?;
-    Some((host, port.parse().ok()?))
+    Some((host, port.parse().ok().filter(|port| *port != 0)?))
 }
 
 fn unverified() -> Result<ClientConfig, rustls::Error> {

@@ -3,11 +3,16 @@
 use super::wire::{Fields, Violation};
 
 pub(super) const VERSION: [u8; 4] = [0, 3, 0, 0];
+/// The newest minor version that callers get. It differs from 3.0 only in allowing longer keys for cancelling.
+const NEWEST_MINOR: u16 = 2;
 pub(super) const CANCEL: [u8; 4] = 80_877_102_u32.to_be_bytes();
 pub(super) const TLS: [u8; 4] = 80_877_103_u32.to_be_bytes();
 const GSS: [u8; 4] = 80_877_104_u32.to_be_bytes();
 /// As PostgreSQL's own limit.
 pub(super) const PACKET_BYTES: usize = 10_000;
+
+/// A byte that is not part of UTF-8 text is kept as the private-use character at this offset.
+const RAW_BYTES: u32 = 0x10_FF00;
 
 /// What drivers set by themselves. None of them changes what a statement may reach.
 const HARMLESS: [&str; 12] = [
@@ -40,7 +45,8 @@ pub(super) struct Startup {
     pub database: String,
     /// Those that go to the upstream.
     pub parameters: Vec<(String, String)>,
-    pub is_newer: bool,
+    /// The minor version of the protocol that the caller asks for.
+    pub minor_version: u16,
     /// Extensions of the protocol that the caller asks for.
     pub extensions: Vec<String>,
 }
@@ -53,19 +59,16 @@ impl Packet {
             TLS => Ok(Self::Tls),
             GSS => Ok(Self::Gss),
             CANCEL => Ok(Self::Cancel(fields.0.to_vec())),
-            version @ [0, 3, ..] => Startup::read(fields, version != VERSION).map(Self::Startup),
+            [0, 3, minor @ ..] => Startup::read(fields, u16::from_be_bytes(minor)).map(Self::Startup),
             _ => Err(Violation("the gate speaks version 3 of the protocol")),
         }
     }
 }
 
 impl Startup {
-    fn read(mut fields: Fields<'_>, is_newer: bool) -> Result<Self, Violation> {
-        let mut startup = Self { is_newer, ..Self::default() };
-        let mut text = || {
-            String::from_utf8(fields.text()?.to_vec())
-                .map_err(|_| Violation("a startup parameter is not UTF-8"))
-        };
+    fn read(mut fields: Fields<'_>, minor_version: u16) -> Result<Self, Violation> {
+        let mut startup = Self { minor_version, ..Self::default() };
+        let mut text = || fields.text().map(from_bytes);
         loop {
             let name = text()?;
             match name.as_str() {
@@ -74,8 +77,10 @@ impl Startup {
                 "user" => startup.user = text()?,
                 "database" => startup.database = text()?,
                 "replication" => {
-                    if !["false", "off", "no", "0"].contains(&text()?.as_str()) {
-                        return Err(Violation("the gate takes no replication connections"));
+                    let mode = text()?;
+                    startup.parameters.retain(|(known, _)| *known != name);
+                    if !["false", "f", "off", "no", "n", "0"].contains(&mode.to_ascii_lowercase().as_str()) {
+                        startup.parameters.push((name, mode));
                     }
                 }
                 _ if name.starts_with("_pq_.") => {
@@ -85,6 +90,23 @@ impl Startup {
                 _ => startup.parameters.push((name, text()?)),
             }
         }
+    }
+
+    /// The value of the parameter `replication`, unless this is an ordinary connection.
+    pub fn replication(&self) -> Option<&str> {
+        self.parameters.iter().find(|(name, _)| name == "replication").map(|(_, mode)| mode.as_str())
+    }
+
+    /// The body of a NegotiateProtocolVersion message, if the caller asks for more than the gate supports.
+    pub fn negotiation(&self) -> Option<Vec<u8>> {
+        if self.minor_version <= NEWEST_MINOR && self.extensions.is_empty() {
+            return None;
+        }
+        let mut body = vec![0, 3];
+        body.extend(self.minor_version.min(NEWEST_MINOR).to_be_bytes());
+        body.extend((self.extensions.len() as u32).to_be_bytes());
+        body.extend(self.extensions.iter().flat_map(|name| to_bytes(name).into_iter().chain([0])));
+        Some(body)
     }
 
     /// The `SET` statements that the parameters stand for, so that a caller cannot set at the start what it may not set later.
@@ -103,6 +125,39 @@ impl Startup {
         };
         Ok(settings.into_iter().filter_map(statement).collect())
     }
+}
+
+/// Startup packets have no declared encoding. This keeps every byte, so that [`to_bytes`] gives the server what was sent.
+fn from_bytes(bytes: &[u8]) -> String {
+    let raw =
+        |byte: &u8| char::from_u32(RAW_BYTES + u32::from(*byte)).expect("within the last plane of Unicode");
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match raw_byte(character) {
+                Some(_) => text.extend(character.to_string().as_bytes().iter().map(raw)),
+                None => text.push(character),
+            }
+        }
+        text.extend(chunk.invalid().iter().map(raw));
+    }
+    text
+}
+
+pub(super) fn to_bytes(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    for character in text.chars() {
+        match raw_byte(character) {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend(character.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    bytes
+}
+
+/// Never ASCII, so that no text can turn into a separator.
+fn raw_byte(character: char) -> Option<u8> {
+    u8::try_from(u32::from(character).checked_sub(RAW_BYTES)?).ok().filter(|byte| !byte.is_ascii())
 }
 
 /// Splits `options` as the server does: at white space, unless a backslash is before it.
@@ -141,12 +196,27 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_protocol_is_noted_and_replication_is_refused() {
-        let startup = read(2, "user|task|_pq_.x|1|replication|off|application_name|psql").unwrap();
-        assert!(startup.is_newer);
-        assert_eq!(startup.extensions, ["_pq_.x"]);
+    fn only_versions_beyond_3_2_and_extensions_are_negotiated() {
+        let negotiation = |minor, pairs| read(minor, pairs).unwrap().negotiation();
+        assert_eq!(negotiation(2, "user|task"), None);
+        assert_eq!(negotiation(3, "user|task").unwrap(), [0, 3, 0, 2, 0, 0, 0, 0]);
+        assert_eq!(negotiation(0, "user|task|_pq_.x|1").unwrap(), b"\0\x03\0\0\0\0\0\x01_pq_.x\0");
+    }
+
+    #[test]
+    fn parameters_keep_their_bytes_in_any_encoding() {
+        for bytes in [b"B\xfccher".as_slice(), b"\x83\x5c\xf4\x8f", "Bücher \u{10ff00}\u{10fffc}".as_bytes()]
+        {
+            assert_eq!(to_bytes(&from_bytes(bytes)), bytes);
+        }
+        assert_eq!(from_bytes("Bücher".as_bytes()), "Bücher");
+    }
+
+    #[test]
+    fn replication_is_passed_on_only_when_it_is_on() {
+        let startup = read(0, "user|task|_pq_.x|1|replication|OFF|application_name|psql").unwrap();
         assert_eq!(startup.parameters, [("application_name".to_owned(), "psql".to_owned())]);
-        assert!(read(0, "user|task|replication|database").is_err());
+        assert_eq!(read(0, "user|task|replication|database").unwrap().replication(), Some("database"));
         assert!(read(0, "database|shop").is_err());
     }
 

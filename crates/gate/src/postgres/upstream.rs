@@ -17,15 +17,16 @@ use tokio_rustls::TlsConnector;
 
 use super::{
     buffer::{Buffer, Peer},
-    scram::{self, Keys, Salt},
+    scram::{self, Binding, Keys, Salt},
     settings::Route,
     startup,
-    wire::{Fields, SqlError, Violation},
+    wire::{self, Fields, HEADER_BYTES, SqlError, Violation},
 };
-use crate::session::Login;
+use crate::session::{Login, channel_binding};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Firewalls forget silent connections.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(30));
 /// For one message before the login is accepted.
@@ -49,6 +50,11 @@ impl UpstreamError {
     pub fn is_about_the_login(&self) -> bool {
         matches!(self, Self::Sql(SqlError { code, message, .. })
             if code.starts_with("28") || code == "08P01" && message.contains("authentication failed"))
+    }
+
+    pub fn is_unknown_database(&self) -> bool {
+        matches!(self, Self::Sql(SqlError { code, message, .. })
+            if code == "3D000" || code == "08P01" && message.contains("no such database"))
     }
 }
 
@@ -79,18 +85,38 @@ impl Upstream {
         let mut packet = startup::VERSION.to_vec();
         let others = parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         for (name, value) in [("user", login.username()), ("database", database)].into_iter().chain(others) {
-            packet.extend([name.as_bytes(), &[0], value.as_bytes(), &[0]].concat());
+            packet.extend([startup::to_bytes(name), vec![0], startup::to_bytes(value), vec![0]].concat());
         }
         let connect = async {
-            let mut peer = dial(&route).await?;
+            let (mut peer, binding) = dial(&route).await?;
             peer.output.packet(&[&packet, &[0]]);
-            authenticate(&mut peer, salted, login, route.is_trusted).await?;
+            authenticate(&mut peer, salted, login, route.is_trusted, binding.as_deref()).await?;
             let canceller = Canceller { route, key: Vec::new() };
             let mut upstream = Self { peer, canceller, aside: Buffer::default() };
             upstream.answer().await?;
             Ok(upstream)
         };
         timeout(CONNECT_TIMEOUT, connect).await.map_err(io::Error::from)?
+    }
+
+    /// The value of a boolean parameter, if the server has reported it since the login.
+    pub fn is_reported_on(&self, name: &str) -> Option<bool> {
+        let mut rest = self.aside.bytes();
+        loop {
+            let (tag, length) = wire::header(rest).ok()??;
+            let mut fields = Fields(rest.get(HEADER_BYTES..length)?);
+            if tag == b'S' && fields.text() == Ok(name.as_bytes()) {
+                return Some(fields.text() == Ok(b"on"));
+            }
+            rest = &rest[length..];
+        }
+    }
+
+    /// Runs a quick query on a connection that no caller has used yet, and returns its first value.
+    pub async fn query_value(&mut self, sql: &str) -> Result<Vec<u8>, UpstreamError> {
+        self.peer.output.message(b'Q', &[sql.as_bytes(), &[0]]);
+        let rows = timeout(CONNECT_TIMEOUT, self.answer()).await.map_err(io::Error::from)??;
+        Ok(rows.into_iter().flatten().next().unwrap_or_default())
     }
 
     /// Ends the batch that stands in the output, and gives its rows.
@@ -129,6 +155,15 @@ impl Upstream {
         self.peer.output.message(b'X', &[]);
         self.peer.farewell(None).await;
     }
+
+    /// Also waits until the server has closed its side, after which the session no longer counts towards connection limits.
+    pub async fn close_and_wait(mut self) {
+        self.peer.output.message(b'X', &[]);
+        let closed = async { while self.peer.receive(LOGIN_BYTES).await.is_ok() {} };
+        if timeout(CLOSE_TIMEOUT, closed).await.is_err() {
+            tracing::debug!("the upstream has not closed a connection in time");
+        }
+    }
 }
 
 /// Cancels what one connection runs.
@@ -142,7 +177,7 @@ pub(super) struct Canceller {
 impl Canceller {
     pub async fn cancel(&self) {
         let cancel = async {
-            let mut peer = dial(&self.route).await?;
+            let (mut peer, _) = dial(&self.route).await?;
             peer.output.packet(&[&startup::CANCEL, &self.key]);
             peer.write().await?;
             // The server answers by closing. PgBouncer drops a request whose sender leaves before that.
@@ -175,17 +210,21 @@ impl SaltedPasswords {
     }
 }
 
-async fn dial(route: &Route) -> io::Result<Peer> {
-    let mut stream = TcpStream::connect((route.host.as_str(), route.port)).await?;
+/// Also returns the data for channel binding, if the connection has any.
+async fn dial(route: &Route) -> io::Result<(Peer, Option<Vec<u8>>)> {
+    let connect = TcpStream::connect((route.host.as_str(), route.port));
+    let mut stream = timeout(route.dial_timeout.unwrap_or(CONNECT_TIMEOUT), connect).await??;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-    let Some(config) = &route.tls else { return Ok(Peer::new(stream)) };
+    let Some(config) = &route.tls else { return Ok((Peer::new(stream), None)) };
     stream.write_all(&[8_u32.to_be_bytes(), startup::TLS].concat()).await?;
     if stream.read_u8().await? != b'S' {
         return Err(io::Error::other("it offers no TLS; turn that on, or set `postgres.sslmode`"));
     }
     let name = ServerName::try_from(route.host.clone()).map_err(io::Error::other)?;
-    Ok(Peer::new(TlsConnector::from(Arc::clone(config)).connect(name, stream).await?))
+    let stream = TlsConnector::from(Arc::clone(config)).connect(name, stream).await?;
+    let binding = stream.get_ref().1.peer_certificates().and_then(|chain| channel_binding(chain.first()?));
+    Ok((Peer::new(stream), binding))
 }
 
 async fn authenticate(
@@ -193,6 +232,7 @@ async fn authenticate(
     salted: &SaltedPasswords,
     login: &Login,
     is_trusted: bool,
+    binding: Option<&[u8]>,
 ) -> Result<(), UpstreamError> {
     let password = login.password().expose_secret().as_bytes();
     match request(peer).await? {
@@ -209,10 +249,12 @@ async fn authenticate(
             peer.output.message(b'p', &[hash.as_bytes(), &[0]]);
         }
         (10, offered) if offered.split(|byte| *byte == 0).any(|name| name == scram::MECHANISM) => {
-            let client = scram::Client::new();
+            let offers_binding = offered.split(|byte| *byte == 0).any(|name| name == scram::MECHANISM_PLUS);
+            let binding = Binding::new(binding, offers_binding);
+            let client = scram::Client::new(binding);
             let first = client.first();
             let length = (first.len() as u32).to_be_bytes();
-            peer.output.message(b'p', &[scram::MECHANISM, &[0], &length, first.as_bytes()]);
+            peer.output.message(b'p', &[binding.mechanism(), &[0], &length, first.as_bytes()]);
             let challenge = client.challenge(&expect(peer, 11).await?)?;
             let (last, proof) = challenge.answer(&*salted.keys(login.password(), &challenge.salt).await?);
             peer.output.message(b'p', &[last.as_bytes()]);

@@ -5,14 +5,18 @@ use std::{sync::Arc, time::Duration};
 use api::v1::{self, EventKind};
 use tokio::{
     sync::{Notify, watch},
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 use super::{
     Login,
-    login::{Fields, Version},
+    login::{Fields, LoginFailure, Version},
 };
 use crate::{Caller, Cause, Refusal};
+
+/// How long the upstream gets to end the sessions that were closed at `overlapMax`. After the acknowledgement, the cluster
+/// would take one that is left for a user of the old login.
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 pub(super) struct Credential {
     pub name: String,
@@ -32,6 +36,18 @@ struct Held {
     was_asked: bool,
     /// Why there is no current one.
     lack: Option<Refusal>,
+    /// Why the newest version does not work. `current` is then an older one, or that version for want of a better one.
+    failure: Option<LoginFailure>,
+    /// When connections were last closed at `overlapMax`.
+    closed_at: Option<Instant>,
+}
+
+/// The state of a credential, for metrics.
+pub(crate) struct CredentialStats {
+    /// The one that new connections use; 0 for none.
+    pub version: u32,
+    pub is_failing: bool,
+    pub old_login_holders: usize,
 }
 
 /// What must be so before an event counts as enforced.
@@ -39,6 +55,8 @@ struct Held {
 pub(super) enum Condition {
     /// The newest version is in use, and nobody holds one below this.
     MovedTo(u32),
+    /// The same after an aborted rotation: nobody holds a version above this.
+    ReturnedTo(u32),
     /// Nobody holds this version.
     Dropped(u32),
 }
@@ -129,10 +147,8 @@ impl Credential {
                         return;
                     }
                 }
-                EventKind::CredentialRestored
-                | EventKind::HoldLifted
-                | EventKind::GrantEnded
-                | EventKind::Unspecified => {}
+                EventKind::CredentialRestored => condition = Condition::ReturnedTo(number),
+                EventKind::HoldLifted | EventKind::GrantEnded | EventKind::Unspecified => {}
             }
             held.doubt();
         });
@@ -165,26 +181,55 @@ impl Credential {
         self.change(Held::doubt);
     }
 
-    /// Takes the answer to the question with this mark.
+    /// Whether this is the current version, and has passed its verification.
+    pub fn is_verified(&self, secret: &v1::GetSecretResponse) -> bool {
+        let (held, fields) = (self.held.borrow(), Fields::from(secret.clone()));
+        held.failure.is_none() && held.current.as_ref().is_some_and(|it| it.is(secret.version, &fields))
+    }
+
+    /// Whether the current version can stay in use if this one does not work.
+    pub fn has_fallback_for(&self, secret: &v1::GetSecretResponse) -> bool {
+        self.held.borrow().current.as_ref().is_some_and(|it| it.is_fallback_for(&secret.clone().into()))
+    }
+
+    /// Takes the answer to the question with this mark, once it is verified.
     pub fn take(&self, mark: u64, answer: v1::GetSecretResponse) {
-        let v1::GetSecretResponse { version: number, username, password, connection, secrets } = answer;
-        let secrets = secrets.into_iter().map(|(name, text)| (name, text.into())).collect();
-        let fields = Fields { username, password: password.into(), connection, secrets };
         self.change(|held| {
-            if held.news != mark {
-                return;
-            }
-            (held.is_settled, held.was_asked, held.lack) = (true, true, None);
-            if held.current.as_ref().is_some_and(|current| current.is(number, &fields)) {
-                return;
-            }
-            tracing::info!(credential = self.name, version = number, "new connections use this version");
-            if let Some(old) = held.current.replace(Version::new(number, fields, Arc::clone(&self.progress)))
-            {
-                old.superseded.cancel();
-                held.earlier.push(old);
+            if held.news == mark {
+                (held.is_settled, held.failure) = (true, None);
+                self.switch_to(held, answer);
             }
         });
+    }
+
+    /// The answer to the question with this mark does not work. New connections use `instead`, or else the current version.
+    pub fn reject(&self, mark: u64, failure: LoginFailure, instead: Option<v1::GetSecretResponse>) {
+        self.change(|held| {
+            if held.news == mark {
+                (held.was_asked, held.failure) = (true, Some(failure));
+                if let Some(secret) = instead {
+                    self.switch_to(held, secret);
+                }
+            }
+        });
+    }
+
+    /// Why the newest version does not work.
+    pub fn failure(&self) -> Option<String> {
+        self.held.borrow().failure.as_ref().map(ToString::to_string)
+    }
+
+    fn switch_to(&self, held: &mut Held, secret: v1::GetSecretResponse) {
+        let (number, fields) = (secret.version, Fields::from(secret));
+        (held.was_asked, held.lack) = (true, None);
+        if held.current.as_ref().is_some_and(|current| current.is(number, &fields)) {
+            return;
+        }
+        tracing::info!(credential = self.name, version = number, "new connections use this version");
+        if let Some(old) = held.current.replace(Version::new(number, fields, Arc::clone(&self.progress))) {
+            old.superseded.cancel();
+            held.earlier.push(old);
+        }
     }
 
     /// The question with this mark has brought no value. `is_final` if the cluster says that there is no valid one.
@@ -199,6 +244,7 @@ impl Credential {
                     format!("see `revolve credential get {name}`"),
                 ));
                 (held.is_settled, held.was_asked) = (is_final && held.current.is_none(), true);
+                held.failure.take_if(|_| is_final);
             }
         });
     }
@@ -206,12 +252,21 @@ impl Credential {
     /// What keeps a condition from being met, in words.
     pub fn obstacle(&self, condition: Condition) -> Option<String> {
         let held = self.held.borrow();
+        let is_replaced =
+            |version: &Version| held.current.as_ref().is_none_or(|it| it.number != version.number);
         let is_in_the_way = |version: &&Arc<Version>| match condition {
-            Condition::MovedTo(number) => version.number < number,
+            Condition::MovedTo(number) => version.number < number && is_replaced(version),
+            Condition::ReturnedTo(number) => version.number > number && is_replaced(version),
             Condition::Dropped(number) => version.number == number && version.end.why().is_some(),
         };
-        if matches!(condition, Condition::MovedTo(_)) && !held.is_settled {
-            return Some("the newest version cannot be read yet".to_owned());
+        if condition.needs_newest_version() {
+            if !held.is_settled {
+                let unread = || "the newest version cannot be read yet".to_owned();
+                return Some(held.failure.as_ref().map_or_else(unread, ToString::to_string));
+            }
+            if held.closed_at.is_some_and(|at| at.elapsed() < CLOSE_GRACE) {
+                return Some("connections with the old login are closing".to_owned());
+            }
         }
         held.earlier.iter().filter(is_in_the_way).find_map(|version| {
             let (count, oldest) = version.holders()?;
@@ -222,6 +277,51 @@ impl Credential {
                 version.number
             ))
         })
+    }
+
+    /// Cuts what still uses versions whose overlap is over. A version that the gate has not been able to replace stays.
+    pub fn end_overdue(&self, numbers: &[u32]) {
+        self.held.send_if_modified(|held| {
+            let is_current = |number| held.current.as_ref().is_some_and(|it| it.number == number);
+            for version in &held.earlier {
+                let (name, number) = (&self.name, version.number);
+                let is_overdue = numbers.contains(&number) && !is_current(number);
+                let Some((count, _)) = version.holders().filter(|_| is_overdue) else { continue };
+                let why = self
+                    .ended(format!("version {number} of `{name}` was replaced, and `overlapMax` has passed"));
+                if version.end.set(why.clone()) {
+                    tracing::warn!("{why}: closing {count} connection(s) or request(s)");
+                    held.closed_at = Some(Instant::now());
+                }
+            }
+            false
+        });
+    }
+
+    /// Refuses if there is no login, or if it has worked nowhere.
+    pub fn check_ready(&self) -> Result<(), Refusal> {
+        let held = self.held.borrow();
+        let message = match (&held.current, &held.failure, &held.lack) {
+            (Some(_), Some(failure), _) if !failure.works_elsewhere => failure.to_string(),
+            (Some(_), ..) => return Ok(()),
+            (None, _, Some(lack)) => return Err(lack.clone()),
+            (None, _, None) => format!("the gate has no login of `{}` yet", self.name),
+        };
+        Err(Refusal::new(Cause::Unavailable, message, ""))
+    }
+
+    pub fn stats(&self) -> CredentialStats {
+        let held = self.held.borrow();
+        CredentialStats {
+            version: held.current.as_ref().map_or(0, |version| version.number),
+            is_failing: held.failure.is_some(),
+            old_login_holders: held
+                .earlier
+                .iter()
+                .filter_map(|it| it.holders())
+                .map(|(count, _)| count)
+                .sum(),
+        }
     }
 
     /// Erases the earlier versions that nobody holds.
@@ -243,6 +343,12 @@ impl Credential {
             message,
             format!("connect again, or see `revolve credential get {}`", self.name),
         )
+    }
+}
+
+impl Condition {
+    pub const fn needs_newest_version(self) -> bool {
+        matches!(self, Self::MovedTo(_) | Self::ReturnedTo(_))
     }
 }
 

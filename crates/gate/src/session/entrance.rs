@@ -3,7 +3,10 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -36,6 +39,17 @@ struct Inner {
     listener: Arc<Listener>,
     certificate: Option<Certificate>,
     connections: Arc<Semaphore>,
+    accepted: AtomicU64,
+    refused: AtomicU64,
+    upstream_failures: AtomicU64,
+}
+
+/// What a listener has counted since the gate started.
+pub(crate) struct ListenerStats {
+    pub open: usize,
+    pub accepted: u64,
+    pub refused: u64,
+    pub upstream_failures: u64,
 }
 
 impl Entrance {
@@ -47,6 +61,9 @@ impl Entrance {
             certificate: certificate.map_err(|why| format!("listener `{}`: `tls`: {why}", listener.name))?,
             listener: Arc::new(listener),
             connections: Arc::new(Semaphore::new(CONNECTIONS)),
+            accepted: AtomicU64::default(),
+            refused: AtomicU64::default(),
+            upstream_failures: AtomicU64::default(),
         })))
     }
 
@@ -75,11 +92,14 @@ impl Entrance {
             if self.0.connections.available_permits() == 0 {
                 self.warn("full", &format!("it has {CONNECTIONS} connections, so further callers wait"));
             }
-            let permit = Arc::clone(&self.0.connections).acquire_owned().await.ok()?;
+            // Only this loop takes permits, so the free one is still there when a caller comes.
+            drop(self.0.connections.acquire().await);
             loop {
                 match socket.accept().await {
                     Ok((stream, from)) => match prepare(&stream) {
                         Ok(()) => {
+                            let permit = Arc::clone(&self.0.connections).acquire_owned().await.ok()?;
+                            self.0.accepted.fetch_add(1, Ordering::Relaxed);
                             return Some((
                                 stream,
                                 SocketAddr::new(from.ip().to_canonical(), from.port()),
@@ -113,12 +133,44 @@ impl Entrance {
     ) -> Result<Session, Refusal> {
         let Inner { gate, listener, .. } = &*self.0;
         let admitted = admit::admit(gate, listener, proof, task, from.to_canonical(), linger).await;
-        if let Err(refusal) = &admitted
-            && gate.logged.is_news(Some(from), "refused")
-        {
-            tracing::warn!(listener = listener.name, %from, why = refusal.line(), "a caller is refused");
+        if let Err(refusal) = &admitted {
+            self.count_refusal();
+            if gate.logged.is_news(Some(from), "refused") {
+                tracing::warn!(listener = listener.name, %from, why = refusal.line(), "a caller is refused");
+            }
         }
         admitted
+    }
+
+    /// The hash of the listener's certificate, to which callers can bind their login.
+    pub(crate) fn channel_binding(&self) -> Option<Arc<Vec<u8>>> {
+        self.0.certificate.as_ref()?.channel_binding()
+    }
+
+    /// For a caller that its protocol refuses before [`Entrance::admit`].
+    pub(crate) fn count_refusal(&self) {
+        self.0.refused.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_upstream_failure(&self) {
+        self.0.upstream_failures.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn stats(&self) -> ListenerStats {
+        ListenerStats {
+            open: CONNECTIONS - self.0.connections.available_permits(),
+            accepted: self.0.accepted.load(Ordering::Relaxed),
+            refused: self.0.refused.load(Ordering::Relaxed),
+            upstream_failures: self.0.upstream_failures.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Refuses if the listener could not serve a new caller now.
+    pub(crate) fn check_ready(&self) -> Result<(), Refusal> {
+        let Inner { gate, listener, .. } = &*self.0;
+        gate.check_standing(listener)?;
+        gate.recorder.ready()?;
+        listener.credential().map_or(Ok(()), |name| gate.credential(name).check_ready())
     }
 
     pub(crate) fn reload_certificate(&self) {

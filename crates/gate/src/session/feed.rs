@@ -20,6 +20,7 @@ use super::{
     Shared,
     credential::{Condition, Credential},
     lock,
+    switch::{self, VerifyLogin},
 };
 use crate::GateError;
 
@@ -30,15 +31,21 @@ const AGAIN: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(30
 /// When the log first says what holds an event up, and how often after that.
 const TELL: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(60)];
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A login that fails for a moment does not halt the rollout.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
+/// The longest detail that the cluster is sent with a failure.
+const DETAIL_BYTES: usize = 1_024;
+/// After a start, the feed repeats rotations that ended long ago. Only the newest events are reported as failed.
+const REPORTED_EVENTS: usize = 8;
 
 /// Never returns.
-pub(crate) async fn follow(gate: Arc<Shared>) -> GateError {
+pub(crate) async fn follow(gate: Arc<Shared>, verify: VerifyLogin) -> GateError {
     if gate.instance.is_none() && gate.credentials.is_empty() {
         return std::future::pending().await;
     }
     gate.reviewed().await;
     let follower = Follower { gate: &gate, owed: Mutex::default(), is_caught_up: watch::Sender::new(false) };
-    let fetching = join_all(gate.credentials.values().map(|credential| follower.fetch(credential)));
+    let fetching = join_all(gate.credentials.values().map(|credential| follower.fetch(credential, &verify)));
     let (never, ..) = tokio::join!(follower.listen(), follower.acknowledge(), fetching);
     match never {}
 }
@@ -64,6 +71,9 @@ struct Debt {
     /// By credential; a debt without any is enforced.
     conditions: Vec<(String, Condition)>,
     tell_at: Instant,
+    heard_at: Instant,
+    /// The failure that the cluster was last sent.
+    reported: Option<String>,
 }
 
 impl Follower<'_> {
@@ -109,7 +119,7 @@ impl Follower<'_> {
         }
     }
 
-    async fn fetch(&self, credential: &Credential) -> Infallible {
+    async fn fetch(&self, credential: &Credential, verify: &VerifyLogin) -> Infallible {
         let (mut wait, mut told) = (AGAIN[0], String::new());
         loop {
             credential.unsettled().await;
@@ -119,7 +129,11 @@ impl Follower<'_> {
             let asking = self.gate.link.call(|client| async move { client.get_secret(request()).await });
             let error = match asking.await {
                 Ok(answer) => {
-                    credential.take(mark, answer);
+                    tokio::select! {
+                        biased;
+                        () = credential.news_after(mark) => {}
+                        () = switch::switch_when_verified(self.gate, credential, verify, mark, answer) => {}
+                    }
                     (wait, told) = (AGAIN[0], String::new());
                     continue;
                 }
@@ -151,6 +165,7 @@ impl Follower<'_> {
             let is_caught_up = *self.is_caught_up.borrow();
             let enforced = lock(&self.owed).enforced(self.gate).filter(|_| is_caught_up);
             let Some(revisions) = enforced else {
+                self.report_failure().await;
                 drop(timeout(LOOK_EVERY, self.gate.progress.notified()).await);
                 continue;
             };
@@ -180,6 +195,25 @@ impl Follower<'_> {
             }
             lock(&self.owed).settle(&revisions);
         }
+    }
+
+    /// Acknowledges as failed what waits for a login that does not work. This halts the rollout, and `revolve status` shows it.
+    async fn report_failure(&self) {
+        let failed = lock(&self.owed).unreported_failure(self.gate, Instant::now());
+        let (Some(name), Some((revisions, detail))) = (&self.gate.instance, failed) else { return };
+        let send = |client: Client| {
+            let (ranges, detail) = ([revisions.clone()], &detail);
+            async move { client.acknowledge_as(name, ReceiptStage::Failed, ranges, detail).await }
+        };
+        match self.gate.link.call(send).await {
+            Ok(_) => {}
+            // A repeat would be refused again.
+            Err(ref error @ Error::Refused(_)) if !error.is_transient() => {
+                tracing::warn!(?revisions, %error, "the report of a failed login is refused");
+            }
+            Err(error) => return tracing::debug!(?revisions, %error, "a failed login is not reported yet"),
+        }
+        lock(&self.owed).mark_reported(&revisions, detail);
     }
 }
 
@@ -225,6 +259,32 @@ impl Owed {
         self.debts.iter().find(|debt| debt.conditions.is_empty()).map(|debt| debt.revisions.clone())
     }
 
+    /// The newest revisions that wait for a login whose failure the cluster does not know, and the failure.
+    pub fn unreported_failure(&self, gate: &Shared, now: Instant) -> Option<(RangeInclusive<u64>, String)> {
+        let failed = self.debts.iter().rev().filter_map(|debt| {
+            let mut waiting =
+                debt.conditions.iter().filter(|(_, condition)| condition.needs_newest_version());
+            let failure = waiting.find_map(|(credential, _)| gate.credential(credential).failure())?;
+            let mut detail = failure.replace(char::is_control, " ");
+            while detail.len() > DETAIL_BYTES {
+                detail.pop();
+            }
+            Some((debt, detail))
+        });
+        failed
+            .take(REPORTED_EVENTS)
+            .find(|(debt, detail)| {
+                now >= debt.heard_at + REPORT_AFTER && debt.reported.as_ref() != Some(detail)
+            })
+            .map(|(debt, detail)| (debt.revisions.clone(), detail))
+    }
+
+    pub fn mark_reported(&mut self, revisions: &RangeInclusive<u64>, detail: String) {
+        if let Some(debt) = self.debts.iter_mut().find(|debt| debt.revisions == *revisions) {
+            debt.reported = Some(detail);
+        }
+    }
+
     /// A debt that has grown during the call keeps its rest.
     pub fn settle(&mut self, acknowledged: &RangeInclusive<u64>) {
         let is_it =
@@ -240,8 +300,8 @@ impl Owed {
         if revision <= self.heard {
             return;
         }
-        let debt =
-            Debt { revisions: self.heard + 1..=revision, conditions, tell_at: Instant::now() + TELL[0] };
+        let (revisions, now) = (self.heard + 1..=revision, Instant::now());
+        let debt = Debt { revisions, conditions, tell_at: now + TELL[0], heard_at: now, reported: None };
         self.heard = revision;
         if !self.debts.last_mut().is_some_and(|last| last.absorb(&debt)) {
             self.debts.push(debt);

@@ -9,6 +9,7 @@ use std::{
     },
 };
 
+use api::v1;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::sync::Notify;
@@ -47,7 +48,22 @@ pub(super) struct Fields {
     pub secrets: BTreeMap<String, SecretString>,
 }
 
+/// Why a login does not work at an upstream.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct LoginFailure {
+    pub message: String,
+    /// Whether some callers could still use it.
+    pub works_elsewhere: bool,
+}
+
 impl Login {
+    /// A login that no rotation waits for, to try it out.
+    #[must_use]
+    pub fn for_verification(secret: v1::GetSecretResponse) -> Self {
+        Self(Arc::new(Hold { id: 0, version: Version::new(secret.version, secret.into(), Arc::default()) }))
+    }
+
     #[must_use]
     pub fn username(&self) -> &str {
         &self.0.version.fields.username
@@ -86,7 +102,7 @@ impl Login {
         self.0.version.superseded.cancelled().await;
     }
 
-    /// Resolves when it is revoked, held or retired: cut what uses it.
+    /// Resolves when it is revoked, held or retired, or has been replaced for `overlapMax`: cut what uses it.
     pub async fn ended(&self) -> Refusal {
         self.0.version.end.reached().await
     }
@@ -154,8 +170,21 @@ impl Version {
         holders.values().next().map(|first| (holders.len(), Arc::clone(first)))
     }
 
+    /// Whether it can stand in for the login with `fields`: it is another user's, at the same servers.
+    pub fn is_fallback_for(&self, fields: &Fields) -> bool {
+        self.fields.username != fields.username && self.fields.connection == fields.connection
+    }
+
     pub fn is(&self, number: u32, fields: &Fields) -> bool {
         self.number == number && self.fields.all().eq(fields.all())
+    }
+}
+
+impl From<v1::GetSecretResponse> for Fields {
+    fn from(secret: v1::GetSecretResponse) -> Self {
+        let v1::GetSecretResponse { username, password, connection, secrets, .. } = secret;
+        let secrets = secrets.into_iter().map(|(name, text)| (name, text.into())).collect();
+        Self { username, password: password.into(), connection, secrets }
     }
 }
 

@@ -14,6 +14,7 @@ mod registry;
 mod review;
 mod shared;
 mod sql;
+mod switch;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -30,16 +31,17 @@ use std::{
 
 use tokio::{sync::watch, time::Instant};
 
-pub(crate) use self::tls::Certificate;
 pub use self::tls::upstream_tls;
+pub(crate) use self::tls::{Certificate, channel_binding};
 pub use crate::config::Limits;
 pub use entrance::Entrance;
 pub(crate) use feed::follow;
 pub(crate) use link::Link;
-pub use login::Login;
+pub use login::{Login, LoginFailure};
 pub use proof::Proof;
 pub(crate) use review::review;
 pub(crate) use shared::Shared;
+pub(crate) use switch::VerifyLogin;
 
 use self::registry::Admitted;
 use crate::{Caller, Cause, Refusal, Request, judge::Rules, record};

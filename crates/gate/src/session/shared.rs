@@ -19,7 +19,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     Link,
-    credential::Credential,
+    credential::{Credential, CredentialStats},
     lock,
     password::FixedPasswords,
     registry::{self, Admitted, Registry},
@@ -122,6 +122,15 @@ impl Shared {
         }
     }
 
+    /// How long ago the cluster was asked for its last review.
+    pub fn review_age(&self) -> Option<Duration> {
+        self.standing.borrow().as_ref().map(|standing| standing.asked_at.elapsed())
+    }
+
+    pub fn credential_stats(&self) -> impl Iterator<Item = (&str, CredentialStats)> {
+        self.credentials.iter().map(|(name, credential)| (name.as_str(), credential.stats()))
+    }
+
     pub fn cut_all(&self, why: &Refusal) {
         self.cut_where(|_| Some(why.clone()));
     }
@@ -205,7 +214,7 @@ impl Shared {
         }
     }
 
-    /// Ends the sessions that have lingered for their time, or may not go on without the cluster.
+    /// Ends the sessions that have lingered for their time or may not go on without the cluster, and logins past `overlapMax`.
     pub(super) fn sweep(&self) {
         let idle = self.sessions().remove_idle();
         idle.iter().for_each(|admitted| self.finish(admitted, registry::left()));
@@ -213,6 +222,11 @@ impl Shared {
         let (all, now_ms) = (self.sessions().all(), self.now_ms());
         all.iter().for_each(|admitted| admitted.usage.turn_day(&admitted.listener, now_ms));
         lock(&self.throttle).sweep(Instant::now());
+        for reviewed in self.standing.borrow().iter().flat_map(|standing| &standing.credentials) {
+            if let Some(credential) = self.credentials.get(&reviewed.name) {
+                credential.end_overdue(&reviewed.overdue_versions);
+            }
+        }
     }
 
     pub(super) fn cut_where(&self, why: impl Fn(&Admitted) -> Option<Refusal>) {

@@ -2,6 +2,8 @@
 
 use std::{fs, path::Path, sync::Arc};
 
+use arc_swap::ArcSwapOption;
+use aws_lc_rs::digest;
 use rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
@@ -17,6 +19,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, UnixTime, pem::PemObject as _};
 use tls::{Files, Own, TlsError};
 use tokio_rustls::TlsAcceptor;
+use x509_parser::{parse_x509_certificate, signature_algorithm::SignatureAlgorithm};
 
 use crate::config::Tls;
 
@@ -41,16 +44,43 @@ pub fn upstream_tls(cacert: Option<&Path>) -> Result<ClientConfig, String> {
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
+/// The `tls-server-end-point` data of RFC 5929: the certificate's hash, by the function of its signature and at least SHA-256.
+/// None for signatures without such a function, such as Ed25519.
+pub(crate) fn channel_binding(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let signature = &parsed.signature_algorithm;
+    let oid = match SignatureAlgorithm::try_from(signature) {
+        Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) => parameters.hash_algorithm_oid().to_id_string(),
+        Ok(_) | Err(_) => signature.algorithm.to_id_string(),
+    };
+    // In each arm: with RSA, with ECDSA, and as the parameter of RSA-PSS. The first also has MD5 and SHA-1.
+    let algorithm = match oid.as_str() {
+        "1.2.840.113549.1.1.11"
+        | "1.2.840.10045.4.3.2"
+        | "2.16.840.1.101.3.4.2.1"
+        | "1.2.840.113549.1.1.4"
+        | "1.2.840.113549.1.1.5"
+        | "1.2.840.10045.4.1" => &digest::SHA256,
+        "1.2.840.113549.1.1.12" | "1.2.840.10045.4.3.3" | "2.16.840.1.101.3.4.2.2" => &digest::SHA384,
+        "1.2.840.113549.1.1.13" | "1.2.840.10045.4.3.4" | "2.16.840.1.101.3.4.2.3" => &digest::SHA512,
+        _ => return None,
+    };
+    Some(digest::digest(algorithm, certificate).as_ref().to_vec())
+}
+
 /// That of a listener, which can be replaced while it listens.
 pub(crate) struct Certificate {
     files: Files,
     own: Own,
     acceptor: TlsAcceptor,
+    binding: ArcSwapOption<Vec<u8>>,
 }
 
 impl Certificate {
     pub fn load(tls: &Tls, alpn: &str) -> Result<Self, String> {
-        let own = tls.files.load().and_then(Own::new).map_err(explain)?;
+        let certified = tls.files.load().map_err(explain)?;
+        let binding = ArcSwapOption::from_pointee(certified.cert.first().and_then(channel_binding));
+        let own = Own::new(certified).map_err(explain)?;
         let provider = default_provider();
         let verifier = AnyKeyHolder(provider.signature_verification_algorithms);
         let builder = ServerConfig::builder_with_provider(Arc::new(provider));
@@ -65,15 +95,23 @@ impl Certificate {
         // Each connection proves its key anew.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Self { files: tls.files.clone(), own, acceptor: Arc::new(config).into() })
+        Ok(Self { files: tls.files.clone(), own, acceptor: Arc::new(config).into(), binding })
     }
 
     pub fn acceptor(&self) -> TlsAcceptor {
         self.acceptor.clone()
     }
 
+    pub fn channel_binding(&self) -> Option<Arc<Vec<u8>>> {
+        self.binding.load_full()
+    }
+
     pub fn reload(&self) -> Result<(), String> {
-        self.files.load().and_then(|certified| self.own.replace(certified)).map_err(explain)
+        let certified = self.files.load().map_err(explain)?;
+        let binding = certified.cert.first().and_then(channel_binding);
+        self.own.replace(certified).map_err(explain)?;
+        self.binding.store(binding.map(Arc::new));
+        Ok(())
     }
 }
 

@@ -1,0 +1,115 @@
+//! The databases that a listener's callers have used. They are kept in the state directory, so that an idle or restarted gate
+//! still knows where a new login has to work.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+    sync::Mutex,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::lock;
+
+/// Beyond this, the least recently used one is forgotten.
+const MAX_DATABASES: usize = 256;
+
+/// What `pg_hba.conf` and the server's privileges tell connections apart by, besides the user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Destination {
+    pub database: String,
+    /// The startup parameter of a replication connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<String>,
+}
+
+pub(crate) struct UsedDatabases {
+    path: PathBuf,
+    /// The least recently used first.
+    used: Mutex<Vec<Destination>>,
+    /// Held while the file is written.
+    saving: tokio::sync::Mutex<()>,
+}
+
+impl UsedDatabases {
+    pub(super) fn load(state: &Path, listener: &str) -> Result<Self, String> {
+        let path = state.join(format!("databases-{listener}.json"));
+        let used = match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+            Ok(used) => used,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => {
+                return Err(format!("`{}` cannot be read: {error}; fix or remove it", path.display()));
+            }
+        };
+        Ok(Self { path, used: Mutex::new(used), saving: tokio::sync::Mutex::default() })
+    }
+
+    pub(super) fn all(&self) -> Vec<Destination> {
+        lock(&self.used).clone()
+    }
+
+    /// Returns once a new one is on the disk.
+    pub(super) async fn remember(&self, destination: Destination) {
+        if !self.mark_used(destination) {
+            return;
+        }
+        let _saving = self.saving.lock().await;
+        let (path, used) = (self.path.clone(), self.all());
+        let saved = tokio::task::spawn_blocking(move || save(&path, &used)).await;
+        if let Err(error) = saved.unwrap_or_else(|error| Err(error.into())) {
+            let path = self.path.display();
+            tracing::warn!(%path, %error, "failed to save the callers' databases, so a restart forgets some");
+        }
+    }
+
+    /// The file follows with the next new database.
+    pub(super) fn forget(&self, destination: &Destination) {
+        lock(&self.used).retain(|known| known != destination);
+    }
+
+    /// Returns whether it is new.
+    fn mark_used(&self, destination: Destination) -> bool {
+        let mut used = lock(&self.used);
+        let known = used.iter().rposition(|known| *known == destination);
+        if let Some(index) = known.or((used.len() >= MAX_DATABASES).then_some(0)) {
+            used.remove(index);
+        }
+        used.push(destination);
+        known.is_none()
+    }
+}
+
+fn save(path: &Path, used: &[Destination]) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    let mut file = File::create(&temporary)?;
+    file.write_all(&serde_json::to_vec_pretty(used)?)?;
+    file.sync_all()?;
+    fs::rename(temporary, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn destination(number: usize) -> Destination {
+        Destination { database: format!("shop \"{number}\"\n"), replication: None }
+    }
+
+    #[tokio::test]
+    async fn databases_survive_a_restart_and_the_least_recently_used_is_forgotten_first() {
+        let state = tempfile::tempdir().unwrap();
+        let databases = UsedDatabases::load(state.path(), "orders").unwrap();
+        assert!((0..MAX_DATABASES).all(|number| databases.mark_used(destination(number))));
+        databases.remember(destination(0)).await;
+        assert!(!databases.path.exists(), "a known database costs no write");
+        databases.remember(destination(MAX_DATABASES)).await;
+
+        let loaded = UsedDatabases::load(state.path(), "orders").unwrap().all();
+        assert_eq!(loaded.len(), MAX_DATABASES);
+        assert_eq!([0, 1, MAX_DATABASES].map(|it| loaded.contains(&destination(it))), [true, false, true]);
+
+        fs::write(&databases.path, "[{").unwrap();
+        assert!(UsedDatabases::load(state.path(), "orders").err().unwrap().contains("fix or remove it"));
+    }
+}

@@ -1,0 +1,138 @@
+//! Tries a credential's login at the databases that callers use, before the gate relies on it.
+
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream};
+
+use super::{
+    Settings, database_of,
+    databases::{Destination, UsedDatabases},
+    failover,
+    upstream::{SaltedPasswords, UpstreamError},
+};
+use crate::{
+    config::{Config, Listener, Protocol},
+    session::{Login, LoginFailure},
+};
+
+/// Test connections that one listener opens at the same time.
+const PARALLEL_LOGINS: usize = 2;
+
+/// Verifies logins for the PostgreSQL listeners that have a credential.
+pub struct LoginVerifier(Vec<ListenerVerifier>);
+
+/// A listener, and the databases at which a login has worked for it.
+pub struct VerifiedListener {
+    pub listener: String,
+    pub databases: Vec<String>,
+}
+
+struct ListenerVerifier {
+    listener: Listener,
+    settings: Settings,
+    databases: Arc<UsedDatabases>,
+    salted: SaltedPasswords,
+}
+
+impl LoginVerifier {
+    /// Reads the callers' databases from the state directory.
+    ///
+    /// # Errors
+    ///
+    /// Names the file that cannot be read.
+    pub fn load(config: &Config) -> Result<Self, String> {
+        let mut verifiers = Vec::new();
+        for (listener, protocol) in &config.listeners {
+            if let (Protocol::Postgres(settings), Some(_)) = (protocol, listener.credential()) {
+                verifiers.push(ListenerVerifier {
+                    listener: listener.clone(),
+                    settings: Settings::clone(settings),
+                    databases: Arc::new(UsedDatabases::load(&config.state, &listener.name)?),
+                    salted: SaltedPasswords::default(),
+                });
+            }
+        }
+        Ok(Self(verifiers))
+    }
+
+    /// Logs in for each listener of the credential: at its callers' databases, or at the login's own before any caller has come.
+    ///
+    /// # Errors
+    ///
+    /// Names the first database where the login does not work.
+    pub async fn verify(
+        &self,
+        credential: &str,
+        login: &Login,
+    ) -> Result<Vec<VerifiedListener>, LoginFailure> {
+        let (mut verified, mut problems) = (Vec::new(), Vec::new());
+        for verifier in &self.0 {
+            if verifier.listener.credential() == Some(credential) {
+                let databases = verifier.verify(login, &mut problems).await;
+                verified.push(VerifiedListener { listener: verifier.listener.name.clone(), databases });
+            }
+        }
+        let works_elsewhere = verified.iter().any(|it| !it.databases.is_empty());
+        match problems.into_iter().next() {
+            Some(message) => Err(LoginFailure { message, works_elsewhere }),
+            None => Ok(verified),
+        }
+    }
+
+    pub(crate) fn databases_of(&self, listener: &str) -> Option<Arc<UsedDatabases>> {
+        self.0.iter().find(|it| it.listener.name == listener).map(|it| Arc::clone(&it.databases))
+    }
+}
+
+impl ListenerVerifier {
+    /// Returns the databases where the login works, and adds a problem for each of the others.
+    async fn verify(&self, login: &Login, problems: &mut Vec<String>) -> Vec<String> {
+        let attempts = self.databases.all().into_iter().map(|destination| self.log_in(login, destination));
+        let attempts: Vec<_> = attempts.collect();
+        let mut outcomes: Vec<_> = stream::iter(attempts).buffered(PARALLEL_LOGINS).collect().await;
+        outcomes.retain(|(destination, outcome)| {
+            let is_dropped = outcome.as_ref().is_err_and(UpstreamError::is_unknown_database);
+            if is_dropped {
+                self.databases.forget(destination);
+            }
+            !is_dropped
+        });
+        if outcomes.is_empty() {
+            let own = Destination { database: database_of(login).to_owned(), replication: None };
+            outcomes.push(self.log_in(login, own).await);
+        }
+        let mut working = Vec::new();
+        for (Destination { database, replication }, outcome) in outcomes {
+            let purpose = if replication.is_some() { " for replication" } else { "" };
+            match outcome {
+                Ok(()) => working.push(format!("{}{purpose}", database.escape_debug())),
+                Err(error) => {
+                    let (user, database) = (login.username(), database.escape_debug());
+                    problems
+                        .push(format!("`{user}` cannot log in to database `{database}`{purpose}: {error}"));
+                }
+            }
+        }
+        working
+    }
+
+    async fn log_in(
+        &self,
+        login: &Login,
+        destination: Destination,
+    ) -> (Destination, Result<(), UpstreamError>) {
+        let mut parameters = vec![("application_name".to_owned(), "revolve gate".to_owned())];
+        parameters.extend(destination.replication.clone().map(|mode| ("replication".to_owned(), mode)));
+        let attempt = async {
+            let (own, database) = (Some(&self.listener), &destination.database);
+            let mut upstream =
+                failover::connect(&self.settings, &self.salted, own, login, database, &parameters).await?;
+            // A pooler may accept a login without trying it at the server. Replication connections take SHOW too.
+            upstream.query_value("SHOW server_version").await?;
+            upstream.close_and_wait().await;
+            Ok(())
+        };
+        let outcome = Box::pin(attempt).await;
+        (destination, outcome)
+    }
+}
