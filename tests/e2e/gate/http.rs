@@ -10,7 +10,10 @@ use harness::{cluster::revolve, eventually, tls_front::TlsFront};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use serde_json::{Value, json};
 
-use self::{curl::Curl, upstream::Upstream};
+use self::{
+    curl::Curl,
+    upstream::{Upstream, gzip},
+};
 use super::scene::{AGENT, CREDENTIAL, OLD_PASSWORD, Scene, WITHIN};
 use harness::{
     dev::Dev,
@@ -27,6 +30,11 @@ listeners:
       upstream: http://127.0.0.1:PORT
       headers: {Authorization: 'Basic {{basic}}'}
       callers: {passwordHeader: X-Api-Key}
+  - name: projects
+    listen: 127.0.0.1:0
+    credential: orders-db
+    password: {file: old.password}
+    http: {upstream: 'http://127.0.0.1:PORT', headers: {Authorization: 'Basic {{basic}}'}, allowEncodedSlashes: true}
 ";
 
 const AGENTS: &str = "
@@ -38,7 +46,7 @@ listeners:
     http:
       upstream: http://127.0.0.1:PLAIN
       headers: {Authorization: 'Basic {{basic}}'}
-      callers: {oauth: {resource: 'https://reports.example/api', issuers: ['ISSUER']}}
+      callers: {oauth: {resource: 'https://reports.example/api', issuers: ['ISSUER'], scopes: [reports]}}
   - name: private
     listen: 127.0.0.1:0
     credential: orders-db
@@ -62,7 +70,7 @@ const NO_ADMIN: &str = r#"@remedy("ask the shop's team")
 async fn a_fixed_key_works_through_rotations_and_nothing_gets_round_the_gate() {
     let scene = Scene::start().await;
     scene.apply(REQUIRED);
-    scene.policy("no-admin", NO_ADMIN);
+    scene.policy("no-admin", &NO_ADMIN.replace("principal,", r#"principal == Identity::"agent-7","#));
     let upstream = Upstream::start(scene.postgres.port()).await;
     let mut gate = scene.gate(&FIXED_KEY.replace("PORT", &upstream.port.to_string())).await;
     let nobody = Curl::new(format!("http://{}", gate.address("orders")));
@@ -75,6 +83,14 @@ async fn a_fixed_key_works_through_rotations_and_nothing_gets_round_the_gate() {
     nobody.with(&["--oauth2-bearer", OLD_PASSWORD]).ok("/orders?card=4111-1111").await;
     assert_eq!(upstream.seen().len(), 2);
 
+    requests_pass_unchanged_without_a_policy(&upstream, &app, gate.folder()).await;
+    let ambiguous = app.stream("/events/a%2Fb").await;
+    scene.policy("no-admin", NO_ADMIN);
+    ambiguous.cut().await;
+    let projects = Curl::new(format!("http://{}", gate.address("projects")));
+    projects.with(&["--oauth2-bearer", OLD_PASSWORD]).ok("/projects/group%2fapp").await;
+    assert_eq!(upstream.last().line, "GET /projects/group%2Fapp");
+
     calls_go_on_through_rotations(&scene, &upstream, &app).await;
     a_request_that_meets_a_rotation_is_repeated(&scene, &upstream, &app).await;
     the_upstream_gets_what_was_judged(&upstream, &app).await;
@@ -86,6 +102,24 @@ async fn a_fixed_key_works_through_rotations_and_nothing_gets_round_the_gate() {
     let written = calls + &gate.log();
     assert!(!written.contains("4111-1111") && !written.contains(OLD_PASSWORD), "{written}");
     assert!(upstream.seen().iter().all(|seen| !written.contains(&seen.password)));
+}
+
+async fn requests_pass_unchanged_without_a_policy(upstream: &Upstream, app: &Curl, folder: &Path) {
+    for target in ["/projects/group%2fapp", "/bucket/logs//a.txt", "/a/../b;v=1?_method=PUT"] {
+        app.ok(target).await;
+        assert_eq!(upstream.last().line, format!("GET {target}"));
+    }
+    let part = app.with(&["--range", "0-2"]).call("/file").await;
+    assert_eq!((part.status, &*part.body, &*upstream.last().headers["range"]), (206, "key", "bytes=0-2"));
+
+    let file = folder.join("download");
+    app.header("Accept-Encoding: gzip").with(&["-o", file.to_str().unwrap()]).call("/zipped/large").await;
+    assert!(fs::read(file).unwrap().ends_with(&gzip(&"x".repeat(5_000))));
+
+    let page = app.with(&["--compressed"]).header("Host: localhost:81").call("/pages").await;
+    assert_eq!(page.body, r#"{"next":"http://localhost:81/pages?page=2"}"#);
+    assert!(page.head.contains("link: <http://localhost:81/pages?page=2>; rel=next"), "{page:?}");
+    assert!(page.is_whole && page.head.contains("content-encoding: gzip"), "{page:?}");
 }
 
 async fn calls_go_on_through_rotations(scene: &Scene, upstream: &Upstream, app: &Curl) {
@@ -142,15 +176,14 @@ async fn the_upstream_gets_what_was_judged(upstream: &Upstream, app: &Curl) {
     assert!(matches!(large.status, 0 | 431), "{large:?}");
     assert_eq!(upstream.seen().len(), before);
 
-    let headers =
-        ["X-Original-URL: /admin", "Cookie: a=b", "Revolve-Task: t", "Range: bytes=0-3", "X-Kept: 1"];
+    let headers = ["X-Original-URL: /admin", "Cookie: a=b", "Revolve-Task: t", "X-Kept: 1"];
     let careless = headers.iter().fold(app.with(&["--http2", "--compressed"]), |curl, it| curl.header(it));
     careless.ok("/a/../orders//%37?next=/a/../b").await;
     let seen = upstream.last();
     assert_eq!(seen.line, "GET /orders/7?next=/a/../b");
     let names: Vec<_> = seen.headers.keys().collect();
     assert_eq!(names, ["accept", "accept-encoding", "authorization", "host", "user-agent", "x-kept"]);
-    assert_eq!(seen.headers["accept-encoding"], "identity");
+    assert_eq!(seen.headers["accept-encoding"], "deflate, gzip");
     assert_eq!(seen.headers["host"], format!("127.0.0.1:{}", upstream.port));
 }
 
@@ -166,10 +199,10 @@ async fn bodies_pass_and_the_secret_does_not(upstream: &Upstream, app: &Curl, fo
 
     let echo = app.call("/echo").await;
     let stars = "*".repeat(upstream.last().password.len());
-    assert!(echo.is_whole && echo.body.starts_with(&format!("<{stars}> *")), "{echo:?}");
+    assert!(echo.is_whole && echo.body.starts_with(&format!("<{stars}**> *")), "{echo:?}");
     assert_eq!(echo.body.replace(['*', '='], ""), "<> ");
     assert!(echo.head.contains("x-echo: ****") && !echo.head.contains("cookie"), "{echo:?}");
-    app.refused("/zipped", 502, "compressed").await;
+    assert_eq!(app.with(&["--compressed"]).ok("/zipped").await, stars);
 
     let moved = app.call("/moved").await;
     assert!(moved.status == 302 && moved.head.contains("location: /orders?a=1"), "{moved:?}");
@@ -203,7 +236,7 @@ async fn an_agent_with_its_own_proof_is_let_in_judged_limited_and_cut() {
 
     let nobody = Curl::new(format!("http://{}", gate.address("reports")));
     a_stranger_is_told_how_to_sign_in(&nobody, &issuer).await;
-    let agent = nobody.with(&["--oauth2-bearer", &issuer.token(&[])]);
+    let agent = nobody.with(&["--oauth2-bearer", &issuer.token(&[audience(), ("scope", json!("reports"))])]);
     let task = |name: &str| agent.header(&format!("Revolve-Task: {name}"));
     let reading = task("reading");
     assert_eq!(reading.ok("/orders").await, reading.ok("/orders").await);
@@ -211,6 +244,7 @@ async fn an_agent_with_its_own_proof_is_let_in_judged_limited_and_cut() {
     assert_eq!(leases.iter().map(|lease| lease.task.as_str()).collect::<Vec<_>>(), ["reading"]);
     reading.refused("/admin", 403, "no-admin").await;
     reading.refused("/large", 429, "bytes").await;
+    neither_ranges_nor_compression_reveal_the_key(&task("downloading")).await;
     let part = task("streaming").call("/endless").await;
     assert!(!part.is_whole && part.body.len() <= 2048, "{part:?}");
     reading.until("/orders", 429).await;
@@ -235,6 +269,21 @@ async fn an_agent_with_its_own_proof_is_let_in_judged_limited_and_cut() {
     watching.refused("/orders", 403, "identity unlock").await;
 }
 
+async fn neither_ranges_nor_compression_reveal_the_key(agent: &Curl) {
+    let part = agent.with(&["--range", "2-6"]).call("/file").await;
+    assert!(part.is_whole && part.head.contains("content-range: bytes 2-6/"), "{part:?}");
+    assert_eq!((part.status, &*part.body), (206, "y ***"));
+    assert_eq!(agent.with(&["--range", "900-901"]).call("/file").await.status, 416);
+    assert!(agent.with(&["--compressed"]).ok("/zipped").await.starts_with("********"));
+    agent.refused("/brotli", 502, "compressed").await;
+    agent.refused("/zipped/large", 429, "bytes").await;
+}
+
+/// Both the identity's and the listener's.
+fn audience() -> (&'static str, Value) {
+    ("aud", json!([AUDIENCE, "https://reports.example/api"]))
+}
+
 async fn a_stranger_is_told_how_to_sign_in(nobody: &Curl, issuer: &Issuer) {
     let path = "/.well-known/oauth-protected-resource/api";
     let refused = nobody.refused("/orders", 401, "Bearer").await;
@@ -246,8 +295,16 @@ async fn a_stranger_is_told_how_to_sign_in(nobody: &Curl, issuer: &Issuer) {
         serde_json::from_str(&nobody.header("Host: reports.example").ok(path).await).unwrap();
     assert_eq!(metadata["resource"], "https://reports.example/api");
     assert_eq!(metadata["authorization_servers"], json!([issuer.name()]));
-    let for_another = nobody.with(&["--oauth2-bearer", &issuer.token(&[("aud", json!("another"))])]);
-    assert!(for_another.refused("/orders", 401, "").await.head.contains("error=\"invalid_token\""));
+    for (claims, status, error) in [
+        (("scope", json!("reports")), 401, "error=\"invalid_token\""),
+        (audience(), 403, "error=\"insufficient_scope\""),
+    ] {
+        let caller = nobody.with(&["--oauth2-bearer", &issuer.token(&[claims])]);
+        assert!(caller.refused("/orders", status, "request a token").await.head.contains(error));
+    }
+    let forged = issuer.token(&[audience(), ("scope", json!("reports"))]) + "A";
+    let refused = nobody.with(&["--oauth2-bearer", &forged]).refused("/orders", 401, "").await;
+    assert!(refused.head.contains("error=\"invalid_token\""), "{refused:?}");
 }
 
 /// An authority, and a certificate of it with its key.

@@ -13,10 +13,11 @@ use std::{
     time::Duration,
 };
 
-use http::{HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls_pki_types::CertificateDer;
+use secrecy::ExposeSecret as _;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -24,7 +25,7 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::{Body, Front, proof, refused};
+use super::{Body, Front, front::INVALID_TOKEN, proof, refused};
 use crate::{
     Cause, Refusal,
     session::{Entrance, Proof, Session},
@@ -39,6 +40,23 @@ pub(super) const STALL: Duration = Duration::from_secs(60);
 const FINISH_WITHIN: Duration = Duration::from_secs(10);
 const LINGER: Duration = Duration::from_secs(60);
 const HEAD_BYTES: usize = 64 << 10;
+
+/// How a request has reached the gate.
+#[derive(Clone)]
+pub struct Arrival {
+    /// The scheme and host under which the caller knows the listener.
+    pub origin: String,
+    /// Otherwise the task's name is derived from the proof.
+    pub names_task: bool,
+}
+
+impl Arrival {
+    /// For a request that [`serve_callers`] has admitted.
+    #[must_use]
+    pub fn of(request: &Parts) -> &Self {
+        request.extensions.get().expect("every admitted request has one")
+    }
+}
 
 /// Accepts, does TLS, checks `Host` and `Origin`, serves the OAuth metadata, authenticates, strips the caller's credentials and
 /// `Revolve-Task`, then calls `handle`. Returns after `stopping`, once its connections have finished.
@@ -141,11 +159,18 @@ impl Connection {
     async fn admit(&self, request: &mut Request<Incoming>) -> Result<Session, Box<Response<Body>>> {
         let listener = self.entrance.listener();
         // The entrance logs its own refusals.
-        let refuse = |refusal: Refusal| {
+        let log = |refusal: &Refusal| {
             if self.logged.is_news(Some(self.from), "refused") {
                 tracing::warn!(listener = listener.name, from = %self.from, why = refusal.line(), "a caller is refused");
             }
-            self.turn_away(&refusal, false)
+        };
+        let refuse = |refusal: Refusal| {
+            log(&refusal);
+            self.turn_away(&refusal, None)
+        };
+        let refuse_token = |(refusal, error): (Refusal, &str)| {
+            log(&refusal);
+            self.turn_away(&refusal, Some(error))
         };
         self.front.check_names(request, self.over_tls).map_err(refuse)?;
         if let Some(metadata) = self.front.metadata(request) {
@@ -155,14 +180,30 @@ impl Connection {
             proof::take(request.headers_mut(), self.front.password_header(), &listener.callers, &self.chain);
         let (proof, task) = taken.map_err(refuse)?;
         let had_token = matches!(proof, Proof::Token(_));
+        if let Proof::Token(token) = &proof {
+            self.front.check_token(token.expose_secret()).map_err(refuse_token)?;
+        }
+        let arrival = Arrival { origin: self.origin(request.headers()), names_task: !task.is_empty() };
+        request.extensions_mut().insert(arrival);
         let admitted = self.entrance.admit(proof, &task, self.from, LINGER).await;
-        admitted.map_err(|refusal| self.turn_away(&refusal, had_token))
+        admitted.map_err(|refusal| {
+            self.turn_away(&refusal, (had_token && refusal.cause == Cause::Unproven).then_some(INVALID_TOKEN))
+        })
     }
 
-    fn turn_away(&self, refusal: &Refusal, had_token: bool) -> Box<Response<Body>> {
+    /// A load balancer that ends TLS says so in `X-Forwarded-Proto`. The origin is only sent back to the caller.
+    fn origin(&self, headers: &HeaderMap) -> String {
+        let is_https =
+            self.over_tls || headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+        let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        format!("{}://{host}", if is_https { "https" } else { "http" })
+    }
+
+    /// `token_error` is OAuth's code for what is wrong with the caller's token.
+    fn turn_away(&self, refusal: &Refusal, token_error: Option<&str>) -> Box<Response<Body>> {
         let mut response = refused(refusal);
-        if refusal.cause == Cause::Unproven {
-            let challenge = self.front.challenge(&self.entrance.listener().callers, had_token);
+        if refusal.cause == Cause::Unproven || token_error.is_some() {
+            let challenge = self.front.challenge(&self.entrance.listener().callers, token_error);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         Box::new(response)

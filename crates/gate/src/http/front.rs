@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, header, uri::Authority};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Body, full};
 use crate::{
@@ -13,6 +14,10 @@ use crate::{
 };
 
 const METADATA: &str = "/.well-known/oauth-protected-resource";
+const CLUSTER_TOKEN_PREFIX: &str = "rvlt_";
+/// Error codes of RFC 6750, section 3.1.
+pub(super) const INVALID_TOKEN: &str = "invalid_token";
+const INSUFFICIENT_SCOPE: &str = "insufficient_scope";
 
 /// The setting `callers` of a listener.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -27,7 +32,7 @@ pub struct Front {
     oauth: Option<OAuth>,
 }
 
-/// What RFC 9728 tells clients. Which tokens count is up to the identities.
+/// What RFC 9728 tells clients. A JWT must be for this resource and have these scopes, besides proving an identity.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct OAuth {
@@ -117,14 +122,44 @@ impl Front {
         Some(response)
     }
 
+    /// Checks the audience and the scopes of a JWT, whose signature the cluster verifies afterwards. The cluster's own tokens
+    /// have neither. An error comes with its OAuth code.
+    pub(super) fn check_token(&self, token: &str) -> Result<(), (Refusal, &'static str)> {
+        let Some(oauth) = self.oauth.as_ref().filter(|_| !token.starts_with(CLUSTER_TOKEN_PREFIX)) else {
+            return Ok(());
+        };
+        let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap_or_default()).unwrap_or_default();
+        let claims: Value = serde_json::from_slice(&payload).unwrap_or_default();
+        let texts = |name: &str| {
+            let values = claims[name].as_array().map_or(std::slice::from_ref(&claims[name]), Vec::as_slice);
+            values.iter().filter_map(Value::as_str)
+        };
+        let resource = &oauth.resource;
+        if !texts("aud").any(|audience| audience.trim_end_matches('/') == resource.trim_end_matches('/')) {
+            let remedy = format!("request a token with the audience `{resource}`");
+            let refusal = Refusal::new(Cause::Unproven, "the token was not issued for this resource", remedy);
+            return Err((refusal, INVALID_TOKEN));
+        }
+        // Entra and Okta call the claim `scp`.
+        let granted: Vec<&str> =
+            texts("scope").chain(texts("scp")).flat_map(|text| text.split(' ')).collect();
+        let Some(missing) = oauth.scopes.iter().find(|scope| !granted.contains(&scope.as_str())) else {
+            return Ok(());
+        };
+        let remedy = format!("request a token with the scopes `{}`", oauth.scopes.join(" "));
+        let refusal =
+            Refusal::new(Cause::Forbidden, format!("the token lacks the scope `{missing}`"), remedy);
+        Err((refusal, INSUFFICIENT_SCOPE))
+    }
+
     /// For `WWW-Authenticate`.
-    pub(super) fn challenge(&self, callers: &Callers, had_token: bool) -> HeaderValue {
+    pub(super) fn challenge(&self, callers: &Callers, token_error: Option<&str>) -> HeaderValue {
         if matches!(callers, Callers::Password { .. }) {
             return HeaderValue::from_static("Basic realm=\"revolve gate\", charset=\"UTF-8\"");
         }
         let mut challenge = "Bearer realm=\"revolve gate\"".to_owned();
-        if had_token {
-            challenge += ", error=\"invalid_token\"";
+        if let Some(error) = token_error {
+            challenge += &format!(", error=\"{error}\"");
         }
         if let Some(oauth) = &self.oauth {
             let (origin, path) = oauth.origin_and_path();
@@ -237,7 +272,7 @@ mod tests {
     fn the_challenge_names_where_the_metadata_is_served() {
         for (resource, path) in [("https://gate.example/mcp", "/mcp"), ("https://gate.example/", "")] {
             let front = front(json!({"oauth": {"resource": resource, "issuers": ["https://id.example"]}}));
-            let challenge = front.challenge(&Callers::Proven { identities: Vec::new() }, false);
+            let challenge = front.challenge(&Callers::Proven { identities: Vec::new() }, None);
             let named = format!("resource_metadata=\"https://gate.example{METADATA}{path}\"");
             assert!(challenge.to_str().unwrap().ends_with(&named), "{challenge:?}");
             let served =
@@ -246,7 +281,26 @@ mod tests {
         }
     }
 
-    fn front(settings: serde_json::Value) -> Front {
+    #[test]
+    fn a_jwt_needs_the_resource_as_its_audience_and_every_scope() {
+        let resource = "https://gate.example/mcp";
+        let front =
+            front(json!({"oauth": {"resource": resource, "issuers": [], "scopes": ["tools", "read"]}}));
+        for (claims, expected) in [
+            (json!({"aud": resource, "scope": "read more tools"}), None),
+            (json!({"aud": ["revolve", "https://gate.example/mcp/"], "scp": ["tools", "read"]}), None),
+            (json!({"aud": "revolve", "scope": "tools read"}), Some(INVALID_TOKEN)),
+            (json!("no claims"), Some(INVALID_TOKEN)),
+            (json!({"aud": resource, "scope": "tools reader"}), Some(INSUFFICIENT_SCOPE)),
+            (json!({"aud": resource}), Some(INSUFFICIENT_SCOPE)),
+        ] {
+            let token = format!("header.{}.signature", URL_SAFE_NO_PAD.encode(claims.to_string()));
+            assert_eq!(front.check_token(&token).err().map(|(_, error)| error), expected, "{claims}");
+        }
+        assert!(front.check_token("rvlt_agent.7.secret").is_ok());
+    }
+
+    fn front(settings: Value) -> Front {
         serde_json::from_value(settings).unwrap()
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 
-use super::{Front, Headers, Mask, forwarded, path, proof, template};
+use super::{Front, Headers, Mask, forwarded, links::Links, path, proof, range::ByteRange, template};
 use crate::config::Callers;
 
 const SECRET: &str = "s3cr/et";
@@ -21,11 +21,9 @@ pub fn http_request(data: &[u8]) {
         Some((HeaderName::try_from(name).ok()?, HeaderValue::from_str(value).ok()?))
     };
     let headers: HeaderMap = lines.take(100).filter_map(header).collect();
-    if forwarded::check(&Method::POST, query, &headers).is_ok() {
-        let passed = forwarded::to_upstream(&headers, &Headers::default(), true);
-        for name in
-            ["authorization", "connection", "host", "range", "transfer-encoding", "x-http-method-override"]
-        {
+    if forwarded::check_unambiguous(&Method::POST, query, &headers).is_ok() {
+        let passed = forwarded::to_upstream(&headers, &Headers::default());
+        for name in ["authorization", "connection", "host", "transfer-encoding", "x-http-method-override"] {
             assert!(
                 passed.keys().all(|passed| passed.as_str().replace('_', "-") != name),
                 "{name} is passed on"
@@ -33,6 +31,8 @@ pub fn http_request(data: &[u8]) {
         }
     }
     secret_is_hidden(&headers, data);
+    excerpt_is_within_the_range(headers.clone());
+    links_do_not_depend_on_chunks(headers.clone(), data);
 
     let mut request = Request::new(());
     *request.headers_mut() = headers;
@@ -47,8 +47,8 @@ pub fn http_request(data: &[u8]) {
 }
 
 fn path_has_one_reading(written: &str) {
-    let Ok(normal) = path::normalise(written) else { return };
-    assert_eq!(path::normalise(&normal).as_ref(), Ok(&normal));
+    let Ok(normal) = path::normalise(written, false) else { return };
+    assert_eq!(path::normalise(&normal, false).as_ref(), Ok(&normal));
     let sent: http::uri::PathAndQuery = normal.parse().expect("a normal path can be sent");
     assert_eq!(sent.path(), normal);
     let decoded = path::decode(&normal).expect("a normal path can be decoded");
@@ -69,10 +69,28 @@ fn secret_is_hidden(headers: &HeaderMap, body: &[u8]) {
     let whole = mask.hide(body);
     let mut stream = mask.stream();
     let chunks = body.chunks(1 + body.len() % 11);
+    let mut streamed: Vec<u8> = chunks.flat_map(|chunk| stream.push(Bytes::copy_from_slice(chunk))).collect();
+    streamed.extend(stream.finish());
+    assert!(streamed.len() == body.len() && !shows(&streamed) && !shows(&whole));
+}
+
+fn excerpt_is_within_the_range(mut headers: HeaderMap) {
+    let Some(range) = ByteRange::widen(&mut headers) else { return };
+    if let (Ok(Some(excerpt)), ByteRange::From { first, last: Some(last) }) =
+        (range.narrow(&mut headers), range)
+    {
+        assert!(excerpt.length - 1 <= last - first);
+    }
+}
+
+fn links_do_not_depend_on_chunks(mut headers: HeaderMap, body: &[u8]) {
+    let links = Links { upstream: &["http://api".into()], gate: "http://gate" };
+    links.rewrite_headers(&mut headers);
+    let mut json = links.for_json();
     let mut streamed: Vec<u8> =
-        chunks.flat_map(|chunk| stream.push(Bytes::copy_from_slice(chunk), false)).collect();
-    streamed.extend(stream.push(Bytes::new(), true));
-    assert!(streamed == whole && !shows(&whole));
+        body.chunks(1 + body.len() % 7).flat_map(|chunk| json.push(chunk, false)).collect();
+    streamed.extend(json.push(&[], true));
+    assert_eq!(streamed, links.for_json().push(body, true));
 }
 
 #[cfg(test)]
@@ -83,6 +101,7 @@ mod tests {
             "/a/%2e%2e//b/./caf%C3%A9/100%25?_method=PUT&a=b\nhost: localhost:80\norigin: http://localhost:80",
             "/x/..;/%252e/a%2fb?q\nauthorization: Bearer s3cr/et\nconnection: x-a, range\nx_http_method_override: PUT",
             "/users/%40me/../{{password|url}}\nauthorization: Basic YXBwOnMzY3IvZXQ=\nx-echo: s3cr/ets3cr\\/et\nrange: 1",
+            "/\nrange: bytes=5-9\ncontent-range: bytes 0-99/100\nlink: <http://api/a>\n\"http://api/\\u0073%33cr&sol;et\"",
         ];
         fuzzing::survives(
             fuzzing::INPUTS,

@@ -1,117 +1,179 @@
-//! Hides a login in what an upstream sends back. Each byte of a secret becomes a star, so lengths stay right.
+//! Hides a login in what an upstream sends back. Each byte of a secret becomes an asterisk, so lengths do not change.
 
-use api::placeholder::quoted_for_url;
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
 use memchr::memmem;
-use secrecy::{ExposeSecret as _, SecretString};
+use secrecy::{ExposeSecret as _, SecretSlice};
 
-use super::template;
+use super::{escapes::Layers, template};
 use crate::{Refusal, session::Login};
+
+/// Shorter parts of a secret would be found in unrelated text.
+const MIN_PART_BYTES: usize = 8;
+/// The longest form of one escaped byte that a stream is searched for, such as `\u0026#x002F;`.
+const MAX_ESCAPE_BYTES: usize = 16;
+/// How much of a secret a stream must contain for the rest to be awaited during a pause.
+const PREFIX_BYTES: usize = 4;
 
 #[derive(Clone, Default)]
 pub struct Mask {
-    secrets: Vec<SecretString>,
+    patterns: Vec<SecretSlice<u8>>,
 }
 
-/// Masks a stream, in which a secret may lie across chunks.
+/// Masks a stream, in which a secret may span chunks.
+///
+/// What is held back never depends on more than the first bytes of a secret. Otherwise a caller that has its own text echoed
+/// could guess the secret byte by byte.
 pub(super) struct StreamMask {
     mask: Mask,
-    /// What is held back, as it came and as it will leave.
-    came: Vec<u8>,
+    /// The end of the stream, in which a secret may have begun, before and after masking.
+    tail: Vec<u8>,
     masked: Vec<u8>,
+    /// How much of the tail has been passed on.
+    released: usize,
+    has_masked: bool,
 }
 
 impl Mask {
-    /// Hides the password and every other secret that the templates name: plain, and as in URLs, JSON, base64 and Basic.
+    /// Hides the password, the other secrets that the templates name, and every secret that is long enough to be unmistakable.
     pub fn of<'a>(login: &Login, templates: impl IntoIterator<Item = &'a str>) -> Result<Self, Refusal> {
         let named = templates.into_iter().flat_map(|text| template::fields(text).unwrap_or_default());
         let secret = |field: &str| {
             login.field(field).filter(|value| login.secrets().any(|it| it.expose_secret() == *value))
         };
         let mut mask = Self::default();
-        named.filter_map(|field| secret(&field)).for_each(|value| mask.add_encoded(value));
+        named.filter_map(|field| secret(&field)).for_each(|value| mask.add(value));
         if let Some(password) = secret("password") {
-            mask.add_encoded(password);
-            let basic = login.fill("{{basic}}")?;
-            let basic = basic.expose_secret().trim_end_matches('=');
-            mask.add(basic);
-            mask.add(&quoted_for_url(basic));
+            mask.add(password);
+            mask.add_pattern(login.fill("{{basic}}")?.expose_secret().trim_end_matches('='));
         }
+        login.secrets().for_each(|secret| mask.add_parts(secret.expose_secret()));
         Ok(mask)
     }
 
-    fn add_encoded(&mut self, secret: &str) {
-        let json = serde_json::Value::from(secret).to_string();
-        for form in
-            [secret, &json[1..json.len() - 1], &quoted_for_url(secret), &STANDARD_NO_PAD.encode(secret)]
-        {
-            self.add(form);
-        }
+    pub(crate) fn add(&mut self, secret: &str) {
+        self.add_pattern(secret);
+        self.add_pattern(&secret.replace(' ', "+"));
+        self.add_pattern(&STANDARD_NO_PAD.encode(secret));
     }
 
-    pub(super) fn add(&mut self, secret: &str) {
-        // Some writers of JSON escape slashes.
-        for form in [secret.to_owned(), secret.replace('/', "\\/")].map(SecretString::from) {
-            let text = form.expose_secret();
-            if !text.is_empty() && self.secrets.iter().all(|known| known.expose_secret() != text) {
-                self.secrets.push(form);
+    /// What is left of a secret in a log that is read by lines, or in a file that is sent as base64.
+    fn add_parts(&mut self, secret: &str) {
+        // Within a longer text, a secret begins at one of three positions in a base64 group. These are its whole groups.
+        let encoded = (0..3).filter_map(|skipped| {
+            let rest = secret.as_bytes().get(skipped..)?;
+            Some(STANDARD_NO_PAD.encode(&rest[..rest.len() / 3 * 3]))
+        });
+        let parts = secret.lines().map(str::to_owned).chain(encoded);
+        parts.filter(|part| part.len() >= MIN_PART_BYTES).for_each(|part| self.add_pattern(&part));
+    }
+
+    /// A secret may itself contain what looks like an escape, which is then decoded along with the real ones.
+    fn add_pattern(&mut self, pattern: &str) {
+        for text in Layers::new(pattern.as_bytes()).texts() {
+            if !text.is_empty() && self.patterns().all(|known| known != text) {
+                self.patterns.push(text.to_vec().into());
             }
         }
     }
 
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.secrets.is_empty()
+        self.patterns.is_empty()
     }
 
     #[must_use]
     pub fn hide(&self, text: &[u8]) -> Vec<u8> {
         let mut masked = text.to_vec();
-        self.strike(text, &mut masked);
+        self.overwrite(text, &mut masked);
         masked
     }
 
     /// For names of headers, which have lost their case.
     pub(super) fn is_in_lowercase(&self, name: &str) -> bool {
-        self.texts()
+        self.patterns()
             .any(|secret| name.as_bytes().windows(secret.len()).any(|part| part.eq_ignore_ascii_case(secret)))
     }
 
     pub(super) const fn stream(self) -> StreamMask {
-        StreamMask { mask: self, came: Vec::new(), masked: Vec::new() }
+        StreamMask { mask: self, tail: Vec::new(), masked: Vec::new(), released: 0, has_masked: false }
     }
 
-    fn strike(&self, text: &[u8], masked: &mut [u8]) {
-        for secret in self.texts() {
-            let mut from = 0;
-            while let Some(found) = memmem::find(&text[from..], secret) {
-                masked[from + found..][..secret.len()].fill(b'*');
-                from += found + 1;
+    /// Returns whether `text` contains a secret.
+    fn overwrite(&self, text: &[u8], masked: &mut [u8]) -> bool {
+        let (layers, mut is_found) = (Layers::new(text), false);
+        for (depth, text) in layers.texts().enumerate() {
+            for pattern in self.patterns() {
+                let mut from = 0;
+                while let Some(start) = memmem::find(&text[from..], pattern).map(|found| from + found) {
+                    let [first, end] =
+                        [start, start + pattern.len()].map(|at| layers.original_offset(depth, at));
+                    masked[first..end].fill(b'*');
+                    (from, is_found) = (start + 1, true);
+                }
             }
         }
+        is_found
     }
 
-    fn texts(&self) -> impl Iterator<Item = &[u8]> {
-        self.secrets.iter().map(|secret| secret.expose_secret().as_bytes())
+    /// Where a secret begins whose end may still be to come.
+    fn unfinished_start(&self, text: &[u8]) -> Option<usize> {
+        let layers = &Layers::new(text);
+        let starts = layers.texts().enumerate().flat_map(|(depth, text)| {
+            self.patterns().filter_map(move |pattern| {
+                let from = text.len().saturating_sub(pattern.len() + MAX_ESCAPE_BYTES);
+                let found = memmem::find(&text[from..], &pattern[..PREFIX_BYTES.min(pattern.len())])?;
+                Some(layers.original_offset(depth, from + found))
+            })
+        });
+        starts.min()
+    }
+
+    /// Whether the byte can be part of neither a secret nor an escape.
+    fn is_separator(&self, byte: u8) -> bool {
+        (byte <= b' ' || b"\"<>{},".contains(&byte))
+            && self.patterns().all(|pattern| !pattern.contains(&byte))
+    }
+
+    fn patterns(&self) -> impl Iterator<Item = &[u8]> {
+        self.patterns.iter().map(|pattern| pattern.expose_secret())
     }
 }
 
 impl StreamMask {
-    /// What may leave now. How much is held back does not depend on whether it begins like a secret: a caller that has its
-    /// own bytes echoed could otherwise guess one byte after the other. Whole lines leave at once, so events are not late.
-    pub(super) fn push(&mut self, chunk: Bytes, is_last: bool) -> Bytes {
-        let Some(longest) = self.mask.texts().map(<[u8]>::len).max() else { return chunk };
-        self.came.extend_from_slice(&chunk);
+    /// Returns what may be passed on now, which is all but the last word.
+    pub(super) fn push(&mut self, chunk: Bytes) -> Bytes {
+        let Some(longest) = self.mask.patterns().map(<[u8]>::len).max() else { return chunk };
+        self.tail.extend_from_slice(&chunk);
         self.masked.extend_from_slice(&chunk);
-        self.mask.strike(&self.came, &mut self.masked);
-        let mut free = self.came.len().saturating_sub(if is_last { 0 } else { longest - 1 });
-        if self.mask.texts().all(|secret| !secret.contains(&b'\n')) {
-            free += memchr::memrchr(b'\n', &self.came[free..]).map_or(0, |at| at + 1);
-        }
-        self.came.drain(..free);
-        let held = self.masked.split_off(free);
-        std::mem::replace(&mut self.masked, held).into()
+        self.has_masked |= self.mask.overwrite(&self.tail, &mut self.masked);
+        let window = self.tail.len().saturating_sub(longest * MAX_ESCAPE_BYTES);
+        let separator = self.tail[window..].iter().rposition(|byte| self.mask.is_separator(*byte));
+        let done = window + separator.map_or(0, |at| at + 1);
+        let released = self.release(done);
+        self.tail.drain(..done);
+        self.masked.drain(..done);
+        self.released -= done;
+        released
+    }
+
+    /// For a stream that pauses: returns the last word too, unless a secret has begun in it.
+    pub(super) fn flush(&mut self) -> Bytes {
+        self.release(self.mask.unfinished_start(&self.tail).unwrap_or(self.tail.len()))
+    }
+
+    pub(super) fn finish(&mut self) -> Bytes {
+        self.release(self.tail.len())
+    }
+
+    pub(super) const fn has_masked(&self) -> bool {
+        self.has_masked
+    }
+
+    fn release(&mut self, end: usize) -> Bytes {
+        let start = self.released;
+        self.released = end.max(start);
+        Bytes::copy_from_slice(&self.masked[start..self.released])
     }
 }
 
@@ -119,33 +181,65 @@ impl StreamMask {
 mod tests {
     use super::*;
 
+    const KEY: &str = "Zm9y+Qml/Tm==";
+
     #[test]
-    fn a_secret_is_hidden_wherever_the_chunks_end() {
-        let text = br#"{"plain":"s3/cret","escaped":"s3\/cret"} s3/cre"#;
-        for size in 1..=text.len() {
-            let mut stream = mask("s3/cret").stream();
-            let mut out: Vec<u8> = text
-                .chunks(size)
-                .flat_map(|chunk| stream.push(Bytes::copy_from_slice(chunk), false))
-                .collect();
-            out.extend(stream.push(Bytes::new(), true));
-            assert_eq!(out, br#"{"plain":"*******","escaped":"********"} s3/cre"#, "chunks of {size}");
+    fn an_escaped_secret_is_hidden_wherever_the_chunks_end() {
+        for (secret, written) in [
+            (KEY, KEY),
+            (KEY, r"Zm9y\u002BQml\/Tm\u003d\u003d"),
+            (KEY, "Zm9y%2bQml/Tm%3D="),
+            (KEY, "%5Am9y%252BQml%252FTm%253D%253D"),
+            (KEY, "Zm9y&#43;Qml&#x2F;Tm&equals;&#061;"),
+            (KEY, r"Zm9y\\u002BQml\u0026#x2f;Tm&amp;#61;\x3d"),
+            ("a\"b c", r#"a\"b c"#),
+            ("a\"b c", "a%22b+c"),
+            ("a\"b c", "YSJiIGM"),
+            ("50%41\\n+", r"50%41\\n\u002B"),
+            ("kéy-😀\n2", r"k\u00e9y-\ud83d\ude00\n2"),
+            ("kéy-😀", "k%C3%A9y-&#128512;"),
+        ] {
+            let around = |text: &str| format!(r#"{{"100%":"a\n&amp;{text}\u00e9"}} Zm9y"#);
+            let (text, expected) = (around(written), around(&"*".repeat(written.len())));
+            assert_eq!(mask(secret).hide(text.as_bytes()), expected.as_bytes(), "{written}");
+            for size in 1..text.len() {
+                let mut stream = mask(secret).stream();
+                let chunks = text.as_bytes().chunks(size).map(Bytes::copy_from_slice);
+                let mut masked: Vec<u8> = chunks.flat_map(|chunk| stream.push(chunk)).collect();
+                masked.extend(stream.finish());
+                assert_eq!(masked, expected.as_bytes(), "{written} in chunks of {size}");
+            }
         }
     }
 
     #[test]
-    fn lines_leave_at_once_and_what_is_held_back_says_nothing_of_the_secret() {
-        let left = |chunk: &'static str| mask("secret").stream().push(chunk.into(), false);
-        assert_eq!(left("data: 1\n\n"), "data: 1\n\n");
-        assert_eq!(left("a guess: sec").len(), left("a guess: xyz").len());
+    fn a_pause_releases_everything_but_a_secret_that_has_begun() {
+        let mut stream = mask(KEY).stream();
+        assert_eq!(stream.push("data: 1\n\ntick".into()), "data: 1\n\n");
+        assert_eq!(stream.flush(), "tick");
+        assert_eq!(stream.push(r":Zm9y\u002BQml\u002FTm\u003D\u00".into()), "");
+        assert_eq!(stream.flush(), ":");
+        assert_eq!(stream.push("3D ".into()), "*".repeat(33) + " ");
     }
 
     #[test]
-    fn an_encoded_secret_is_hidden_and_the_text_around_it_stays() {
-        let mut mask = Mask::default();
-        mask.add_encoded("a\"b c");
-        let hidden = mask.hide(br#"{"json":"a\"b c","url":"?a%22b%20c","base64":"YSJiIGM="}"#);
-        assert_eq!(hidden, br#"{"json":"******","url":"?*********","base64":"*******="}"#);
+    fn what_is_held_back_does_not_confirm_a_guess() {
+        let released = |guess: &'static str| {
+            let mut stream = mask(KEY).stream();
+            (stream.push(guess.into()), stream.flush())
+        };
+        assert_eq!(released("is it Zm9y+Q"), released("is it Zm9y-X"));
+    }
+
+    #[test]
+    fn a_secret_is_hidden_in_single_lines_and_in_base64_files() {
+        let (secret, mut mask) = ("first-line-of-it\nsecond-line-of-it", Mask::default());
+        mask.add_parts(secret);
+        assert_eq!(mask.hide(b"key: second-line-of-it"), b"key: *****************");
+        for before in ["", "K", "K=", "KE="] {
+            let file = mask.hide(STANDARD_NO_PAD.encode(format!("{before}{secret} and more")).as_bytes());
+            assert!(memmem::find(&file, &[b'*'; 40]).is_some(), "{before}");
+        }
     }
 
     fn mask(secret: &str) -> Mask {

@@ -1,16 +1,22 @@
 //! HTTP. `front` lets callers in, here and for MCP; `proxy` passes their requests on to one upstream, with its secret put in.
 
+mod coding;
 mod connection;
+mod escapes;
+mod filter;
 mod forwarded;
 mod front;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod links;
 mod mask;
 mod path;
 mod problem;
 mod proof;
 mod proxy;
+mod range;
 mod relay;
+mod response;
 mod template;
 mod upstream;
 
@@ -25,7 +31,7 @@ use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 use serde::Deserialize;
 use tokio::net::TcpListener;
 
-pub use connection::serve_callers;
+pub use connection::{Arrival, serve_callers};
 pub use front::Front;
 pub use mask::Mask;
 pub use problem::refused;
@@ -47,6 +53,9 @@ pub struct Settings {
     insecure_plaintext: bool,
     #[serde(default)]
     headers: Headers,
+    /// Says that the upstream does not read `%2F` as a separator, so policies can decide on paths that contain it.
+    #[serde(default)]
+    allow_encoded_slashes: bool,
     #[serde(default)]
     callers: Front,
 }
@@ -70,7 +79,7 @@ impl Settings {
 /// Returns after `stopping`, once its connections have finished.
 pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) {
     let proxy = match upstream::Upstream::new(&settings) {
-        Ok(upstream) => proxy::Proxy::new(upstream, settings.headers, entrance.listener()),
+        Ok(upstream) => proxy::Proxy::new(upstream, &settings, entrance.listener()),
         Err(problem) => {
             return tracing::error!(listener = entrance.listener().name, problem, "the listener is closed");
         }

@@ -1,5 +1,7 @@
-//! One spelling for each path. Policies judge it and the upstream gets it, so whatever servers read in different ways is refused.
+//! One spelling for each path, for when a policy reads it. The upstream then gets that spelling, and whatever servers read in
+//! different ways is refused.
 
+use super::escapes::hex_bytes;
 use crate::{Cause, Refusal};
 
 const MAX_BYTES: usize = 4096;
@@ -7,7 +9,7 @@ const MAX_BYTES: usize = 4096;
 const PLAIN: &[u8] = b"-._~!$&'()*+,=:@";
 
 /// Resolves dots, joins slashes, and escapes exactly what has to be, with capitals.
-pub(super) fn normalise(path: &str) -> Result<String, Refusal> {
+pub(super) fn normalise(path: &str, allow_encoded_slashes: bool) -> Result<String, Refusal> {
     let segments = path.strip_prefix('/').ok_or_else(|| unclear("does not begin with a slash"))?;
     let mut kept: Vec<String> = Vec::new();
     let mut ends_in_slash = false;
@@ -17,7 +19,14 @@ pub(super) fn normalise(path: &str) -> Result<String, Refusal> {
         match text.as_str() {
             "" | "." => {}
             ".." => drop(kept.pop().ok_or_else(|| unclear("leads above the root"))?),
-            _ => kept.push(encode(checked(&text)?)),
+            _ if text.contains('/') && !allow_encoded_slashes => {
+                let remedy = "if the upstream treats it as part of a name, set the listener's `http.allowEncodedSlashes`";
+                return Err(Refusal::new(Cause::Malformed, "the path has an encoded slash (`%2F`)", remedy));
+            }
+            _ => {
+                text.split('/').filter(|part| !part.is_empty()).try_for_each(check_name)?;
+                kept.push(encode(&text));
+            }
         }
     }
     let slash = if ends_in_slash && !kept.is_empty() { "/" } else { "" };
@@ -44,15 +53,13 @@ pub(super) fn decode(segment: &str) -> Result<String, Refusal> {
 }
 
 fn escaped(digits: &[u8]) -> Option<u8> {
-    let mut byte = [0];
-    hex::decode_to_slice(digits.get(..2)?, &mut byte).ok()?;
-    Some(byte[0])
+    hex_bytes(digits).map(|[byte]| byte)
 }
 
 /// A second server behind the upstream may decode once more, cut at `;`, or trim.
-fn checked(segment: &str) -> Result<&str, Refusal> {
-    if segment.contains(['/', '\\', ';', '?', '#']) {
-        return Err(unclear("has a backslash, a `;`, or an escaped `/`, `?` or `#`"));
+fn check_name(segment: &str) -> Result<(), Refusal> {
+    if segment.contains(['\\', ';', '?', '#']) {
+        return Err(unclear("has a backslash, a `;`, or an escaped `?` or `#`"));
     }
     if segment.contains(char::is_control) {
         return Err(unclear("has a control character"));
@@ -64,7 +71,7 @@ fn checked(segment: &str) -> Result<&str, Refusal> {
     if segment.trim() != segment || segment.chars().all(|letter| matches!(letter, '.' | ' ')) {
         return Err(unclear("has a segment of dots, or one that begins or ends with a space"));
     }
-    Ok(segment)
+    Ok(())
 }
 
 fn encode(segment: &str) -> String {
@@ -103,7 +110,15 @@ mod tests {
             ("/100%25", "/100%25"),
             ("/zones/example.com.", "/zones/example.com."),
         ] {
-            assert_eq!(normalise(written).as_deref(), Ok(normal), "{written}");
+            assert_eq!(normalise(written, false).as_deref(), Ok(normal), "{written}");
+        }
+    }
+
+    #[test]
+    fn an_allowed_encoded_slash_stays_encoded_and_hides_no_dot_segment() {
+        assert_eq!(normalise("/queues/%2f/group%2fapp", true).as_deref(), Ok("/queues/%2F/group%2Fapp"));
+        for written in ["/a/..%2Fb", "/a%2F%2e%2e", "/a%2F.%2Fb", "/a%252Fb"] {
+            assert!(normalise(written, true).is_err(), "{written}");
         }
     }
 
@@ -136,7 +151,7 @@ mod tests {
             &long,
         ] {
             assert_eq!(
-                normalise(written).map_err(|refusal| refusal.cause),
+                normalise(written, false).map_err(|refusal| refusal.cause),
                 Err(Cause::Malformed),
                 "{written}"
             );

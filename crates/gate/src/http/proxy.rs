@@ -10,17 +10,21 @@ use hyper::body::Incoming;
 use tokio::time::timeout;
 
 use super::{
-    Body, Headers,
+    Arrival, Body, Headers, Settings, coding,
     connection::STALL,
-    forwarded, full, path,
+    filter::{BodyFilter, Next},
+    forwarded, full,
+    links::Links,
     problem::bad_gateway,
+    range::ByteRange,
     refused,
     relay::{Exchange, SILENCE},
+    response::{ResponseRules, Transfer, remove_checksums},
     upstream::Upstream,
 };
 use crate::{
     Cause, Refusal,
-    config::{Listener, LoginSource},
+    config::{Callers, Listener, LoginSource},
     record::Outcome,
     session::{Login, Session},
 };
@@ -29,13 +33,14 @@ use crate::{
 const KEPT_BYTES: u64 = 64 << 10;
 /// How long a 401 is held back. The target may have a new password a moment before the gate hears of it.
 const NEWER_LOGIN_WITHIN: Duration = Duration::from_secs(3);
-/// What a record has of a method or path that was not understood.
-const RECORDED_LETTERS: usize = 200;
 
 pub(super) struct Proxy {
     upstream: Upstream,
     headers: Headers,
-    has_secret: bool,
+    upstream_origins: Vec<String>,
+    allow_encoded_slashes: bool,
+    /// Callers with a proof of their own must not learn the secret. One with the fixed password is the secret's application.
+    must_be_masked: bool,
     rotates: bool,
     literals: bool,
 }
@@ -45,6 +50,14 @@ struct Head {
     method: Method,
     url: Uri,
     headers: HeaderMap,
+    /// What the caller has requested, if `headers` ask for more.
+    range: Option<ByteRange>,
+}
+
+/// The body of the caller's response.
+enum Payload {
+    Whole { body: Bytes, counted_bytes: u64 },
+    Stream(Incoming, Box<BodyFilter>),
 }
 
 /// How a request ends without the upstream's answer.
@@ -61,11 +74,14 @@ impl From<Refusal> for Failure {
 }
 
 impl Proxy {
-    pub(super) const fn new(upstream: Upstream, headers: Headers, listener: &Listener) -> Self {
+    pub(super) fn new(upstream: Upstream, settings: &Settings, listener: &Listener) -> Self {
         Self {
+            upstream_origins: upstream.origins(),
             upstream,
-            headers,
-            has_secret: super::template::has_login(listener),
+            headers: settings.headers.clone(),
+            allow_encoded_slashes: settings.allow_encoded_slashes,
+            must_be_masked: super::template::has_login(listener)
+                && matches!(listener.callers, Callers::Proven { .. }),
             rotates: matches!(listener.login, LoginSource::Credential(_)),
             literals: listener.literals,
         }
@@ -77,55 +93,108 @@ impl Proxy {
         request: Request<Incoming>,
     ) -> Response<Body> {
         let (parts, body) = request.into_parts();
-        let short = |text: &str| text.chars().take(RECORDED_LETTERS).collect();
-        let query = parts.uri.query().filter(|_| self.literals).map(str::to_owned);
-        let mut exchange =
-            Exchange::begin(session, short(parts.method.as_str()), short(parts.uri.path()), query);
-        let answered = async {
-            let head = self.judge(&mut exchange, &parts, body.size_hint().exact())?;
-            let (response, login) = self.ask(&exchange, &head, body).await?;
-            let mask = self.headers.mask(login.as_ref())?;
-            let mut headers = forwarded::to_caller(response.headers(), &mask).map_err(Failure::Upstream)?;
-            self.keep_redirect_here(&mut headers);
-            // A length that is known to be too much gets a refusal instead of half an answer.
-            if let (Some(length), Some(left)) =
-                (response.body().size_hint().exact(), exchange.session.left().bytes)
-                && length > left
-            {
-                exchange.session.spend(0, length).map_err(Failure::Cut)?;
-            }
-            Ok::<_, Failure>((response, headers, login, mask))
-        };
-        let (outcome, response) = match answered.await {
-            Ok((response, headers, login, mask)) => {
+        let mut exchange = Exchange::begin(session, &parts, self.literals, self.allow_encoded_slashes);
+        let failure = match self.forward(&mut exchange, &parts, body).await {
+            Ok((response, login)) => {
                 let status = response.status();
-                let mut answer = Response::new(exchange.download(status, response.into_body(), login, mask));
-                (*answer.status_mut(), *answer.headers_mut()) = (status, headers);
-                return answer;
+                let outcome = if status.as_u16() < 400 {
+                    Outcome::Done
+                } else {
+                    Outcome::Failed(status.as_str().to_owned())
+                };
+                return response.map(|payload| match payload {
+                    Payload::Whole { body, counted_bytes } => {
+                        exchange.end(outcome, counted_bytes);
+                        full(body)
+                    }
+                    Payload::Stream(body, filter) => exchange.download(outcome, body, login, *filter),
+                });
             }
-            Err(Failure::Refused(refusal)) => (Outcome::Refused(refusal.message.clone()), refused(&refusal)),
-            Err(Failure::Cut(refusal)) => (Outcome::Cut(refusal.message.clone()), refused(&refusal)),
-            Err(Failure::Upstream(refusal)) => (Outcome::Failed("502".into()), bad_gateway(&refusal)),
+            Err(failure) => failure,
+        };
+        let (outcome, response) = match failure {
+            Failure::Refused(refusal) => (Outcome::Refused(refusal.message.clone()), refused(&refusal)),
+            Failure::Cut(refusal) => (Outcome::Cut(refusal.message.clone()), refused(&refusal)),
+            Failure::Upstream(refusal) => (Outcome::Failed("502".into()), bad_gateway(&refusal)),
         };
         exchange.end(outcome, 0);
         response
     }
 
-    fn judge(&self, exchange: &mut Exchange, parts: &Parts, length: Option<u64>) -> Result<Head, Refusal> {
-        let query = parts.uri.query();
-        let understood = forwarded::check(&parts.method, query.unwrap_or_default(), &parts.headers)
-            .and_then(|()| path::normalise(parts.uri.path()));
-        exchange.path = match understood {
-            Ok(path) => path,
-            Err(refusal) => return exchange.session.count_request().and(Err(refusal)),
+    async fn forward(
+        &self,
+        exchange: &mut Exchange,
+        parts: &Parts,
+        body: Incoming,
+    ) -> Result<(Response<Payload>, Option<Login>), Failure> {
+        let head = self.authorize(exchange, parts, body.size_hint().exact())?;
+        let (response, login) = self.ask(exchange, &head, body).await?;
+        let (session, arrival) = (&exchange.session, Arrival::of(parts));
+        let rules = ResponseRules {
+            mask: self.headers.mask(login.as_ref())?,
+            must_be_masked: self.must_be_masked,
+            has_byte_limit: session.left().bytes.is_some(),
+            range: head.range,
+            links: Links { upstream: &self.upstream_origins, gate: &arrival.origin },
         };
-        exchange.session.check(&exchange.request())?;
+        let (mut response, transfer) = rules.apply(response).map_err(Failure::Upstream)?.into_parts();
+        let payload = match transfer {
+            Transfer::Empty => Payload::Whole { body: Bytes::new(), counted_bytes: 0 },
+            Transfer::Buffered(body, mut filter) => {
+                let reading = exchange.unless_cut(login.as_ref(), read_filtered(body, &mut filter));
+                let body = reading.await.map_err(Failure::Cut)?.map_err(Failure::Upstream)?;
+                session.spend(0, filter.passed_bytes()).map_err(Failure::Cut)?;
+                if filter.has_changed() {
+                    response.headers.insert(header::CONTENT_LENGTH, body.len().into());
+                    remove_checksums(&mut response.headers);
+                }
+                Payload::Whole { body, counted_bytes: filter.passed_bytes() }
+            }
+            Transfer::Streamed(body, filter) => {
+                // A length that is known to be too much gets a refusal instead of half a response.
+                let length = response
+                    .headers
+                    .get(header::CONTENT_LENGTH)
+                    .and_then(|it| it.to_str().ok()?.parse().ok());
+                if let (Some(length), Some(left)) =
+                    (length.or(body.size_hint().exact()), session.left().bytes)
+                    && length > left
+                {
+                    session.spend(0, length).map_err(Failure::Cut)?;
+                }
+                Payload::Stream(body, Box::new(filter))
+            }
+        };
+        Ok((Response::from_parts(response, payload), login))
+    }
 
-        let target =
-            query.map_or_else(|| exchange.path.clone(), |query| format!("{}?{query}", exchange.path));
-        let target =
-            target.parse().map_err(|_| Refusal::new(Cause::Malformed, "the query is too long", ""))?;
-        let mut headers = forwarded::to_upstream(&parts.headers, &self.headers, self.has_secret);
+    fn authorize(
+        &self,
+        exchange: &mut Exchange,
+        parts: &Parts,
+        length: Option<u64>,
+    ) -> Result<Head, Refusal> {
+        exchange.session.count_request()?;
+        forwarded::check_supported(&parts.method, &parts.headers)?;
+        let path = exchange.authorize()?;
+        let target = parts.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+        let target = target.parse().ok().filter(|_| path.starts_with('/')).ok_or_else(|| {
+            Refusal::new(
+                Cause::Malformed,
+                "the path does not begin with a slash, or the query is too long",
+                "",
+            )
+        })?;
+        let mut headers = forwarded::to_upstream(&parts.headers, &self.headers);
+        coding::restrict_accepted(&mut headers, self.must_be_masked);
+        let mut range = None;
+        if self.must_be_masked {
+            // The mask would not find the secret in UTF-16.
+            headers.remove(header::ACCEPT_CHARSET);
+            if [Method::GET, Method::HEAD].contains(&parts.method) {
+                range = ByteRange::widen(&mut headers);
+            }
+        }
         match length {
             Some(0) if !parts.headers.contains_key(header::CONTENT_LENGTH) => {}
             Some(length) => drop(headers.insert(header::CONTENT_LENGTH, length.into())),
@@ -135,7 +204,7 @@ impl Proxy {
         if length != Some(0) && ![Method::POST, Method::PUT, Method::PATCH].contains(&parts.method) {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(Head { method: parts.method.clone(), url: self.upstream.url(target), headers })
+        Ok(Head { method: parts.method.clone(), url: self.upstream.url(target), headers, range })
     }
 
     /// A 401 says that the request was not carried out, so it may be repeated once there is a newer login.
@@ -188,15 +257,20 @@ impl Proxy {
         }
         Ok(response)
     }
+}
 
-    /// A caller that follows a redirect within the upstream comes back to the gate, and is judged again.
-    fn keep_redirect_here(&self, headers: &mut HeaderMap) {
-        let local =
-            headers.get(header::LOCATION).and_then(|location| self.upstream.local(location.as_bytes()));
-        if let Some(local) = local.and_then(|local| HeaderValue::from_bytes(local).ok()) {
-            headers.insert(header::LOCATION, local);
-        }
-    }
+/// Returns the upstream's own bytes if the filter has changed nothing.
+async fn read_filtered(body: Incoming, filter: &mut BodyFilter) -> Result<Bytes, Refusal> {
+    let Ok(Ok(collected)) = timeout(SILENCE, body.collect()).await else {
+        return Err(Refusal::new(
+            Cause::Unavailable,
+            "the upstream's response broke off",
+            "check the upstream",
+        ));
+    };
+    let original = collected.to_bytes();
+    let filtered = filter.push(original.clone(), Next::End).await?;
+    Ok(if filter.has_changed() { filtered } else { original })
 }
 
 async fn read(body: Incoming) -> Result<Bytes, Refusal> {

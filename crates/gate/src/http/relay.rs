@@ -8,17 +8,23 @@ use std::{
 
 use bytes::Bytes;
 use futures::stream;
-use http::StatusCode;
+use http::request::Parts;
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Incoming;
+use policy::Action;
 use tokio::{
     sync::{mpsc, watch},
-    time::timeout,
+    time::{sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Body, BodyError, Mask, connection::STALL, full};
+use super::{
+    Body, BodyError,
+    connection::STALL,
+    filter::{BodyFilter, Next},
+    forwarded, path,
+};
 use crate::{
     Cause, Refusal, Request,
     judge::Rules,
@@ -28,13 +34,20 @@ use crate::{
 
 /// How long the upstream may be silent, before its answer and within it.
 pub(super) const SILENCE: Duration = Duration::from_secs(600);
+/// How long the last word of a stream waits for its continuation, which could make it a secret.
+const PAUSE: Duration = Duration::from_millis(50);
 const CALLER_LEFT: &str = "the caller left";
+const RECORDED_BYTES: usize = 4200;
 
 pub(super) struct Exchange {
     pub session: Session,
-    pub method: String,
-    pub path: String,
-    pub query: Option<String>,
+    method: String,
+    /// As the upstream gets it.
+    path: String,
+    query: Option<String>,
+    /// Why a policy could not tell what the request does.
+    ambiguity: Option<Refusal>,
+    allow_encoded_slashes: bool,
     outcome: Option<Outcome>,
     began: Instant,
     rules: watch::Receiver<Arc<Rules>>,
@@ -44,17 +57,56 @@ pub(super) struct Exchange {
 
 impl Exchange {
     /// From here on no change of the rules is missed.
-    pub(super) fn begin(session: Session, method: String, path: String, query: Option<String>) -> Self {
-        let (began, rules, over) = (Instant::now(), session.rules(), CancellationToken::new());
-        Self { session, method, path, query, outcome: None, began, rules, bytes: 0, over }
+    pub(super) fn begin(
+        session: Session,
+        request: &Parts,
+        literals: bool,
+        allow_encoded_slashes: bool,
+    ) -> Self {
+        let Parts { method, uri, headers, .. } = request;
+        Self {
+            method: method.to_string(),
+            path: uri.path().to_owned(),
+            query: uri.query().filter(|_| literals).map(str::to_owned),
+            ambiguity: forwarded::check_unambiguous(method, uri.query().unwrap_or_default(), headers).err(),
+            allow_encoded_slashes,
+            outcome: None,
+            began: Instant::now(),
+            rules: session.rules(),
+            bytes: 0,
+            over: CancellationToken::new(),
+            session,
+        }
     }
 
     pub(super) fn end(mut self, outcome: Outcome, bytes: u64) {
         (self.outcome, self.bytes) = (Some(outcome), bytes);
     }
 
-    pub(super) fn request(&self) -> Request<'_> {
-        Request::Http { method: &self.method, path: &self.path }
+    /// Asks the policies, and returns the path that the upstream gets.
+    pub(super) fn authorize(&mut self) -> Result<&str, Refusal> {
+        if let Some(normal) = self.normal_path()? {
+            self.path = normal;
+        }
+        self.check_policies().map(|()| self.path.as_str())
+    }
+
+    /// Returns `None` unless a policy reads the path.
+    fn normal_path(&self) -> Result<Option<String>, Refusal> {
+        let is_read = self.session.policy_reads(Action::Request, &["path"]);
+        is_read.then(|| path::normalise(&self.path, self.allow_encoded_slashes)).transpose()
+    }
+
+    /// A path that was sent before a policy read it may not be normal. Both spellings must then be allowed.
+    fn check_policies(&self) -> Result<(), Refusal> {
+        if let Some(refusal) = &self.ambiguity
+            && self.session.policy_reads(Action::Request, &["method", "path"])
+        {
+            return Err(refusal.clone());
+        }
+        let normal = self.normal_path()?.filter(|normal| *normal != self.path);
+        let mut paths = std::iter::once(&self.path).chain(&normal);
+        paths.try_for_each(|path| self.session.judge(&Request::Http { method: &self.method, path }))
     }
 
     /// Does `work`, unless the session or the login ends first, or new rules forbid the request.
@@ -72,7 +124,7 @@ impl Exchange {
         let forbidden = async {
             let mut rules = self.rules.clone();
             while rules.changed().await.is_ok() {
-                if let Err(refusal) = self.session.judge(&self.request()) {
+                if let Err(refusal) = self.check_policies() {
                     return refusal;
                 }
             }
@@ -101,22 +153,16 @@ impl Exchange {
     /// The upstream's body for the caller. A task of its own moves it, so a caller that stops reading is cut all the same.
     pub(super) fn download(
         self,
-        status: StatusCode,
+        whole: Outcome,
         body: Incoming,
         login: Option<Login>,
-        mask: Mask,
+        filter: BodyFilter,
     ) -> Body {
-        let whole =
-            if status.as_u16() < 400 { Outcome::Done } else { Outcome::Failed(status.as_str().to_owned()) };
-        if body.is_end_stream() {
-            self.end(whole, 0);
-            return full(Bytes::new());
-        }
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut bytes = 0;
             let moved =
-                self.unless_cut(login.as_ref(), pump(&self.session, body, mask, &sender, &mut bytes)).await;
+                self.unless_cut(login.as_ref(), pump(&self.session, body, filter, &sender, &mut bytes)).await;
             self.end(moved.flatten().map_or_else(|cut| Outcome::Cut(cut.message), |()| whole), bytes);
         });
         let chunks = stream::try_unfold(Some(receiver), |receiver| async move {
@@ -131,10 +177,12 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         self.over.cancel();
+        let mut what = format!("{} {}", self.method, self.path);
+        what.truncate(what.floor_char_boundary(RECORDED_BYTES));
         self.session.record(Call {
             began: self.began,
             protocol: "http",
-            what: format!("{} {}", self.method, self.path).into(),
+            what: what.into(),
             literals: self.query.take(),
             outcome: self.outcome.take().unwrap_or_else(|| Outcome::Cut(CALLER_LEFT.into())),
             rows: 0,
@@ -152,28 +200,38 @@ struct Piece {
 async fn pump(
     session: &Session,
     mut body: Incoming,
-    mask: Mask,
+    mut filter: BodyFilter,
     caller: &mpsc::Sender<Piece>,
     spent: &mut u64,
 ) -> Result<(), Refusal> {
     let broken = |message: &str| Refusal::new(Cause::Unavailable, message, "");
-    let mut mask = mask.stream();
+    let (mut pause_at, mut is_flushed) = (tokio::time::Instant::now(), true);
     loop {
-        let chunk = tokio::select! {
-            chunk = timeout(SILENCE, next_chunk(&mut body)) => chunk,
+        let (chunk, next) = tokio::select! {
+            biased;
             () = caller.closed() => return Err(broken(CALLER_LEFT)),
+            () = sleep_until(pause_at), if !is_flushed => (Bytes::new(), Next::Pause),
+            chunk = timeout(SILENCE, next_chunk(&mut body)) => {
+                let chunk = chunk.map_err(|_| broken("the upstream fell silent"))?;
+                let chunk = chunk.map_err(|_| broken("the upstream broke off"))?;
+                let next = if chunk.is_none() || body.is_end_stream() { Next::End } else { Next::More };
+                (chunk.unwrap_or_default(), next)
+            }
         };
-        let chunk = chunk
-            .map_err(|_| broken("the upstream fell silent"))?
-            .map_err(|_| broken("the upstream broke off"))?;
-        let is_last = chunk.is_none() || body.is_end_stream();
-        let bytes = mask.push(chunk.unwrap_or_default(), is_last);
-        session.spend(0, bytes.len() as u64)?;
-        *spent += bytes.len() as u64;
-        caller.send(Piece { bytes, is_last }).await.map_err(|_| broken(CALLER_LEFT))?;
+        let bytes = filter.push(chunk, next).await?;
+        session.spend(0, filter.passed_bytes() - *spent)?;
+        *spent = filter.passed_bytes();
+        let (is_last, has_output) = (next == Next::End || filter.is_complete(), !bytes.is_empty());
+        if has_output || is_last {
+            caller.send(Piece { bytes, is_last }).await.map_err(|_| broken(CALLER_LEFT))?;
+        }
         if is_last {
             return Ok(());
         }
+        if has_output || is_flushed {
+            pause_at = tokio::time::Instant::now() + PAUSE;
+        }
+        is_flushed = next == Next::Pause;
     }
 }
 

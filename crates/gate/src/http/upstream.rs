@@ -79,8 +79,7 @@ impl Upstream {
     }
 
     pub(super) fn is(&self, listener: &Listener) -> bool {
-        let usual = if matches!(self.pool, Pool::Tls(_)) { 443 } else { 80 };
-        listener.is_at(self.url.host().unwrap_or_default(), self.url.port_u16().unwrap_or(usual))
+        listener.is_at(self.url.host().unwrap_or_default(), self.port())
     }
 
     pub(super) fn url(&self, target: PathAndQuery) -> Uri {
@@ -89,11 +88,22 @@ impl Upstream {
         Uri::from_parts(parts).expect("the upstream's URL has a scheme and a host")
     }
 
-    /// The path and query of a URL at this upstream.
-    pub(super) fn local<'a>(&self, url: &'a [u8]) -> Option<&'a [u8]> {
-        let origin = format!("{}://{}", self.url.scheme_str()?, self.url.authority()?);
-        let rest = url.strip_prefix(origin.as_bytes())?;
-        (rest.starts_with(b"/") && !matches!(rest.get(1), Some(b'/' | b'\\'))).then_some(rest)
+    /// The spellings of its origin, with and without a default port.
+    pub(super) fn origins(&self) -> Vec<String> {
+        let (scheme, host) = (self.url.scheme_str().unwrap_or_default(), self.url.host().unwrap_or_default());
+        let mut origins = vec![format!("{scheme}://{host}:{}", self.port())];
+        if self.port() == self.default_port() {
+            origins.push(format!("{scheme}://{host}"));
+        }
+        origins
+    }
+
+    fn port(&self) -> u16 {
+        self.url.port_u16().unwrap_or(self.default_port())
+    }
+
+    const fn default_port(&self) -> u16 {
+        if matches!(self.pool, Pool::Tls(_)) { 443 } else { 80 }
     }
 
     pub(super) async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Refusal> {

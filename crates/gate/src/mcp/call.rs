@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rmcp::model::{ErrorCode, RequestId};
+use rmcp::model::ErrorCode;
 use serde_json::Value;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -15,14 +15,15 @@ use tokio::{
 
 use super::{
     approved::{self, Approval, whole},
-    conversation::Conversation,
+    conversation::{Conversation, lock},
     listing::{self, Changes},
     message::{
         self, ACKNOWLEDGED, CALL_TOOL, GET_PROMPT, INITIALIZE, Invocation, LIST_TOOLS, LISTEN, Message,
-        PROGRESS, PROGRESS_TOKEN, READ_RESOURCE, SUBSCRIBE, SUBSCRIPTION,
+        PROGRESS, PROGRESS_TOKEN, READ_RESOURCE, RequestId, SUBSCRIBE, SUBSCRIPTION,
     },
     permissions, sql_tools,
     subject::{self, MAX_SUBSCRIPTIONS, Subject},
+    tasks::Authorized,
     upstream::{Exchange, Interruption},
     wording,
 };
@@ -64,6 +65,7 @@ enum Stop {
 
 pub async fn run(
     conversation: &Conversation,
+    sender: &Session,
     id: RequestId,
     request: Invocation,
     caller: mpsc::Sender<Message>,
@@ -86,6 +88,7 @@ pub async fn run(
     let mut result = tokio::select! {
         biased;
         why = conversation.session.ended() => Err(Stop::Cut(why)),
+        why = sender.ended() => Err(Stop::Cut(why)),
         result = call.carry_out() => result,
         why = conversation.router.ended() => Err(Stop::Cut(why)),
         Ok(reason) = cancelled => Err(Stop::Cancelled(reason)),
@@ -121,22 +124,32 @@ impl Call<'_> {
             let told = permissions::tell(conversation, &self.request).await.map_err(Stop::Refused)?;
             return Ok(Message::response(self.request.tool_result(told.to_string(), false), self.id.clone()));
         }
-        let subjects = self.admit().await.map_err(Stop::Refused)?;
-        let is_approved = self.approval.is_some();
+        let authorized = self.admit().await.map_err(Stop::Refused)?;
         // The handshake and lists work at any limit of bytes, or a caller could not even learn of it.
-        let counts = !subjects.is_empty();
-        tokio::select! {
+        let counts = !authorized.subjects.is_empty();
+        let answer = tokio::select! {
             biased;
-            why = forbidden(&conversation.session, &subjects, is_approved) => Err(Stop::Cut(why)),
-            answer = self.relay(counts) => answer,
+            why = forbidden(conversation, &authorized) => return Err(Stop::Cut(why)),
+            answer = self.relay(counts) => answer?,
+        };
+        if let Message::Response(response) = &answer {
+            lock(&conversation.server_tasks).note_result(&self.request, &authorized, &response.result);
         }
+        Ok(answer)
     }
 
-    async fn admit(&mut self) -> Result<Vec<Subject>, Refusal> {
+    async fn admit(&mut self) -> Result<Authorized, Refusal> {
         let conversation = self.conversation;
         let session = &conversation.session;
         session.count_request()?;
-        let mut subjects = Subject::of(&self.request)?;
+        let mut subjects = Subject::of(&self.request);
+        let started_by = lock(&conversation.server_tasks).call_of(&self.request);
+        if let Some(call) = started_by {
+            // The server might read the id of another task.
+            let mut ambiguous = subjects.iter().filter(|subject| subject.ambiguity.is_some());
+            ambiguous.try_for_each(|subject| conversation.authorize(subject))?;
+            return refusal_of(conversation, &call).map_or(Ok(call), Err);
+        }
         match (self.request.method.as_str(), subjects.first_mut()) {
             (INITIALIZE, _) if conversation.router.version.get().is_some() => {
                 return Err(Refusal::new(Cause::Malformed, "the session is initialized already", ""));
@@ -150,7 +163,7 @@ impl Call<'_> {
         }
         let mut unapproved = None;
         for subject in &subjects {
-            match session.judge(&subject.request()) {
+            match conversation.authorize(subject) {
                 Err(why) if why.cause == Cause::NeedsApproval => unapproved = unapproved.or(Some(subject)),
                 verdict => verdict?,
             }
@@ -169,7 +182,7 @@ impl Call<'_> {
             });
             approved::drop_unseen(&mut self.request);
         }
-        Ok(subjects)
+        Ok(Authorized { subjects: subjects.into(), is_approved: self.approval.is_some() })
     }
 
     async fn read_sql(&mut self, subject: &mut Subject) -> Result<(), Refusal> {
@@ -227,9 +240,9 @@ impl Call<'_> {
                 }
             };
             if let Message::Notification(told) = &mut message
-                && told.notification.method == ACKNOWLEDGED
+                && told.method == ACKNOWLEDGED
             {
-                listing::acknowledge(&self.request, &mut told.notification);
+                listing::acknowledge(&self.request, told);
                 // A server with a newer login says so again.
                 if std::mem::replace(&mut is_acknowledged, true) {
                     continue;
@@ -249,29 +262,25 @@ impl Call<'_> {
     }
 
     async fn announce_changes(&mut self) {
-        let (id, lists) =
-            (self.id.clone().into_json_value(), listing::wanted(&self.request).collect::<Vec<_>>());
+        let (id, lists) = (self.id.value.clone(), listing::wanted(&self.request).collect::<Vec<_>>());
         for list in lists {
-            drop(self.caller.send(Message::notification(listing::changed(list, Some(&id)))).await);
+            drop(self.caller.send(Message::Notification(listing::changed(list, Some(&id)))).await);
         }
     }
 
     /// Puts the caller's id and token back in, and leaves out of lists what it may not use.
-    fn for_caller(&self, message: Message) -> Message {
-        let id = self.id.clone();
-        let mut result = match message {
-            Message::Response(response) => response.result,
-            Message::Error(error)
-                if self.request.method == LIST_TOOLS && error.error.code == ErrorCode::METHOD_NOT_FOUND =>
-            {
-                listing::no_tools(&self.request)
-            }
-            Message::Error(error) => return Message::error(error.error, Some(id)),
-            Message::Request(_) => return message,
+    fn for_caller(&self, mut message: Message) -> Message {
+        if self.request.method == LIST_TOOLS
+            && matches!(&message, Message::Error(error) if error.code == ErrorCode::METHOD_NOT_FOUND)
+        {
+            message = Message::response(listing::no_tools(&self.request), self.id.clone());
+        }
+        match &mut message {
+            Message::Request(_) => {}
+            Message::Error(error) => error.id = Some(self.id.clone()),
             Message::Notification(told) => {
-                let mut told = told.notification;
                 if let Some(subscription) = told.meta_mut(SUBSCRIPTION) {
-                    *subscription = id.into_json_value();
+                    subscription.clone_from(&self.id.value);
                 }
                 if told.method == PROGRESS
                     && let (Some(token), Some(own)) =
@@ -279,15 +288,20 @@ impl Call<'_> {
                 {
                     token.clone_from(own);
                 }
-                return Message::notification(told);
             }
-        };
-        if let Some(subscription) = result.get_mut("_meta").and_then(|meta| meta.get_mut(SUBSCRIPTION)) {
-            *subscription = id.clone().into_json_value();
+            Message::Response(response) => {
+                response.id = self.id.clone();
+                let result = &mut response.result;
+                if let Some(subscription) =
+                    result.get_mut("_meta").and_then(|meta| meta.get_mut(SUBSCRIPTION))
+                {
+                    subscription.clone_from(&self.id.value);
+                }
+                self.conversation.upstream.remember(&self.request);
+                listing::adapt(self.conversation, &self.request, result);
+            }
         }
-        self.conversation.upstream.remember(&self.request);
-        listing::adapt(self.conversation, &self.request, &mut result);
-        Message::response(result, id)
+        message
     }
 
     fn may_have_lost_its_lease(&self, result: &Result<Message, Stop>) -> bool {
@@ -341,7 +355,7 @@ impl Call<'_> {
 
     fn outcome_of(&self, answer: &Message) -> Outcome {
         match (answer, &self.approval) {
-            (Message::Error(error), _) => Outcome::Failed(format!("error {}", error.error.code.0)),
+            (Message::Error(error), _) => Outcome::Failed(format!("error {}", error.code.0)),
             (Message::Response(response), _) if response.result["isError"] == true => {
                 Outcome::Failed("the tool has failed".into())
             }
@@ -361,17 +375,22 @@ impl Call<'_> {
 }
 
 /// Returns when the rules no longer allow a call that is open.
-async fn forbidden(session: &Session, subjects: &[Subject], is_approved: bool) -> Refusal {
-    let mut rules = session.rules();
+async fn forbidden(conversation: &Conversation, call: &Authorized) -> Refusal {
+    let mut rules = conversation.session.rules();
     // From here on, so that no change is missed since the call was judged.
     rules.mark_changed();
-    while !subjects.is_empty() && !matches!(timeout(JUDGE_AGAIN, rules.changed()).await, Ok(Err(_))) {
-        let mut refusals = subjects.iter().filter_map(|subject| session.judge(&subject.request()).err());
-        if let Some(why) = refusals.find(|why| !(is_approved && why.cause == Cause::NeedsApproval)) {
+    while !call.subjects.is_empty() && !matches!(timeout(JUDGE_AGAIN, rules.changed()).await, Ok(Err(_))) {
+        if let Some(why) = refusal_of(conversation, call) {
             return why;
         }
     }
     pending().await
+}
+
+/// Why the current rules refuse a call that was allowed before.
+fn refusal_of(conversation: &Conversation, call: &Authorized) -> Option<Refusal> {
+    let mut refusals = call.subjects.iter().filter_map(|subject| conversation.authorize(subject).err());
+    refusals.find(|why| !(call.is_approved && why.cause == Cause::NeedsApproval))
 }
 
 fn describe(

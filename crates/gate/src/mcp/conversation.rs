@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use rmcp::model::RequestId;
+use policy::Action;
 use serde_json::Value;
 use tokio::{
     sync::{OwnedMutexGuard, mpsc, oneshot, watch},
@@ -22,11 +22,12 @@ use super::{
     listing::{Changes, changed},
     message::{
         self, CANCELLED, INITIALIZED, Invocation, LISTEN, Message, PROGRESS, RESOURCE_UPDATED, ROOTS_CHANGED,
-        SUBSCRIBE,
+        RequestId, SUBSCRIBE,
     },
     router::Router,
     sql_tools::Pages,
-    subject::Subject,
+    subject::{Part, Subject},
+    tasks::ServerTasks,
     upstream::Upstream,
 };
 use crate::{Cause, Refusal, session::Session};
@@ -39,10 +40,12 @@ const FINISH_WITHIN: Duration = Duration::from_secs(8);
 
 pub struct Conversation {
     pub server: Arc<Server>,
+    /// The one that has started the conversation. Its login and limits apply also after the caller has refreshed its token.
     pub session: Session,
     pub router: Arc<Router>,
     pub upstream: Upstream,
     pub pages: Mutex<Pages>,
+    pub server_tasks: Mutex<ServerTasks>,
     unsolicited: Arc<tokio::sync::Mutex<mpsc::Receiver<Message>>>,
     open: watch::Sender<Open>,
     questions: Mutex<VecDeque<RequestId>>,
@@ -66,12 +69,13 @@ struct OpenCall {
 /// The caller's end of the messages that belong to no call.
 pub struct Listener {
     conversation: Arc<Conversation>,
+    sender: Session,
     messages: OwnedMutexGuard<mpsc::Receiver<Message>>,
 }
 
 impl Conversation {
     pub fn start(server: &Arc<Server>, session: Session) -> Arc<Self> {
-        let (router, unsolicited) = Router::new();
+        let (router, unsolicited) = Router::new(&server.entrance.listener().name);
         let open =
             Open { calls: BTreeMap::new(), next_call: 0, has_listener: false, last_used: Instant::now() };
         let conversation = Arc::new(Self {
@@ -82,6 +86,7 @@ impl Conversation {
             unsolicited: Arc::new(tokio::sync::Mutex::new(unsolicited)),
             open: watch::Sender::new(open),
             pages: Mutex::default(),
+            server_tasks: Mutex::default(),
             questions: Mutex::default(),
             continuations: Mutex::default(),
         });
@@ -89,9 +94,11 @@ impl Conversation {
         conversation
     }
 
-    /// Sends all messages of the call to `caller`, the answer last; or else returns the answer that refuses it at once.
+    /// Sends all messages of the call to `caller`, the answer last; or else returns the answer that refuses it at once. `sender`
+    /// is the session of the proof that came with the request, and the call is cut when that ends.
     pub fn request(
         self: &Arc<Self>,
+        sender: Session,
         id: RequestId,
         request: Invocation,
         caller: mpsc::Sender<Message>,
@@ -111,7 +118,7 @@ impl Conversation {
         }
         let this = Arc::clone(self);
         Ok(self.server.tasks.spawn(async move {
-            call::run(&this, id, request, caller, cancelled).await;
+            call::run(&this, &sender, id, request, caller, cancelled).await;
             this.change(|open| drop(open.calls.remove(&key)));
         }))
     }
@@ -120,11 +127,11 @@ impl Conversation {
     pub async fn tell(&self, message: Message) -> Result<(), Refusal> {
         self.change(|_| {});
         match &message {
-            Message::Notification(told) if told.notification.method == CANCELLED => {
-                self.cancel(&told.notification);
+            Message::Notification(told) if told.method == CANCELLED => {
+                self.cancel(told);
                 return Ok(());
             }
-            Message::Notification(told) => self.check_notification(&told.notification)?,
+            Message::Notification(told) => self.check_notification(told)?,
             Message::Response(answer) => self.check_answer(Some(&answer.id))?,
             Message::Error(answer) => self.check_answer(answer.id.as_ref())?,
             Message::Request(_) => unreachable!("requests go to `request`"),
@@ -137,28 +144,49 @@ impl Conversation {
     }
 
     /// Nothing if the caller listens already.
-    pub fn listen(self: &Arc<Self>) -> Option<Listener> {
+    pub fn listen(self: &Arc<Self>, sender: Session) -> Option<Listener> {
         let messages = Arc::clone(&self.unsolicited).try_lock_owned().ok()?;
         self.set_listening(true);
-        Some(Listener { conversation: Arc::clone(self), messages })
+        Some(Listener { conversation: Arc::clone(self), sender, messages })
     }
 
     /// Lets a message of the server go to the caller, and gives the bytes that it counts as; nothing if it is left out.
     pub fn release(&self, message: &Message) -> Result<Option<u64>, Refusal> {
         match message {
-            Message::Notification(told) if told.notification.method == RESOURCE_UPDATED => {
-                let subject = Subject::named(SUBSCRIBE, told.notification.text("uri").unwrap_or_default());
+            Message::Notification(told) if told.method == RESOURCE_UPDATED => {
+                let subject = Subject::named(SUBSCRIBE, told.text("uri").unwrap_or_default());
                 if self.session.judge(&subject.request()).is_err_and(|why| why.cause != Cause::NeedsApproval)
                 {
                     return Ok(None);
                 }
             }
-            Message::Notification(told) if told.notification.is_about_lists() => return Ok(Some(0)),
+            Message::Notification(told) if told.is_about_lists() => return Ok(Some(0)),
             Message::Request(question) => remember(&self.questions, question.id.clone()),
             Message::Notification(_) | Message::Response(_) | Message::Error(_) => {}
         }
         let bytes = message::write(message).len() as u64;
         self.session.spend(0, bytes).map(|()| Some(bytes))
+    }
+
+    /// Asks the policies. A request that they could misread is refused only if they read the part in question.
+    pub fn authorize(&self, subject: &Subject) -> Result<(), Refusal> {
+        let session = &self.session;
+        if let Some(ambiguity) = &subject.ambiguity {
+            let is_relevant = match ambiguity.part {
+                Part::Request => {
+                    session.policy_reads(Action::Call, &["method", "tool", "arguments"])
+                        || !self.server.settings.sql.is_empty() && session.needs_sql_verdict()
+                }
+                Part::Arguments => {
+                    session.policy_reads(Action::Call, &["arguments"])
+                        || !subject.sql.is_empty() && session.needs_sql_verdict()
+                }
+            };
+            if is_relevant {
+                return Err(ambiguity.refusal.clone());
+            }
+        }
+        session.judge(&subject.request())
     }
 
     pub fn expect_continuation(&self, digest: Vec<u8>, approval: Approval) {
@@ -222,7 +250,7 @@ impl Conversation {
         loop {
             changes.next().await;
             for list in self.router.lists.get().into_iter().flatten() {
-                self.router.announce(Message::notification(changed(list, None))).await;
+                self.router.announce(Message::Notification(changed(list, None))).await;
             }
         }
     }
@@ -231,8 +259,7 @@ impl Conversation {
         let reason = cancellation.param("reason").filter(|reason| reason.is_string()).cloned();
         let id = cancellation.param("requestId");
         self.change(|open| {
-            let mut named =
-                open.calls.values_mut().filter(|call| id == Some(&call.id.clone().into_json_value()));
+            let mut named = open.calls.values_mut().filter(|call| id == Some(&call.id.value));
             if let Some(cancel) = named.find_map(|call| call.cancel.take()) {
                 // The call may have ended just now.
                 drop(cancel.send(reason));
@@ -249,7 +276,7 @@ impl Conversation {
             if !told.method.starts_with("notifications/") {
                 return Err(Refusal::new(Cause::Malformed, "a request has no `id`", "give it one"));
             }
-            Subject::of(told)?.iter().try_for_each(|subject| self.session.judge(&subject.request()))
+            Subject::of(told).iter().try_for_each(|subject| self.authorize(subject))
         });
         call::record(self, told, verdict.as_ref().copied());
         verdict
@@ -284,10 +311,13 @@ impl Listener {
             let message = tokio::select! {
                 biased;
                 _ = self.conversation.router.ended() => return None,
+                _ = self.sender.ended() => return None,
                 message = self.messages.recv() => message?,
             };
-            if let Ok(Some(_)) = self.conversation.release(&message) {
-                return Some(message);
+            match self.conversation.release(&message) {
+                Ok(Some(_)) => return Some(message),
+                Ok(None) => {}
+                Err(why) => self.conversation.router.warn_dropped("limit", &why.message),
             }
         }
     }

@@ -16,12 +16,11 @@ pub fn mcp_message(data: &[u8]) {
     let sent = message::write(&came);
     assert!(!sent.contains(['\n', '\r']));
     let got = message::read(sent.as_bytes()).expect("what is written can be read");
-    assert_eq!(std::mem::discriminant(&came), std::mem::discriminant(&got));
+    assert_eq!(message::write(&got), sent);
     let (Message::Request(came), Message::Request(got)) = (came, got) else { return };
     let judged = |request| {
-        let subjects = Subject::of(request)?.into_iter();
-        let paths = subjects.map(|one| (one.method, one.name, one.arguments.into_keys().collect::<Vec<_>>()));
-        Ok::<_, crate::Refusal>(paths.collect::<Vec<_>>())
+        let subjects = Subject::of(request).into_iter();
+        subjects.map(|one| (one.method, one.name, one.arguments, one.ambiguity)).collect::<Vec<_>>()
     };
     assert_eq!(judged(&came.request), judged(&got.request));
     assert_eq!(sql_texts(&came.request, "sql"), sql_texts(&got.request, "sql"));
@@ -44,6 +43,7 @@ mod tests {
             r#"{"jsonrpc":"2.0","id":2,"method":"subscriptions/listen","params":{"notifications":{"resourceSubscriptions":["a:b"]}}}"#,
             r#"{"jsonrpc":"2.0","id":3,"method":"completion/complete","params":{"ref":{"name":"p"},"argument":{"name":"a"}}}"#,
             r#"{"jsonrpc":"2.0","id":null,"error":{"code":-1,"message":"m"}}"#,
+            r#"{"jsonrpc":"2.0","id":1e999,"result":{"\u0061":[25000000000000000001,"\ud83d\n\\"],"a":-0.10}}"#,
         ];
         let seeds = seeds.map(|seed| seed.as_bytes().to_vec()).to_vec();
         fuzzing::survives(fuzzing::INPUTS, seeds, super::mcp_message);

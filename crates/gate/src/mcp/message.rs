@@ -1,11 +1,9 @@
-//! Messages in the envelope of `rmcp`, whose parameters and results stay JSON: its types for those drop fields that they do not know.
+//! Messages of JSON-RPC. Their parameters and results stay JSON, because the types of `rmcp` drop fields that they do not know.
 
-use rmcp::model::{
-    self, ConstString as _, ContentBlock, ErrorCode, ErrorData, JsonObject, JsonRpcMessage, RequestId,
-};
-use serde::{Deserialize, Serialize};
+use rmcp::model::{self, ConstString as _, ContentBlock, ErrorCode, ErrorData, JsonObject};
 use serde_json::{Value, json};
 
+use super::json::{Spelling, WrittenJson, find_member};
 use crate::{Cause, Refusal};
 
 pub const INITIALIZE: &str = model::InitializeResultMethod::VALUE;
@@ -36,20 +34,113 @@ pub const CAPABILITIES: &str = "io.modelcontextprotocol/clientCapabilities";
 pub const SUBSCRIPTION: &str = "io.modelcontextprotocol/subscriptionId";
 pub const PROGRESS_TOKEN: &str = "progressToken";
 
-pub type Message = JsonRpcMessage<Invocation, Value, Invocation>;
+#[derive(Clone, Debug, PartialEq)]
+pub enum Message {
+    Request(Request),
+    Notification(Invocation),
+    Response(Response),
+    Error(ErrorResponse),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Request {
+    pub id: RequestId,
+    pub request: Invocation,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Response {
+    pub id: RequestId,
+    pub result: Value,
+    spelling: Spelling,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct ErrorResponse {
+    /// Absent if the request could not be read.
+    pub id: Option<RequestId>,
+    pub code: ErrorCode,
+    error: Value,
+    spelling: Spelling,
+}
+
+/// A number or a string.
+#[derive(Clone, Debug)]
+pub struct RequestId {
+    pub value: Value,
+    spelling: Spelling,
+}
 
 /// What requests and notifications have in common.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Invocation {
     pub method: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub params: Option<JsonObject>,
+    pub spelling: Spelling,
+}
+
+/// What is known of bytes that are no message.
+#[derive(Debug)]
+pub struct UnreadableMessage {
+    pub error: ErrorData,
+    pub id: Option<RequestId>,
+    pub has_method: bool,
+}
+
+impl Message {
+    pub const fn request(request: Invocation, id: RequestId) -> Self {
+        Self::Request(Request { id, request })
+    }
+
+    pub fn response(result: Value, id: RequestId) -> Self {
+        Self::Response(Response { id, result, spelling: Spelling::default() })
+    }
+
+    pub fn error(error: &ErrorData, id: Option<RequestId>) -> Self {
+        Self::Error(ErrorResponse {
+            id,
+            code: error.code,
+            error: json!(error),
+            spelling: Spelling::default(),
+        })
+    }
+}
+
+impl RequestId {
+    /// One of the gate's own ids, which some servers return as a string.
+    pub fn number(&self) -> Option<i64> {
+        self.value.as_i64().or_else(|| self.value.as_str()?.parse().ok())
+    }
+
+    fn read(written: &WrittenJson<'_>) -> Option<Self> {
+        let value = written.value();
+        (value.is_number() || value.is_string()).then(|| Self { value, spelling: written.spelling() })
+    }
+}
+
+impl From<i64> for RequestId {
+    fn from(number: i64) -> Self {
+        Self { value: number.into(), spelling: Spelling::default() }
+    }
+}
+
+impl PartialEq for RequestId {
+    fn eq(&self, other: &Self) -> bool {
+        self.value == other.value
+    }
+}
+
+impl UnreadableMessage {
+    /// The response for the caller that has sent it.
+    pub fn response(self) -> Message {
+        Message::error(&self.error, self.id.filter(|_| self.has_method))
+    }
 }
 
 impl Invocation {
     pub fn new(method: &str, params: Value) -> Self {
         let params = if let Value::Object(params) = params { Some(params) } else { None };
-        Self { method: method.to_owned(), params }
+        Self { method: method.to_owned(), params, spelling: Spelling::default() }
     }
 
     pub fn param(&self, key: &str) -> Option<&Value> {
@@ -112,27 +203,102 @@ impl Invocation {
     }
 }
 
-/// Nobody gets the bytes that were read: they get [`write()`] of the message, in which no key is left twice.
-pub fn read(bytes: &[u8]) -> Result<Message, ErrorData> {
-    if bytes.trim_ascii_start().starts_with(b"[") {
-        return Err(ErrorData::invalid_request("the gate takes no batches: send each message alone", None));
-    }
-    serde_json::from_slice(bytes).map_err(|error| {
-        if error.is_data() {
-            ErrorData::invalid_request("this is not a message of JSON-RPC 2.0 with named parameters", None)
-        } else {
-            ErrorData::parse_error(format!("this is not JSON, at column {}", error.column()), None)
-        }
+/// The receiver gets [`write()`] of the message, in which no key is repeated.
+pub fn read(bytes: &[u8]) -> Result<Message, Box<UnreadableMessage>> {
+    read_masked(bytes, |_| {})
+}
+
+/// Applies `mask` to the parameters, the result or the error.
+pub fn read_masked(
+    bytes: &[u8],
+    mask: impl Fn(&mut WrittenJson<'_>),
+) -> Result<Message, Box<UnreadableMessage>> {
+    let invalid = |text: &'static str| ErrorData::invalid_request(text, None);
+    let message = match WrittenJson::parse(bytes) {
+        Ok(WrittenJson::Array(_)) => Err(invalid("the gate takes no batches: send each message alone")),
+        Ok(envelope) => from_envelope(envelope, mask)
+            .ok_or_else(|| invalid("this is not a message of JSON-RPC 2.0 with named parameters")),
+        Err(error) => Err(ErrorData::parse_error(error.to_string(), None)),
+    };
+    message.map_err(|error| {
+        let text = String::from_utf8_lossy(bytes);
+        let id =
+            find_member(&text, "id").and_then(|id| RequestId::read(&WrittenJson::parse(id.as_bytes()).ok()?));
+        Box::new(UnreadableMessage { error, id, has_method: find_member(&text, "method").is_some() })
     })
+}
+
+fn from_envelope(mut envelope: WrittenJson<'_>, mask: impl Fn(&mut WrittenJson<'_>)) -> Option<Message> {
+    envelope.remove("jsonrpc").filter(|version| version.value() == "2.0")?;
+    let (id, method) = (envelope.remove("id"), envelope.remove("method"));
+    let [params, result, error] = ["params", "result", "error"].map(|name| {
+        let mut payload = envelope.remove(name)?;
+        mask(&mut payload);
+        Some((payload.value(), payload.spelling()))
+    });
+    match (method, result, error) {
+        (Some(method), None, None) => {
+            let (params, spelling) = params.unwrap_or_default();
+            if !params.is_object() && !params.is_null() {
+                return None;
+            }
+            let invocation = Invocation { spelling, ..Invocation::new(method.value().as_str()?, params) };
+            Some(match id {
+                Some(id) => Message::request(invocation, RequestId::read(&id)?),
+                None => Message::Notification(invocation),
+            })
+        }
+        (None, Some((result, spelling)), None | Some((Value::Null, _))) => {
+            Some(Message::Response(Response { id: RequestId::read(&id?)?, result, spelling }))
+        }
+        (None, None | Some((Value::Null, _)), Some((error, spelling))) => {
+            let code = ErrorCode(error["code"].as_i64()?.try_into().ok()?);
+            Some(Message::Error(ErrorResponse {
+                id: id.as_ref().and_then(RequestId::read),
+                code,
+                error,
+                spelling,
+            }))
+        }
+        _ => None,
+    }
 }
 
 /// On one line.
 pub fn write(message: &Message) -> String {
-    serde_json::to_string(message).expect("JSON has only texts as keys")
+    let mut out = r#"{"jsonrpc":"2.0""#.to_owned();
+    let id = match message {
+        Message::Request(Request { id, .. }) | Message::Response(Response { id, .. }) => Some(id),
+        Message::Error(error) => error.id.as_ref(),
+        Message::Notification(_) => None,
+    };
+    if let Some(id) = id {
+        out.push_str(r#","id":"#);
+        id.spelling.write(&mut out, &id.value);
+    }
+    match message {
+        Message::Request(Request { request: invocation, .. }) | Message::Notification(invocation) => {
+            out.push_str(r#","method":"#);
+            out.push_str(&json!(invocation.method).to_string());
+            if let Some(params) = &invocation.params {
+                out.push_str(r#","params":"#);
+                invocation.spelling.write_object(&mut out, params);
+            }
+        }
+        Message::Response(response) => {
+            out.push_str(r#","result":"#);
+            response.spelling.write(&mut out, &response.result);
+        }
+        Message::Error(error) => {
+            out.push_str(r#","error":"#);
+            error.spelling.write(&mut out, &error.error);
+        }
+    }
+    out + "}"
 }
 
 pub fn error(id: Option<RequestId>, code: ErrorCode, text: impl Into<String>) -> Message {
-    Message::error(ErrorData::new(code, text.into(), None), id)
+    Message::error(&ErrorData::new(code, text.into(), None), id)
 }
 
 pub fn is_answer(message: &Message) -> bool {
@@ -144,6 +310,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_kind_of_message_passes_byte_for_byte() {
+        let payload = r#"{"code":-1,"n":25000000000000000001,"text":"caf\u00e9 \ud83d"}"#;
+        for fields in [
+            format!(r#""id":25000000000000000001,"method":"m","params":{payload}"#),
+            format!(r#""method":"m","params":{payload}"#),
+            format!(r#""id":"\ud83d","result":{payload}"#),
+            format!(r#""id":1.0,"error":{payload}"#),
+        ] {
+            let text = format!(r#"{{"jsonrpc":"2.0",{fields}}}"#);
+            assert_eq!(write(&read(text.as_bytes()).unwrap()), text);
+        }
+    }
+
+    #[test]
     fn unknown_parameters_pass_and_what_could_be_read_twice_does_not() {
         let sent = br#"{"jsonrpc":"2.0","id":1,"method":"m","Method":"n","params":{"name":"a","new":[1],"name":"b"}}"#;
         let passed: Value = serde_json::from_str(&write(&read(sent).unwrap())).unwrap();
@@ -153,7 +333,7 @@ mod tests {
         );
         for refused in [
             r#" [{"jsonrpc":"2.0","id":1,"method":"m"}]"#,
-            r#"{"jsonrpc":"2.0","id":1,"method":"ping","method":"tools/call"}"#,
+            r#"{"jsonrpc":"2.0","id":null,"method":"tools/call"}"#,
             r#"{"jsonrpc":"2.0","id":1,"method":"tools/call","result":{}}"#,
             r#"{"jsonrpc":"2.0","id":1,"method":"tools/call","params":["name"]}"#,
             r#"{"jsonrpc":"2.0","id":1,"method":"ping"} {}"#,

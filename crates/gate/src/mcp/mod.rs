@@ -7,6 +7,7 @@ mod conversation;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod headers;
+mod json;
 mod listing;
 mod message;
 mod over_http;
@@ -20,6 +21,7 @@ mod secrets;
 mod settings;
 mod sql_tools;
 mod subject;
+mod tasks;
 mod upstream;
 mod wording;
 

@@ -9,7 +9,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited, StreamBody};
 use hyper::body::Incoming;
 use rmcp::{
-    model::{ErrorCode, ProtocolVersion, RequestId},
+    model::{ErrorCode, ProtocolVersion},
     transport::common::http_header::{EVENT_STREAM_MIME_TYPE, JSON_MIME_TYPE},
 };
 use tokio::{sync::mpsc, time::timeout};
@@ -19,11 +19,11 @@ use super::{
     MAX_CALLER_MESSAGE_BYTES,
     conversation::Conversation,
     has_media_type, headers,
-    message::{self, DISCOVER, INITIALIZE, Invocation, Message, SUBSCRIBE},
-    registry::Registry,
+    message::{self, DISCOVER, INITIALIZE, Invocation, Message, RequestId, SUBSCRIBE},
+    registry::{Registry, Sender},
 };
 use crate::{
-    http::{Body, BodyError, full, refused},
+    http::{Arrival, Body, BodyError, full, refused},
     session::Session,
 };
 
@@ -36,15 +36,17 @@ type Answer = Result<Response<Body>, Box<Response<Body>>>;
 
 pub async fn answer(registry: Arc<Registry>, session: Session, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
+    let sender = Sender { session, names_task: Arrival::of(&head).names_task };
     let has_session = head.headers.contains_key(headers::SESSION);
     let answer = match head.method {
-        Method::POST => post(&registry, session, &head.headers, body).await,
+        Method::POST => post(&registry, &sender, &head.headers, body).await,
         Method::GET if has_session => {
-            find(&registry, &session, &head.headers).and_then(|found| listen(&found))
+            find(&registry, &sender, &head.headers).and_then(|found| listen(&found, &sender))
         }
-        Method::DELETE if has_session => find(&registry, &session, &head.headers).map(|conversation| {
+        Method::DELETE if has_session => find(&registry, &sender, &head.headers).map(|conversation| {
             conversation.end("the caller has ended the session");
-            session.close();
+            conversation.session.close();
+            sender.session.close();
             empty(StatusCode::OK)
         }),
         _ => {
@@ -57,15 +59,13 @@ pub async fn answer(registry: Arc<Registry>, session: Session, request: Request<
     answer.unwrap_or_else(|refusal| *refusal)
 }
 
-async fn post(registry: &Arc<Registry>, session: Session, headers: &HeaderMap, body: Incoming) -> Answer {
+async fn post(registry: &Arc<Registry>, sender: &Sender, headers: &HeaderMap, body: Incoming) -> Answer {
     let message = read(headers, body).await?;
     let version = headers.get(headers::VERSION).and_then(|version| version.to_str().ok());
     let says_stateless = version.is_some_and(|version| version >= ProtocolVersion::NO_INITIALIZE.as_str());
-    let start =
-        |session, id: &str| registry.find_or_start(session, id).map_err(|why| Box::new(refused(&why)));
+    let start = |id: &str| registry.find_or_start(sender, id).map_err(|why| Box::new(refused(&why)));
     let Message::Request(request) = message else {
-        let conversation =
-            if says_stateless { start(session, "")? } else { find(registry, &session, headers)? };
+        let conversation = if says_stateless { start("")? } else { find(registry, sender, headers)? };
         conversation.tell(message).await.map_err(|why| Box::new(refused(&why)))?;
         return Ok(empty(StatusCode::ACCEPTED));
     };
@@ -77,11 +77,11 @@ async fn post(registry: &Arc<Registry>, session: Session, headers: &HeaderMap, b
     }
     if request.method == INITIALIZE && !headers.contains_key(headers::SESSION) {
         let session_id = hex::encode(rand::random::<[u8; 16]>());
-        return Ok(initialize(start(session, &session_id)?, &session_id, id, request).await);
+        return Ok(initialize(start(&session_id)?, sender, &session_id, id, request).await);
     }
     if request.stateless_version().is_none() && !says_stateless {
-        let conversation = find(registry, &session, headers)?;
-        return Ok(events(ReceiverStream::new(call(&conversation, id, request)?)));
+        let conversation = find(registry, sender, headers)?;
+        return Ok(events(ReceiverStream::new(call(&conversation, sender, id, request)?)));
     }
     let rejected = |code, text: String| {
         Box::new(json(StatusCode::BAD_REQUEST, &message::error(Some(id.clone()), code, text)))
@@ -95,7 +95,7 @@ async fn post(registry: &Arc<Registry>, session: Session, headers: &HeaderMap, b
             format!("header `{name}` does not say what the message says"),
         ));
     }
-    stateless(&start(session, "")?, id, request).await
+    stateless(&start("")?, sender, id, request).await
 }
 
 async fn read(headers: &HeaderMap, body: Incoming) -> Result<Message, Box<Response<Body>>> {
@@ -112,20 +112,19 @@ async fn read(headers: &HeaderMap, body: Incoming) -> Result<Message, Box<Respon
             return Err(invalid(StatusCode::REQUEST_TIMEOUT, "the message has not all come"));
         }
     };
-    message::read(&body)
-        .map_err(|error| Box::new(json(StatusCode::BAD_REQUEST, &Message::error(error, None))))
+    message::read(&body).map_err(|unreadable| Box::new(json(StatusCode::BAD_REQUEST, &unreadable.response())))
 }
 
 fn find(
     registry: &Registry,
-    session: &Session,
+    sender: &Sender,
     headers: &HeaderMap,
 ) -> Result<Arc<Conversation>, Box<Response<Body>>> {
     let id = headers.get(headers::SESSION).and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
     let id = id.ok_or_else(|| {
         invalid(StatusCode::BAD_REQUEST, "`Mcp-Session-Id` is missing: send `initialize` first")
     })?;
-    let found = registry.find(session, id);
+    let found = registry.find(sender, id);
     let found = found
         .ok_or_else(|| invalid(StatusCode::NOT_FOUND, "you have no such session: send `initialize` again"))?;
     let is_known = |version: &HeaderValue| {
@@ -144,11 +143,12 @@ fn find(
 /// The caller gets an id only for a session that the server has agreed to.
 async fn initialize(
     conversation: Arc<Conversation>,
+    sender: &Sender,
     session_id: &str,
     id: RequestId,
     request: Invocation,
 ) -> Response<Body> {
-    let mut messages = match call(&conversation, id, request) {
+    let mut messages = match call(&conversation, sender, id, request) {
         Ok(messages) => messages,
         Err(refusal) => return *refusal,
     };
@@ -169,10 +169,15 @@ async fn initialize(
 }
 
 /// An answer that comes first and soon is sent alone, because some errors have a status of their own.
-async fn stateless(conversation: &Arc<Conversation>, id: RequestId, request: Invocation) -> Answer {
+async fn stateless(
+    conversation: &Arc<Conversation>,
+    sender: &Sender,
+    id: RequestId,
+    request: Invocation,
+) -> Answer {
     let (discovers, is_complete) =
         (request.method == DISCOVER, request.meta(message::CAPABILITIES).is_some());
-    let mut messages = call(conversation, id, request)?;
+    let mut messages = call(conversation, sender, id, request)?;
     let first = timeout(KEEP_ALIVE, messages.recv()).await.ok().flatten();
     match first {
         Some(Message::Error(error)) => {
@@ -180,7 +185,7 @@ async fn stateless(conversation: &Arc<Conversation>, id: RequestId, request: Inv
             if discovers && conversation.open_calls() <= 1 && !conversation.upstream.has_served() {
                 conversation.end("the server wants a session");
             }
-            let status = match error.error.code {
+            let status = match error.code {
                 ErrorCode::METHOD_NOT_FOUND => StatusCode::NOT_FOUND,
                 ErrorCode::INVALID_PARAMS if !is_complete => StatusCode::BAD_REQUEST,
                 ErrorCode::UNSUPPORTED_PROTOCOL_VERSION
@@ -197,17 +202,20 @@ async fn stateless(conversation: &Arc<Conversation>, id: RequestId, request: Inv
 
 fn call(
     conversation: &Arc<Conversation>,
+    sender: &Sender,
     id: RequestId,
     request: Invocation,
 ) -> Result<mpsc::Receiver<Message>, Box<Response<Body>>> {
     let (caller, messages) = mpsc::channel(1);
-    conversation.request(id, request, caller).map_err(|answer| Box::new(json(StatusCode::OK, &answer)))?;
+    conversation
+        .request(sender.session.clone(), id, request, caller)
+        .map_err(|answer| Box::new(json(StatusCode::OK, &answer)))?;
     Ok(messages)
 }
 
-fn listen(conversation: &Arc<Conversation>) -> Answer {
+fn listen(conversation: &Arc<Conversation>, sender: &Sender) -> Answer {
     let listener = conversation
-        .listen()
+        .listen(sender.session.clone())
         .ok_or_else(|| invalid(StatusCode::CONFLICT, "the session has a stream already"))?;
     Ok(events(stream::unfold(
         listener,

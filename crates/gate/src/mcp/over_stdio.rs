@@ -24,7 +24,8 @@ type Line = Option<Vec<u8>>;
 
 pub async fn serve(server: &Arc<Server>, session: Session) -> Result<(), Refusal> {
     let conversation = Conversation::start(server, session);
-    let mut listener = conversation.listen().expect("nobody listens to a new conversation");
+    let mut listener =
+        conversation.listen(conversation.session.clone()).expect("nobody listens to a new conversation");
     let (caller, messages) = mpsc::channel(1);
     let writing = tokio::spawn(write(messages));
     let announce = async {
@@ -54,7 +55,7 @@ async fn take_messages(conversation: &Arc<Conversation>, caller: &mpsc::Sender<M
     while let Some(line) = lines.recv().await {
         let answer = match line.as_deref().map(message::read) {
             Some(Ok(message)) => take(conversation, message, caller).await,
-            Some(Err(error)) => Some(Message::error(error, None)),
+            Some(Err(unreadable)) => Some(unreadable.response()),
             None => {
                 let text = format!("a message has up to {} MiB", MAX_CALLER_MESSAGE_BYTES >> 20);
                 Some(message::error(None, ErrorCode::INVALID_REQUEST, text))
@@ -83,7 +84,7 @@ async fn take(
     };
     // A script sends what follows without waiting, and that must not overtake it.
     let comes_first = request.request.method == INITIALIZE;
-    match conversation.request(request.id, request.request, caller.clone()) {
+    match conversation.request(conversation.session.clone(), request.id, request.request, caller.clone()) {
         Ok(call) if comes_first => drop(call.await),
         Ok(_) => {}
         Err(answer) => return Some(*answer),

@@ -205,12 +205,7 @@ impl Running {
         let mut lines = FramedRead::new(stdout, LinesCodec::new_with_max_length(MAX_SERVER_MESSAGE_BYTES));
         loop {
             match lines.next().await {
-                Some(Ok(line)) => match message::read(line.as_bytes()) {
-                    Ok(message) => self.router.deliver(message, Source::Stdio).await,
-                    Err(_) => {
-                        tracing::debug!(listener = %self.listener, "a line of the server is no message")
-                    }
-                },
+                Some(Ok(line)) => drop(self.router.receive(line.as_bytes(), Source::Stdio).await),
                 Some(Err(LinesCodecError::MaxLineLengthExceeded)) => return super::too_large(),
                 Some(Err(LinesCodecError::Io(error))) => {
                     return unavailable(format!("the output of the server cannot be read: {error}"));
@@ -248,7 +243,7 @@ async fn log(listener: &str, router: &Router, stderr: ChildStderr) {
         }
         if logged < LOG_LINES_A_MINUTE {
             logged += 1;
-            router.secrets.remove_from_text(&mut line);
+            let line = router.secrets.hide(&line).unwrap_or(line);
             tracing::info!(listener, line = ?line.trim_end(), "the server logs");
         }
     }

@@ -1,72 +1,94 @@
 //! The conversations of the callers that come by HTTP.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use super::{Server, conversation::Conversation};
-use crate::{Cause, Refusal, session::Session};
+use super::{
+    Server,
+    conversation::{Conversation, lock},
+};
+use crate::{Caller, Cause, Refusal, session::Session};
 
 const MAX_OF_A_CALLER: usize = 16;
 const MAX_OF_A_LISTENER: usize = 4096;
 /// Many clients never say that they have left.
 const IDLE: Duration = Duration::from_secs(300);
 
-/// The id of the caller's session at the gate, then that of MCP; so an id is worth nothing to anybody else. The conversation
-/// without a session of MCP has the empty id.
-type Key = (u64, String);
-
 pub struct Registry {
     pub server: Arc<Server>,
-    conversations: Mutex<BTreeMap<Key, Arc<Conversation>>>,
+    entries: Mutex<Vec<Entry>>,
+}
+
+/// Who has sent a request.
+pub struct Sender {
+    pub session: Session,
+    /// Otherwise the task's name is derived from the token, and changes with it.
+    pub names_task: bool,
+}
+
+struct Entry {
+    /// That of the MCP session. It is empty in the versions without sessions.
+    id: String,
+    names_task: bool,
+    conversation: Arc<Conversation>,
 }
 
 impl Registry {
     pub fn new(server: Arc<Server>) -> Self {
-        Self { server, conversations: Mutex::default() }
+        Self { server, entries: Mutex::default() }
     }
 
-    pub fn find(&self, session: &Session, id: &str) -> Option<Arc<Conversation>> {
-        let found = self.conversations().get(&(session.id(), id.to_owned())).cloned();
-        found.filter(|conversation| !conversation.router.has_ended())
+    pub fn find(&self, sender: &Sender, id: &str) -> Option<Arc<Conversation>> {
+        find(&lock(&self.entries), sender, id)
     }
 
-    pub fn find_or_start(self: &Arc<Self>, session: Session, id: &str) -> Result<Arc<Conversation>, Refusal> {
-        let key = (session.id(), id.to_owned());
-        let mut conversations = self.conversations();
-        if let Some(found) = conversations.get(&key).filter(|found| !found.router.has_ended()) {
-            return Ok(Arc::clone(found));
+    pub fn find_or_start(self: &Arc<Self>, sender: &Sender, id: &str) -> Result<Arc<Conversation>, Refusal> {
+        let mut entries = lock(&self.entries);
+        if let Some(found) = find(&entries, sender, id) {
+            return Ok(found);
         }
-        make_room(&conversations, key.0)?;
-        let conversation = Conversation::start(&self.server, session);
-        conversations.insert(key.clone(), Arc::clone(&conversation));
-        self.server.tasks.spawn(Arc::clone(self).keep(key, Arc::clone(&conversation)));
+        make_room(&entries, &sender.session)?;
+        let conversation = Conversation::start(&self.server, sender.session.clone());
+        let names_task = sender.names_task;
+        entries.push(Entry { id: id.to_owned(), names_task, conversation: Arc::clone(&conversation) });
+        self.server.tasks.spawn(Arc::clone(self).keep(Arc::clone(&conversation)));
         Ok(conversation)
     }
 
-    async fn keep(self: Arc<Self>, key: Key, conversation: Arc<Conversation>) {
+    async fn keep(self: Arc<Self>, conversation: Arc<Conversation>) {
         tokio::select! {
             _ = conversation.router.ended() => {}
             () = conversation.idle_for(IDLE) => conversation.end("the session was not used"),
         }
-        let mut conversations = self.conversations();
-        if conversations.get(&key).is_some_and(|known| Arc::ptr_eq(known, &conversation)) {
-            conversations.remove(&key);
-        }
-    }
-
-    fn conversations(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Conversation>>> {
-        self.conversations.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.entries).retain(|entry| !Arc::ptr_eq(&entry.conversation, &conversation));
     }
 }
 
+impl Entry {
+    /// A conversation is not bound to one token, but policies must see no difference between its callers. Two callers that
+    /// name no task are the same only if they know the same session id.
+    fn belongs_to(&self, sender: &Sender) -> bool {
+        let (owner, caller) = (self.conversation.session.caller(), sender.session.caller());
+        let ignores_task = !self.id.is_empty() && !self.names_task && !sender.names_task;
+        (ignores_task || owner.task == caller.task)
+            && **owner
+                == Caller { task: owner.task.clone(), lease: owner.lease.clone(), ..Caller::clone(caller) }
+    }
+}
+
+fn find(entries: &[Entry], sender: &Sender, id: &str) -> Option<Arc<Conversation>> {
+    let is_it =
+        |entry: &&Entry| entry.id == id && entry.belongs_to(sender) && !entry.conversation.router.has_ended();
+    entries.iter().find(is_it).map(|entry| Arc::clone(&entry.conversation))
+}
+
 /// A caller with too many gives up the one that has been idle longest.
-fn make_room(conversations: &BTreeMap<Key, Arc<Conversation>>, caller: u64) -> Result<(), Refusal> {
-    let own = conversations.range((caller, String::new())..).take_while(|(key, _)| key.0 == caller);
-    let own: Vec<_> = own.map(|(_, own)| own).filter(|own| !own.router.has_ended()).collect();
-    if own.len() < MAX_OF_A_CALLER && conversations.len() < MAX_OF_A_LISTENER {
+fn make_room(entries: &[Entry], session: &Session) -> Result<(), Refusal> {
+    let all = entries.iter().map(|entry| &entry.conversation);
+    let own: Vec<_> = all.filter(|it| it.session.id() == session.id() && !it.router.has_ended()).collect();
+    if own.len() < MAX_OF_A_CALLER && entries.len() < MAX_OF_A_LISTENER {
         return Ok(());
     }
     let oldest =

@@ -17,7 +17,7 @@ use http::{
 use http_body_util::{BodyExt as _, Limited};
 use reqwest::Response;
 use rmcp::{
-    model::{ProtocolVersion, RequestId},
+    model::ProtocolVersion,
     transport::common::http_header::{EVENT_STREAM_MIME_TYPE, HEADER_LAST_EVENT_ID, JSON_MIME_TYPE},
 };
 use sse_stream::SseStream;
@@ -145,15 +145,7 @@ impl Remote {
             Err(error) if error.is::<http_body_util::LengthLimitError>() => return too_large(),
             Err(_) => return unavailable("the answer of the server broke off"),
         };
-        match message::read(&body) {
-            // A server that refuses a request unread does not know its id.
-            Ok(Message::Error(error)) => {
-                let error = Message::error(error.error, Some(RequestId::Number(id)));
-                self.router.deliver(error, Source::Call(id)).await;
-            }
-            Ok(message) => self.router.deliver(message, Source::Call(id)).await,
-            Err(_) => {}
-        }
+        self.router.receive(&body, Source::Call(id)).await;
         answered_with(status)
     }
 
@@ -179,10 +171,7 @@ impl Remote {
             at.event_id = event.id.or(at.event_id.take());
             at.retry =
                 event.retry.map(|ms| Duration::from_millis(ms).clamp(MIN_RETRY, MAX_RETRY)).or(at.retry);
-            if let Some(Ok(message)) = event.data.map(|data| message::read(data.as_bytes())) {
-                answered |= message::is_answer(&message);
-                self.router.deliver(message, source).await;
-            }
+            answered |= self.router.receive(event.data.unwrap_or_default().as_bytes(), source).await;
         }
         if unread.load(Ordering::Relaxed) > MAX_SERVER_MESSAGE_BYTES {
             Err(too_large())
@@ -233,7 +222,7 @@ impl Remote {
     ) -> reqwest::RequestBuilder {
         let invocation = match message {
             Some(Message::Request(request)) => Some(&request.request),
-            Some(Message::Notification(notification)) => Some(&notification.notification),
+            Some(Message::Notification(notification)) => Some(notification),
             Some(Message::Response(_) | Message::Error(_)) | None => None,
         };
         match (self.router.version.get(), invocation) {

@@ -9,12 +9,14 @@ use std::{
     time::Duration,
 };
 
-use rmcp::model::RequestId;
+use rmcp::model::ErrorCode;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    message::{Invocation, Message, PROGRESS, PROGRESS_TOKEN, RESOURCE_UPDATED, SUBSCRIPTION},
+    message::{
+        self, Invocation, Message, PROGRESS, PROGRESS_TOKEN, RESOURCE_UPDATED, RequestId, SUBSCRIPTION,
+    },
     secrets::Secrets,
 };
 use crate::Refusal;
@@ -33,6 +35,8 @@ pub struct Router {
     pub lists: OnceLock<Vec<&'static str>>,
     /// Whether the caller reads the messages that belong to no call.
     pub listening: AtomicBool,
+    listener: String,
+    logged: tls::Throttle,
     routes: Mutex<BTreeMap<i64, Route>>,
     next_id: AtomicI64,
     unsolicited: mpsc::Sender<Message>,
@@ -56,13 +60,15 @@ pub struct Mailbox {
 
 impl Router {
     /// With the messages that belong to no call.
-    pub fn new() -> (Arc<Self>, mpsc::Receiver<Message>) {
+    pub fn new(listener: &str) -> (Arc<Self>, mpsc::Receiver<Message>) {
         let (unsolicited, receiver) = mpsc::channel(UNSOLICITED_QUEUE);
         let router = Self {
             secrets: Secrets::default(),
             version: OnceLock::new(),
             lists: OnceLock::new(),
             listening: AtomicBool::new(false),
+            listener: listener.to_owned(),
+            logged: tls::Throttle::default(),
             routes: Mutex::default(),
             next_id: AtomicI64::new(1),
             unsolicited,
@@ -83,23 +89,63 @@ impl Router {
         let (sender, messages) = mpsc::channel(QUEUE_OF_A_CALL);
         let progress_token = request.meta(PROGRESS_TOKEN).cloned();
         self.routes().insert(id, Route { sender, progress_token, takes_strays });
-        (Mailbox { id, messages, router: Arc::clone(self) }, Message::request(request, RequestId::Number(id)))
+        (Mailbox { id, messages, router: Arc::clone(self) }, Message::request(request, id.into()))
     }
 
-    pub async fn deliver(&self, mut message: Message, source: Source) {
-        self.secrets.remove_from(&mut message);
-        let (call, is_answer) = match &message {
-            Message::Response(response) => (self.answered(Some(&response.id)), true),
-            Message::Error(error) => (self.answered(error.id.as_ref()), true),
-            Message::Request(request) => (self.concerned(&request.request, source), false),
-            Message::Notification(notification) => {
-                (self.concerned(&notification.notification, source), false)
+    /// Takes what the server has sent as one message, and returns whether it was a response. A call whose response cannot
+    /// be read gets an error.
+    pub async fn receive(&self, bytes: &[u8], source: Source) -> bool {
+        if bytes.trim_ascii().is_empty() {
+            return false;
+        }
+        let read =
+            message::read_masked(bytes, |payload| payload.replace_strings(&|text| self.secrets.hide(text)));
+        let message = match read {
+            Ok(message) => message,
+            Err(unreadable) => {
+                let problem =
+                    format!("the gate cannot read what the server has sent: {}", unreadable.error.message);
+                self.warn_dropped("unreadable", &problem);
+                let Some(id) = unreadable.id.filter(|_| !unreadable.has_method) else { return false };
+                message::error(Some(id), ErrorCode::INTERNAL_ERROR, problem)
             }
+        };
+        let is_answer = message::is_answer(&message);
+        self.deliver(message, source).await;
+        is_answer
+    }
+
+    /// Repeats of one `kind` are logged only now and then.
+    pub fn warn_dropped(&self, kind: &'static str, reason: &str) {
+        if self.logged.is_news(None, kind) {
+            tracing::warn!(listener = self.listener, reason, "a message of the server is not passed on");
+        }
+    }
+
+    async fn deliver(&self, message: Message, source: Source) {
+        let call = match (&message, source) {
+            // A server that refuses a request unread does not know its id.
+            (Message::Error(_), Source::Call(id)) => self.answered(&id.into()),
+            (Message::Error(error), _) => match &error.id {
+                Some(id) => self.answered(id),
+                None => {
+                    self.warn_dropped(
+                        "no id",
+                        "it is an error that names no request, so no call receives it",
+                    );
+                    return self.announce(message).await;
+                }
+            },
+            (Message::Response(response), _) => self.answered(&response.id),
+            (Message::Request(request), _) => self.concerned(&request.request, source),
+            (Message::Notification(notification), _) => self.concerned(notification, source),
         };
         match call {
             // A call that has ended meanwhile wants no more.
             Some(call) => drop(call.send(message).await),
-            None if is_answer => tracing::debug!("the server has answered a call that is not open"),
+            None if message::is_answer(&message) => {
+                self.warn_dropped("not open", "it responds to a call that was cancelled, or never sent");
+            }
             None => self.announce(message).await,
         }
     }
@@ -108,9 +154,7 @@ impl Router {
     pub async fn announce(&self, message: Message) {
         let wait = if self.listening.load(Ordering::Relaxed) { UNSOLICITED_WAIT } else { Duration::ZERO };
         if self.unsolicited.send_timeout(message, wait).await.is_err() {
-            tracing::debug!(
-                "a message of the server is dropped, because the caller does not read its stream"
-            );
+            self.warn_dropped("not read", "it belongs to no call, and the caller does not read its stream");
         }
     }
 
@@ -129,9 +173,8 @@ impl Router {
         why.expect("the sender lives as long as the router")
     }
 
-    fn answered(&self, id: Option<&RequestId>) -> Option<mpsc::Sender<Message>> {
-        let Some(RequestId::Number(id)) = id else { return None };
-        self.routes().remove(id).map(|route| route.sender)
+    fn answered(&self, id: &RequestId) -> Option<mpsc::Sender<Message>> {
+        self.routes().remove(&id.number()?).map(|route| route.sender)
     }
 
     fn concerned(&self, message: &Invocation, source: Source) -> Option<mpsc::Sender<Message>> {
@@ -178,12 +221,12 @@ mod tests {
 
     #[tokio::test]
     async fn calls_with_the_same_token_each_get_their_own_progress_and_answer() {
-        let (router, mut unsolicited) = Router::new();
+        let (router, mut unsolicited) = Router::new("tools");
         let call = Invocation::new(CALL_TOOL, json!({"_meta": {VERSION: "2026-07-28", PROGRESS_TOKEN: 1}}));
         let (mut first, mut second) = (router.open(call.clone(), true).0, router.open(call, true).0);
-        let progress = Message::notification(Invocation::new(PROGRESS, json!({PROGRESS_TOKEN: first.id})));
-        let answer = Message::response(json!({}), RequestId::Number(second.id));
-        let changed = Message::notification(Invocation::new("notifications/tools/list_changed", Value::Null));
+        let progress = Message::Notification(Invocation::new(PROGRESS, json!({PROGRESS_TOKEN: first.id})));
+        let answer = Message::response(json!({}), second.id.into());
+        let changed = Message::Notification(Invocation::new("notifications/tools/list_changed", Value::Null));
         for message in [&progress, &answer, &answer, &changed] {
             router.deliver(message.clone(), Source::Stdio).await;
         }
@@ -191,5 +234,17 @@ mod tests {
         assert_eq!(second.messages.try_recv().unwrap(), answer);
         assert_eq!(unsolicited.try_recv().unwrap(), changed);
         assert!(first.messages.is_empty() && second.messages.is_empty() && unsolicited.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_call_whose_response_cannot_be_read_gets_an_error() {
+        let (router, _unsolicited) = Router::new("tools");
+        for result in ["NaN".to_owned(), "[".repeat(200) + &"]".repeat(200), r#"1,"error":2"#.to_owned()] {
+            let mut call = router.open(Invocation::new(CALL_TOOL, Value::Null), true).0;
+            assert!(!router.receive(b"listening on stdio", Source::Stdio).await);
+            let response = format!(r#"{{"jsonrpc":"2.0","result":{result},"id":{}}}"#, call.id);
+            assert!(router.receive(response.as_bytes(), Source::Stdio).await);
+            assert!(message::write(&call.messages.try_recv().unwrap()).contains("cannot read"));
+        }
     }
 }

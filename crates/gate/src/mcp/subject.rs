@@ -1,4 +1,4 @@
-//! What a request asks for, as policies see it. A request that a server might read otherwise is refused.
+//! What a request asks for, as policies see it. A request that a server might read differently is marked as ambiguous.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,6 +39,20 @@ pub struct Subject {
     pub sql: Vec<Arc<Statement>>,
     /// Where `sql` runs.
     pub database: Arc<str>,
+    pub ambiguity: Option<Ambiguity>,
+}
+
+/// Why a policy that reads `part` cannot decide on the request.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Ambiguity {
+    pub part: Part,
+    pub refusal: Refusal,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    Request,
+    Arguments,
 }
 
 impl Subject {
@@ -47,7 +61,15 @@ impl Subject {
     }
 
     /// All that policies have to allow for it; nothing for the handshake and for lists, which are filtered instead.
-    pub fn of(request: &Invocation) -> Result<Vec<Self>, Refusal> {
+    pub fn of(request: &Invocation) -> Vec<Self> {
+        Self::read(request).unwrap_or_else(|refusal| {
+            let key = if [CALL_TOOL, GET_PROMPT].contains(&request.method.as_str()) { "name" } else { "uri" };
+            let subject = Self::named(&request.method, request.text(key).unwrap_or_default());
+            vec![Self { ambiguity: Some(Ambiguity { part: Part::Request, refusal }), ..subject }]
+        })
+    }
+
+    fn read(request: &Invocation) -> Result<Vec<Self>, Refusal> {
         let none = JsonObject::new();
         let (method, params) = (request.method.as_str(), request.params.as_ref().unwrap_or(&none));
         if method.len() > MAX_PATH_BYTES || !method.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -59,17 +81,17 @@ impl Subject {
             | LIST_RESOURCES | LIST_TEMPLATES => return Ok(Vec::new()),
             LISTEN => return subscriptions(params),
             CALL_TOOL | GET_PROMPT => {
-                Self::named(method, name(params.get("name"))?).with(object(params, "arguments")?)?
+                Self::named(method, name(params.get("name"))?).with(object(params, "arguments")?)
             }
             READ_RESOURCE | SUBSCRIBE => Self::named(method, uri(params.get("uri"))?),
-            COMPLETE => Self::named(method, completed(params)?).with(Some(params))?,
+            COMPLETE => Self::named(method, completed(params)?).with(Some(params)),
             _ => {
                 let named = match (params.get("uri"), params.get("name").or_else(|| params.get("taskId"))) {
                     (found @ Some(Value::String(_)), _) => uri(found)?,
                     (_, found @ Some(Value::String(_))) => name(found)?,
                     _ => "",
                 };
-                Self::named(method, named).with(Some(params))?
+                Self::named(method, named).with(Some(params))
             }
         };
         Ok(vec![subject])
@@ -85,11 +107,12 @@ impl Subject {
         }
     }
 
-    fn with(mut self, arguments: Option<&JsonObject>) -> Result<Self, Refusal> {
-        if let Some(arguments) = arguments {
-            self.add_fields("", arguments, false)?;
+    fn with(mut self, arguments: Option<&JsonObject>) -> Self {
+        if let Some(Err(refusal)) = arguments.map(|arguments| self.add_fields("", arguments, false)) {
+            self.arguments.clear();
+            self.ambiguity = Some(Ambiguity { part: Part::Arguments, refusal });
         }
-        Ok(self)
+        self
     }
 
     fn add_fields(&mut self, prefix: &str, fields: &JsonObject, in_array: bool) -> Result<(), Refusal> {
@@ -242,7 +265,7 @@ mod tests {
 
     use super::*;
 
-    fn of(method: &str, params: Value) -> Result<Vec<Subject>, Refusal> {
+    fn of(method: &str, params: Value) -> Vec<Subject> {
         Subject::of(&Invocation::new(method, params))
     }
 
@@ -251,7 +274,7 @@ mod tests {
         let arguments = json!({
             "a": {"b": "nested"}, "a.b": "dotted", "list": ["x", {"y": [true]}], "list[0]": null, "n": 1e2, "none": {},
         });
-        let subjects = of(CALL_TOOL, json!({"name": "t", "arguments": arguments})).unwrap();
+        let subjects = of(CALL_TOOL, json!({"name": "t", "arguments": arguments}));
         let expected = json!({
             "a.b": "nested", "a\\.b": "dotted", "list": r#"["x",{"y":[true]}]"#, "list[0]": "x", "list[1].y[0]": "true",
             "list\\[0]": "null", "n": "100", "none": "{}",
@@ -262,7 +285,7 @@ mod tests {
     #[test]
     fn all_is_judged_but_the_handshake_and_lists() {
         let named = |method, params| -> Vec<String> {
-            of(method, params).unwrap().iter().map(|one| format!("{} {}", one.method, one.name)).collect()
+            of(method, params).iter().map(|one| format!("{} {}", one.method, one.name)).collect()
         };
         assert!(named(LIST_TOOLS, Value::Null).is_empty());
         assert_eq!(named("Tools/List", Value::Null), ["Tools/List "]);
@@ -274,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_might_read_otherwise_is_refused() {
+    fn what_a_server_might_read_differently_is_ambiguous() {
         let many = vec![0; MAX_ARGUMENTS + 1];
         for (method, params) in [
             (CALL_TOOL, json!({"name": "read", "NAME": "drop"})),
@@ -295,7 +318,9 @@ mod tests {
             (COMPLETE, json!({"ref": {"type": "ref/resource", "name": "open", "uri": "db://{closed}"}})),
             (LISTEN, json!({"notifications": {"resourcesubscriptions": ["db://closed"]}})),
         ] {
-            assert_eq!(of(method, params.clone()).unwrap_err().cause, Cause::Malformed, "{params}");
+            let expected = if params["arguments"].is_object() { Part::Arguments } else { Part::Request };
+            let ambiguity = of(method, params.clone()).remove(0).ambiguity;
+            assert_eq!(ambiguity.map(|ambiguity| ambiguity.part), Some(expected), "{params}");
         }
     }
 

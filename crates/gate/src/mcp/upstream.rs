@@ -112,7 +112,7 @@ impl Upstream {
             Ok(())
         };
         timeout(TIMEOUT, told).await.unwrap_or_else(|_| Err(unavailable("the server takes no messages")))?;
-        if matches!(message, Message::Notification(sent) if sent.notification.method == INITIALIZED) {
+        if matches!(message, Message::Notification(sent) if sent.method == INITIALIZED) {
             self.initialized.notify_one();
         }
         Ok(())
@@ -233,7 +233,7 @@ impl Upstream {
         {
             return Err(unavailable("the new process of the server refuses the session"));
         }
-        process.send(&Message::notification(Invocation::new(INITIALIZED, Value::Null))).await;
+        process.send(&Message::Notification(Invocation::new(INITIALIZED, Value::Null))).await;
         for request in level.into_iter().chain(subscriptions.into_values()) {
             self.exchange_with(process.clone(), request, false, None).answer().await?;
         }
@@ -315,7 +315,7 @@ impl Drop for Exchange {
         if let Some(reason) = self.reason.take() {
             params["reason"] = reason;
         }
-        let cancellation = Message::notification(Invocation::new(CANCELLED, params));
+        let cancellation = Message::Notification(Invocation::new(CANCELLED, params));
         let transfer = std::mem::replace(&mut self.transfer, Err(Interruption::Replaced));
         let rest = match (self.is_answered, std::mem::replace(&mut self.cancel, Cancel::ByClosing), transfer)
         {

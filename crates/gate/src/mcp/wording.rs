@@ -37,7 +37,7 @@ pub fn what(request: &Invocation, sql: &[Arc<Statement>]) -> String {
 
 /// Those that policies see. A URI loses its query, which may hold values.
 fn names(request: &Invocation) -> String {
-    let subjects = Subject::of(request).unwrap_or_default();
+    let subjects = Subject::of(request);
     let mut names: Vec<&str> = subjects.iter().map(|subject| subject.name.as_str()).collect();
     let has_name = [CALL_TOOL, GET_PROMPT].contains(&request.method.as_str());
     if names.is_empty() {

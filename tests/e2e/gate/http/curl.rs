@@ -5,11 +5,12 @@ use std::process::Stdio;
 use harness::eventually;
 use serde_json::Value;
 use tokio::{
-    io::{AsyncBufReadExt as _, BufReader},
+    io::AsyncReadExt as _,
     process::{Child, Command},
     time::timeout,
 };
 
+use super::upstream::FIRST_EVENT;
 use harness::stage::WITHIN;
 
 /// A URL of the gate, and the arguments that every call has.
@@ -87,9 +88,10 @@ impl Curl {
     /// Returns when the first event has come through.
     pub async fn stream(&self, path: &str) -> Stream {
         let mut child = self.command(path).arg("--no-buffer").stdout(Stdio::piped()).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).await.unwrap();
-        assert_eq!(line, "data: first\n");
+        let mut first = [0; FIRST_EVENT.len()];
+        let reading = child.stdout.as_mut().unwrap().read_exact(&mut first);
+        timeout(WITHIN, reading).await.expect("the event is held back").unwrap();
+        assert_eq!(first, FIRST_EVENT.as_bytes());
         Stream(child)
     }
 

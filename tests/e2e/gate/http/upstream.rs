@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    io,
+    io::{self, Write as _},
     net::SocketAddr,
     sync::{
         Arc, Mutex,
@@ -11,6 +11,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use flate2::{Compression, write::GzEncoder};
 use harness::{eventually, postgres::connect};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -20,6 +21,10 @@ use tokio::{
 };
 
 use harness::stage::WITHIN;
+
+/// All that a stream sends. It is short and has no line end.
+pub const FIRST_EVENT: &str = "first";
+const GZIP: &str = "content-encoding: gzip\r\n";
 
 pub struct Upstream {
     pub port: u16,
@@ -88,18 +93,8 @@ async fn answer(mut stream: BufReader<TcpStream>, shared: Arc<Shared>) -> io::Re
     password.clone_into(&mut seen.password);
     let is_first = shared.seen.lock().unwrap().iter().all(|earlier| earlier.line != seen.line);
     shared.seen.lock().unwrap().push(seen.clone());
-    let whole = |status: &str, headers: &str, body: &str| {
-        format!(
-            "HTTP/1.1 {status}\r\nconnection: close\r\n{headers}content-length: {}\r\n\r\n{body}",
-            body.len()
-        )
-    };
-    let chunked = |headers: &str, chunks: &[&str]| {
-        let chunks: Vec<_> = chunks.iter().map(|chunk| format!("{:x}\r\n{chunk}\r\n", chunk.len())).collect();
-        let head = "HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked";
-        format!("{head}\r\n{headers}\r\n{}", chunks.concat())
-    };
     let path = seen.line.split([' ', '?']).nth(1).unwrap();
+    let own = shared.own;
     let answer = match path {
         _ if connect(shared.postgres, user, password, "postgres").await.is_err() => whole("401 No", "", ""),
         "/stale" if is_first => {
@@ -108,21 +103,62 @@ async fn answer(mut stream: BufReader<TcpStream>, shared: Arc<Shared>) -> io::Re
         }
         "/echo" => {
             let headers = format!("x-echo: {basic}\r\nset-cookie: session=1\r\n");
-            chunked(&headers, &["<", &password[..5], &password[5..], "> ", &basic, ""])
+            let escaped = format!("%{:02x}", password.as_bytes()[4]);
+            let chunks =
+                ["<", &password[..4], &escaped[..2], &escaped[2..], &password[5..], "> ", &basic, ""];
+            chunked(&headers, &chunks)
         }
-        "/zipped" => whole("200 OK", "content-encoding: gzip\r\n", password),
-        "/moved" => whole("302 Found", &format!("location: http://{}/orders?a=1\r\n", shared.own), ""),
-        "/large" => whole("200 OK", "", &"x".repeat(5_000)),
+        "/zipped" => whole("200 OK", GZIP, gzip(password)),
+        "/zipped/large" => whole("200 OK", GZIP, gzip(&"x".repeat(5_000))),
+        "/brotli" => whole("200 OK", "content-encoding: br\r\n", "unreadable"),
+        "/file" => file(&format!("key {password} end"), seen.headers.get("range")),
+        "/pages" => {
+            let next = format!("http://{own}/pages?page=2");
+            let headers = format!("link: <{next}>; rel=next\r\ncontent-type: application/json\r\n{GZIP}");
+            chunked(&headers, &[gzip(&format!(r#"{{"next":"{next}"}}"#)), Vec::new()])
+        }
+        "/moved" => whole("302 Found", &format!("location: http://{own}/orders?a=1\r\n"), ""),
+        "/large" => whole("200 OK", "", "x".repeat(5_000)),
         "/endless" => chunked("", &[&"x".repeat(5_000), ""]),
-        _ if path.starts_with("/events") => chunked("", &["data: first\n\n"]),
-        _ => whole("200 OK", "", &format!("hello {user}")),
+        _ if path.starts_with("/events") => chunked("", &[FIRST_EVENT]),
+        _ => whole("200 OK", "", format!("hello {user}")),
     };
-    stream.write_all(answer.as_bytes()).await?;
+    stream.write_all(&answer).await?;
     if path.starts_with("/events") {
         assert!(!matches!(stream.read(&mut [0]).await, Ok(1)), "the gate sends more");
         shared.streams_closed.fetch_add(1, Ordering::SeqCst);
     }
     Ok(())
+}
+
+pub fn gzip(text: &str) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(text.as_bytes()).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn file(content: &str, range: Option<&String>) -> Vec<u8> {
+    let Some((first, last)) = range.and_then(|range| range.strip_prefix("bytes=")?.split_once('-')) else {
+        return whole("200 OK", "accept-ranges: bytes\r\n", content);
+    };
+    let (first, last) = (first.parse().unwrap(), last.parse::<usize>().unwrap().min(content.len() - 1));
+    let headers = format!("content-range: bytes {first}-{last}/{}\r\n", content.len());
+    whole("206 Partial Content", &headers, &content[first..=last])
+}
+
+fn whole(status: &str, headers: &str, body: impl AsRef<[u8]>) -> Vec<u8> {
+    let length = body.as_ref().len();
+    let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\n{headers}content-length: {length}\r\n\r\n");
+    [head.as_bytes(), body.as_ref()].concat()
+}
+
+fn chunked(headers: &str, chunks: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let head = format!("HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked\r\n{headers}\r\n");
+    let mut response = head.into_bytes();
+    for chunk in chunks.iter().map(AsRef::as_ref) {
+        response.extend([format!("{:x}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
+    }
+    response
 }
 
 async fn read(stream: &mut BufReader<TcpStream>) -> io::Result<Seen> {

@@ -15,6 +15,9 @@ use super::{AGENT, CREDENTIAL, SHOP_ON_STDIO, Scene, WITHIN, events, forbid_tool
 const NO_LEDGER: &str = r#"forbid (principal, action == Action::"call", resource)
     when { context.tool == "shop://books/ledger" || context.method like "*vendor/*" };"#;
 
+/// A server that returns the parameters of each request as its result, byte for byte. It turns `"BAD"` into invalid JSON.
+const MIRROR: &str = r#"{command: [sed, -un, 's/"BAD"/NaN/; s/,"method":"[^"]*","params":/,"result":/p']}"#;
+
 #[derive(Clone)]
 struct Caller {
     listener: SocketAddr,
@@ -159,6 +162,40 @@ async fn a_new_process_takes_up_the_session_and_a_revocation_cuts_the_open_call(
     assert!(answer.contains("was cut") && answer.contains("revoked"), "{answer}");
     heard("test://watched", 3).await;
     assert!(caller.request("tools/call", &json!({"name": "test_simple_text"})).await.contains("some words"));
+}
+
+#[tokio::test]
+async fn messages_pass_byte_for_byte_and_tasks_and_sessions_stay_with_their_caller() {
+    let scene = Scene::start().await;
+    let only_research =
+        r#"forbid (principal, action == Action::"call", resource) unless { context.tool == "research" };"#;
+    scene.policy("tools", only_research);
+    let mut gate = unstarted_gate(&scene, &[("mirror", &format!("identities: [{AGENT}]"), MIRROR)]);
+    gate.start().await;
+    let mut caller = Caller::new(&scene, &gate, "mirror", "");
+    caller.initialize().await;
+
+    let many = vec!["0"; 10_001].join(",");
+    let arguments = format!(r#"{{"id":25000000000000000001,"ID":"\u00e9\ud83d","n":[1.10,1e999,{many}]}}"#);
+    let params = format!(r#"{{"name":"research","arguments":{arguments},"task":{{"taskId":"7"}}}}"#);
+    let call = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{params}}}"#);
+    assert!(caller.post(&call).await.contains(&format!(r#""result":{params}}}"#)));
+    let unreadable = caller.request("tools/call", &json!({"name": "research", "n": "BAD"})).await;
+    assert!(unreadable.contains("cannot read"), "{unreadable}");
+    gate.logged("not passed on").await;
+
+    let file = scene.file("newer.token");
+    scene.run(&format!("token issue newer --role workload --identity {AGENT} --out {}", file.display()));
+    std::fs::read_to_string(file).unwrap().trim().clone_into(&mut caller.token);
+    let result = async |id: &str| caller.request("tasks/result", &json!({"taskId": id})).await;
+    assert!(result("7").await.contains(r#""result":{"taskId":"7"}"#));
+    assert!(result("8").await.contains("policy `tools`"));
+    let named = Caller { task: "another", ..caller.clone() };
+    assert!(named.request("ping", &json!({})).await.contains(" 404 "));
+
+    scene.policy("tools", &only_research.replace("context.tool", r#"context.arguments.getTag("id")"#));
+    eventually("the new policy to apply", WITHIN, async || result("7").await.contains("only in case")).await;
+    assert!(caller.post(&call).await.contains("only in case"));
 }
 
 impl Caller {

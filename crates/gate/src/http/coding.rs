@@ -1,0 +1,122 @@
+//! The content codings that the gate can look into.
+
+use std::io::{self, Write as _};
+
+use bytes::Bytes;
+use flate2::{
+    Compression,
+    write::{GzEncoder, MultiGzDecoder, ZlibDecoder, ZlibEncoder},
+};
+use http::{HeaderMap, HeaderValue, header};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Coding {
+    Identity,
+    Gzip,
+    Deflate,
+}
+
+/// Compresses or decompresses a stream, without holding anything back.
+pub(super) enum Codec {
+    Identity,
+    GzipDecoder(Box<MultiGzDecoder<Vec<u8>>>),
+    GzipEncoder(Box<GzEncoder<Vec<u8>>>),
+    DeflateDecoder(Box<ZlibDecoder<Vec<u8>>>),
+    DeflateEncoder(Box<ZlibEncoder<Vec<u8>>>),
+}
+
+impl Coding {
+    /// Returns `None` for a response that the gate cannot decompress.
+    pub(super) fn of_response(headers: &HeaderMap) -> Option<Self> {
+        let mut values = headers.get_all(header::CONTENT_ENCODING).iter();
+        match (values.next(), values.next()) {
+            (None, _) => Some(Self::Identity),
+            (Some(name), None) => Self::named(name.to_str().ok()?),
+            (Some(_), Some(_)) => None,
+        }
+    }
+
+    pub(super) fn decoder(self) -> Codec {
+        match self {
+            Self::Identity => Codec::Identity,
+            Self::Gzip => Codec::GzipDecoder(MultiGzDecoder::new(Vec::new()).into()),
+            Self::Deflate => Codec::DeflateDecoder(ZlibDecoder::new(Vec::new()).into()),
+        }
+    }
+
+    pub(super) fn encoder(self) -> Codec {
+        match self {
+            Self::Identity => Codec::Identity,
+            Self::Gzip => Codec::GzipEncoder(GzEncoder::new(Vec::new(), Compression::fast()).into()),
+            Self::Deflate => Codec::DeflateEncoder(ZlibEncoder::new(Vec::new(), Compression::fast()).into()),
+        }
+    }
+
+    fn named(name: &str) -> Option<Self> {
+        match name.trim().to_ascii_lowercase().as_str() {
+            "" | "identity" => Some(Self::Identity),
+            "gzip" | "x-gzip" => Some(Self::Gzip),
+            "deflate" => Some(Self::Deflate),
+            _ => None,
+        }
+    }
+}
+
+impl Codec {
+    pub(super) fn push(&mut self, chunk: Bytes, is_last: bool) -> io::Result<Bytes> {
+        // The four types have the same methods, but no common trait for them.
+        macro_rules! run {
+            ($codec:ident) => {{
+                $codec.write_all(&chunk)?;
+                if is_last {
+                    $codec.try_finish()?;
+                } else if !chunk.is_empty() {
+                    $codec.flush()?;
+                }
+                std::mem::take($codec.get_mut()).into()
+            }};
+        }
+        Ok(match self {
+            Self::Identity => chunk,
+            Self::GzipDecoder(codec) => run!(codec),
+            Self::GzipEncoder(codec) => run!(codec),
+            Self::DeflateDecoder(codec) => run!(codec),
+            Self::DeflateEncoder(codec) => run!(codec),
+        })
+    }
+}
+
+/// Keeps only the codings that the gate can decompress. If the caller accepts none of them, it still gets its choice unless
+/// the response `must_be_masked`.
+pub(super) fn restrict_accepted(headers: &mut HeaderMap, must_be_masked: bool) {
+    let values = headers.get_all(header::ACCEPT_ENCODING).iter();
+    let accepted = values.flat_map(|value| value.to_str().unwrap_or("unknown").split(',')).map(str::trim);
+    let (known, unknown): (Vec<&str>, Vec<&str>) =
+        accepted.partition(|item| item.split(';').next().and_then(Coding::named).is_some());
+    if unknown.is_empty() || known.is_empty() && !must_be_masked {
+        return;
+    }
+    let known = if known.is_empty() { "identity".to_owned() } else { known.join(", ") };
+    headers
+        .insert(header::ACCEPT_ENCODING, HeaderValue::try_from(known).expect("these were a header's value"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_upstream_is_offered_the_codings_that_the_gate_can_read() {
+        for (accepted, must_be_masked, expected) in [
+            ("gzip,deflate", true, "gzip,deflate"),
+            ("br, GZIP;q=0.5, zstd, *", false, "GZIP;q=0.5"),
+            ("br", false, "br"),
+            ("br", true, "identity"),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::ACCEPT_ENCODING, accepted.parse().unwrap());
+            restrict_accepted(&mut headers, must_be_masked);
+            assert_eq!(headers[header::ACCEPT_ENCODING], expected);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Decodes the escapes of JSON, URLs and HTML, and maps positions in the decoded text back to the original.
+
+/// Escapes nest, as in a URL inside JSON inside JSON.
+const MAX_DEPTH: usize = 4;
+/// HTML's names for ASCII punctuation, which some encoders prefer to numbers.
+const ENTITIES: &str = "amp& lt< gt> quot\" apos' plus+ sol/ equals= excl! num# dollar$ percnt% lpar( rpar) ast* \
+    comma, period. colon: semi; quest? commat@ lbrack[ lsqb[ bsol\\ rbrack] rsqb] Hat^ lowbar_ grave` lbrace{ lcub{ \
+    vert| verbar| rbrace} rcub}";
+const MAX_ENTITY_BYTES: usize = 12;
+
+/// A text, and what it becomes each time its escapes are decoded.
+pub(super) struct Layers<'a> {
+    original: &'a [u8],
+    decoded: Vec<Layer>,
+}
+
+struct Layer {
+    text: Vec<u8>,
+    /// Where each escape ends, in this layer and in the one before it.
+    escape_ends: Vec<(usize, usize)>,
+}
+
+impl<'a> Layers<'a> {
+    pub(super) fn new(original: &'a [u8]) -> Self {
+        let decoded = std::iter::successors(Layer::decode(original), |layer| Layer::decode(&layer.text));
+        Self { original, decoded: decoded.take(MAX_DEPTH).collect() }
+    }
+
+    /// The original comes first. The index of a text is its depth.
+    pub(super) fn texts(&self) -> impl Iterator<Item = &[u8]> {
+        std::iter::once(self.original).chain(self.decoded.iter().map(|layer| layer.text.as_slice()))
+    }
+
+    pub(super) fn original_offset(&self, depth: usize, offset: usize) -> usize {
+        self.decoded[..depth].iter().rev().fold(offset, |offset, layer| {
+            let earlier = layer.escape_ends.partition_point(|(end, _)| *end <= offset);
+            layer.escape_ends[..earlier].last().map_or(offset, |(end, source_end)| source_end + offset - end)
+        })
+    }
+}
+
+impl Layer {
+    /// Returns `None` for a text without escapes.
+    fn decode(source: &[u8]) -> Option<Self> {
+        let (mut text, mut escape_ends, mut copied) = (Vec::new(), Vec::new(), 0);
+        for start in memchr::memchr3_iter(b'\\', b'%', b'&', source) {
+            let Some((code, length)) = escape(&source[start..]).filter(|_| start >= copied) else { continue };
+            text.extend_from_slice(&source[copied..start]);
+            match code {
+                Escaped::Byte(byte) => text.push(byte),
+                Escaped::Char(letter) => text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+            }
+            copied = start + length;
+            escape_ends.push((text.len(), copied));
+        }
+        if escape_ends.is_empty() {
+            return None;
+        }
+        text.extend_from_slice(&source[copied..]);
+        Some(Self { text, escape_ends })
+    }
+}
+
+enum Escaped {
+    Byte(u8),
+    Char(char),
+}
+
+/// The escape at the start of `text`, and its length.
+fn escape(text: &[u8]) -> Option<(Escaped, usize)> {
+    match text {
+        [b'%', digits @ ..] => Some((Escaped::Byte(hex_bytes::<1>(digits)?[0]), 3)),
+        [b'\\', b'x', digits @ ..] => Some((Escaped::Byte(hex_bytes::<1>(digits)?[0]), 4)),
+        [b'\\', b'u', ..] => {
+            let unit =
+                |at: usize| Some(u16::from_be_bytes(hex_bytes(text.get(at..)?.strip_prefix(b"\\u")?)?));
+            let letter = char::decode_utf16([unit(0)?].into_iter().chain(unit(6))).next()?.ok()?;
+            Some((Escaped::Char(letter), 6 * letter.len_utf16()))
+        }
+        [b'\\', byte @ (b'\\' | b'/' | b'"' | b'\''), ..] => Some((Escaped::Byte(*byte), 2)),
+        [b'\\', letter, ..] => {
+            Some((Escaped::Byte(b"\n\r\t\x08\x0c"[memchr::memchr(*letter, b"nrtbf")?]), 2))
+        }
+        [b'&', rest @ ..] => {
+            let length = rest.iter().take(MAX_ENTITY_BYTES).position(|byte| *byte == b';')?;
+            Some((Escaped::Char(entity(str::from_utf8(&rest[..length]).ok()?)?), length + 2))
+        }
+        _ => None,
+    }
+}
+
+fn entity(name: &str) -> Option<char> {
+    let Some(number) = name.strip_prefix('#') else {
+        return ENTITIES.split(' ').find_map(|entry| entry.strip_prefix(name)?.parse().ok());
+    };
+    let code =
+        number.strip_prefix(['x', 'X']).map_or_else(|| number.parse(), |hex| u32::from_str_radix(hex, 16));
+    char::from_u32(code.ok()?)
+}
+
+pub(super) fn hex_bytes<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
+    let mut bytes = [0; N];
+    hex::decode_to_slice(digits.get(..2 * N)?, &mut bytes).ok()?;
+    Some(bytes)
+}

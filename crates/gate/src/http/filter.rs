@@ -1,0 +1,190 @@
+//! What happens to the body of a response: it is decompressed, masked, cut to the requested range, and has its links rewritten.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::{
+    coding::{Codec, Coding},
+    links::JsonLinks,
+    mask::{Mask, StreamMask},
+    range::Excerpt,
+};
+use crate::{Cause, Refusal};
+
+/// How much is decompressed at a time. It can grow a thousandfold.
+const COMPRESSED_STEP_BYTES: usize = 4 << 10;
+
+pub(super) struct BodyFilter {
+    decoder: Codec,
+    mask: StreamMask,
+    excerpt: Option<Excerpt>,
+    links: Option<JsonLinks>,
+    output: Output,
+    decoded_bytes: u64,
+    passed_bytes: u64,
+}
+
+enum Output {
+    /// The filtered text, in the coding of the response.
+    Encoded(Codec),
+    /// The compressed bytes as they came. Each piece waits until the mask has passed the text up to the given offset.
+    Original(VecDeque<(Bytes, u64)>),
+}
+
+/// What follows a chunk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    More,
+    Pause,
+    End,
+}
+
+impl BodyFilter {
+    /// Unless it `may_recompress`, a compressed body passes byte for byte, and fails before it would reveal a secret.
+    pub(super) fn new(
+        coding: Coding,
+        may_recompress: bool,
+        mask: Mask,
+        excerpt: Option<Excerpt>,
+        links: Option<JsonLinks>,
+    ) -> Self {
+        let output = if may_recompress || coding == Coding::Identity {
+            Output::Encoded(coding.encoder())
+        } else {
+            Output::Original(VecDeque::new())
+        };
+        let (decoder, mask) = (coding.decoder(), mask.stream());
+        Self { decoder, mask, excerpt, links, output, decoded_bytes: 0, passed_bytes: 0 }
+    }
+
+    /// Returns what the caller may get now.
+    pub(super) async fn push(&mut self, mut chunk: Bytes, next: Next) -> Result<Bytes, Refusal> {
+        let mut output = Vec::new();
+        while !matches!(self.decoder, Codec::Identity) && chunk.len() > COMPRESSED_STEP_BYTES {
+            output.extend_from_slice(&self.step(chunk.split_to(COMPRESSED_STEP_BYTES), Next::More)?);
+            tokio::task::yield_now().await;
+        }
+        Ok(join(output.into(), self.step(chunk, next)?))
+    }
+
+    /// What counts towards the byte limit: the body so far, without compression.
+    pub(super) const fn passed_bytes(&self) -> u64 {
+        self.passed_bytes
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        self.mask.has_masked() || self.links.as_ref().is_some_and(JsonLinks::has_rewritten)
+    }
+
+    /// Whether only the margin of a range is left.
+    pub(super) fn is_complete(&self) -> bool {
+        self.excerpt.is_some_and(|excerpt| excerpt.length == 0)
+    }
+
+    fn step(&mut self, chunk: Bytes, next: Next) -> Result<Bytes, Refusal> {
+        let is_last = next == Next::End;
+        let corrupt = |error| {
+            let message = format!("the upstream's compressed response is corrupt: {error}");
+            Refusal::new(Cause::Unavailable, message, "check the upstream")
+        };
+        let text = self.decoder.push(chunk.clone(), is_last).map_err(corrupt)?;
+        self.decoded_bytes += text.len() as u64;
+        let mut text = self.mask.push(text);
+        match next {
+            Next::More => {}
+            Next::Pause => text = join(text, self.mask.flush()),
+            Next::End => text = join(text, self.mask.finish()),
+        }
+        if let Some(Excerpt { skip, length }) = &mut self.excerpt {
+            take(&mut text, skip);
+            text = take(&mut text, length);
+        }
+        if let Some(links) = &mut self.links {
+            text = links.push(&text, is_last);
+        }
+        self.passed_bytes += text.len() as u64;
+        match &mut self.output {
+            Output::Encoded(encoder) => encoder.push(text, is_last).map_err(corrupt),
+            Output::Original(_) if self.mask.has_masked() => {
+                let message = "the upstream's compressed response contains the secret";
+                Err(Refusal::new(Cause::Unavailable, message, "request it without compression"))
+            }
+            Output::Original(waiting) => {
+                waiting.push_back((chunk, self.decoded_bytes));
+                let passed = waiting.partition_point(|(_, end)| *end <= self.passed_bytes);
+                Ok(waiting.drain(..passed).map(|(piece, _)| piece).fold(Bytes::new(), join))
+            }
+        }
+    }
+}
+
+/// Splits off up to `count` bytes, and subtracts them from it.
+fn take(text: &mut Bytes, count: &mut u64) -> Bytes {
+    let taken = text.split_to(usize::try_from(*count).unwrap_or(usize::MAX).min(text.len()));
+    *count -= taken.len() as u64;
+    taken
+}
+
+fn join(first: Bytes, second: Bytes) -> Bytes {
+    match (first.is_empty(), second.is_empty()) {
+        (true, _) => second,
+        (false, true) => first,
+        (false, false) => [first, second].concat().into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECRET: &str = "the-key-of-the-api";
+
+    fn filter(coding: Coding, may_recompress: bool, excerpt: Option<Excerpt>) -> BodyFilter {
+        let mut mask = Mask::default();
+        mask.add(SECRET);
+        BodyFilter::new(coding, may_recompress, mask, excerpt, None)
+    }
+
+    /// What the caller gets, and whether that is the whole.
+    async fn run(filter: &mut BodyFilter, body: &Bytes, size: usize) -> (Bytes, bool) {
+        let mut output = Vec::new();
+        let chunks = body.chunks(size).map(|chunk| (body.slice_ref(chunk), Next::More));
+        for (chunk, next) in chunks.chain([(Bytes::new(), Next::End)]) {
+            match filter.push(chunk, next).await {
+                Ok(passed) => output.extend(passed),
+                Err(_) => return (output.into(), false),
+            }
+        }
+        (output.into(), true)
+    }
+
+    #[tokio::test]
+    async fn a_compressed_body_passes_unchanged_and_counts_as_its_text() {
+        let text = (0..5000).map(|number: u32| number.to_string()).collect::<Vec<_>>().join(" ");
+        for (coding, size) in [(Coding::Gzip, 7), (Coding::Gzip, 9000), (Coding::Deflate, 100)] {
+            let body = coding.encoder().push(text.clone().into(), true).unwrap();
+            let mut filter = filter(coding, false, None);
+            assert_eq!(run(&mut filter, &body, size).await, (body, true));
+            assert_eq!(filter.passed_bytes(), text.len() as u64);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_secret_in_a_compressed_body_is_masked_or_ends_it() {
+        for (coding, size) in [(Coding::Gzip, 1), (Coding::Gzip, 1000), (Coding::Deflate, 3)] {
+            let body = coding.encoder().push(format!("key: {SECRET}.").into(), true).unwrap();
+            let (masked, _) = run(&mut filter(coding, true, None), &body, size).await;
+            assert_eq!(coding.decoder().push(masked, true).unwrap(), "key: ******************.");
+            let (part, is_whole) = run(&mut filter(coding, false, None), &body, size).await;
+            assert!(!is_whole && b"key: ".starts_with(&coding.decoder().push(part, false).unwrap()));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_range_within_a_secret_is_masked() {
+        let mut filter = filter(Coding::Identity, false, Some(Excerpt { skip: 3, length: 5 }));
+        assert_eq!(run(&mut filter, &format!("key: {SECRET}.").into(), 2).await.0, ": ***");
+        assert!(filter.is_complete() && filter.passed_bytes() == 5);
+    }
+}

@@ -1,0 +1,107 @@
+//! Turns the upstream's response into the caller's.
+
+use http::{HeaderMap, Response, StatusCode, header};
+use http_body::Body as _;
+use hyper::body::Incoming;
+
+use super::{
+    Mask,
+    coding::Coding,
+    filter::BodyFilter,
+    forwarded,
+    links::Links,
+    range::{self, ByteRange},
+};
+use crate::{Cause, Refusal};
+
+/// A body of a known length up to this is read whole if the gate may have to change it, so that the length stays known.
+const BUFFERED_BYTES: u64 = 1 << 20;
+const CHECKSUM_HEADERS: [&str; 4] = ["content-digest", "content-md5", "digest", "repr-digest"];
+
+/// What the request has determined about its response.
+pub(super) struct ResponseRules<'a> {
+    pub mask: Mask,
+    /// The caller must not learn the secret, so a body in which the mask could miss it is refused.
+    pub must_be_masked: bool,
+    pub has_byte_limit: bool,
+    /// What the caller has requested, if the upstream was asked for more.
+    pub range: Option<ByteRange>,
+    pub links: Links<'a>,
+}
+
+pub(super) enum Transfer {
+    Empty,
+    Buffered(Incoming, BodyFilter),
+    Streamed(Incoming, BodyFilter),
+}
+
+impl ResponseRules<'_> {
+    pub(super) fn apply(self, response: Response<Incoming>) -> Result<Response<Transfer>, Refusal> {
+        let (head, body) = response.into_parts();
+        let (mut status, mut headers) = (head.status, forwarded::to_caller(&head.headers, &self.mask)?);
+        self.links.rewrite_headers(&mut headers);
+        let is_partial = range::is_partial(status, &head.headers);
+        let mut excerpt = None;
+        if is_partial && self.must_be_masked {
+            excerpt = self.range.ok_or_else(range::unmaskable)?.narrow(&mut headers)?;
+            remove_checksums(&mut headers);
+            if excerpt.is_none() {
+                status = StatusCode::RANGE_NOT_SATISFIABLE;
+            }
+        }
+        // A part of a compressed body cannot be decompressed.
+        let coding = Coding::of_response(&head.headers).filter(|it| !is_partial || *it == Coding::Identity);
+        let has_links = !is_partial && is_json(&headers) && !is_file(&headers);
+        let is_inspected = has_links || self.has_byte_limit || !self.mask.is_empty();
+        let transfer = match coding.filter(|_| is_inspected) {
+            _ if body.is_end_stream() || status != head.status => Transfer::Empty,
+            None if self.must_be_masked => {
+                let message = "the upstream's response is compressed in a way that the gate cannot mask";
+                let remedy = "request the whole, and have the upstream use gzip or no compression";
+                return Err(Refusal::new(Cause::Unavailable, message, remedy));
+            }
+            None => Transfer::Streamed(
+                body,
+                BodyFilter::new(Coding::Identity, false, Mask::default(), None, None),
+            ),
+            Some(coding) => {
+                let is_buffered = (has_links || coding != Coding::Identity)
+                    && body.size_hint().exact().is_some_and(|length| length <= BUFFERED_BYTES);
+                let links = has_links.then(|| self.links.for_json());
+                let filter = BodyFilter::new(coding, is_buffered || has_links, self.mask, excerpt, links);
+                if has_links && !is_buffered {
+                    headers.remove(header::CONTENT_LENGTH);
+                    remove_checksums(&mut headers);
+                }
+                if is_buffered { Transfer::Buffered(body, filter) } else { Transfer::Streamed(body, filter) }
+            }
+        };
+        let mut response = Response::new(transfer);
+        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        Ok(response)
+    }
+}
+
+/// For a body that differs from the upstream's.
+pub(super) fn remove_checksums(headers: &mut HeaderMap) {
+    for name in CHECKSUM_HEADERS {
+        headers.remove(name);
+    }
+}
+
+fn is_json(headers: &HeaderMap) -> bool {
+    let media_type = first_word(headers, "content-type");
+    media_type == "application/json" || media_type.ends_with("+json")
+}
+
+/// A stored file keeps its bytes, because checksums and resumed downloads depend on them.
+fn is_file(headers: &HeaderMap) -> bool {
+    first_word(headers, "accept-ranges") == "bytes"
+        || first_word(headers, "content-disposition") == "attachment"
+}
+
+/// A header's value in lower case, without its parameters.
+fn first_word(headers: &HeaderMap, name: &str) -> String {
+    let value = headers.get(name).and_then(|value| value.as_bytes().split(|byte| *byte == b';').next());
+    String::from_utf8_lossy(value.unwrap_or_default()).trim().to_ascii_lowercase()
+}

@@ -1,0 +1,329 @@
+//! JSON that keeps its spelling. The gate decides on a [`Value`], and writes whatever it has not changed as it came, because
+//! `serde_json` would round large numbers, respell strings, and refuse half of a surrogate pair.
+
+use std::{borrow::Cow, collections::HashMap, fmt::Write as _, sync::Arc};
+
+use serde::de::IgnoredAny;
+use serde_json::{Map, Value};
+
+const MAX_DEPTH: usize = 128;
+
+#[derive(Debug, thiserror::Error)]
+pub enum JsonError {
+    #[error("this is not JSON, at column {0}")]
+    Syntax(usize),
+    #[error("a message has up to {MAX_DEPTH} levels of nesting")]
+    TooDeep,
+}
+
+/// A value as it was written, except for whitespace. Of keys that are repeated only the last is kept, so that the receiver
+/// cannot read another value than the gate has.
+pub enum WrittenJson<'a> {
+    Scalar(Cow<'a, str>),
+    Array(Vec<Self>),
+    Object(Vec<(Cow<'a, str>, Self)>),
+}
+
+/// The text from which a value was read. It is empty for a value that the gate has created.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Spelling(Arc<str>);
+
+impl<'a> WrittenJson<'a> {
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, JsonError> {
+        let text = str::from_utf8(bytes).map_err(|error| JsonError::Syntax(error.valid_up_to() + 1))?;
+        serde_json::from_str::<IgnoredAny>(text).map_err(|error| JsonError::Syntax(error.column()))?;
+        Self::from_valid(text).ok_or(JsonError::TooDeep)
+    }
+
+    /// A number that 64 bits cannot hold becomes a string with its exact text. A lone surrogate becomes U+FFFD.
+    pub fn value(&self) -> Value {
+        match self {
+            Self::Scalar(token) => scalar(token),
+            Self::Array(items) => items.iter().map(Self::value).collect(),
+            Self::Object(members) => {
+                members.iter().map(|(key, value)| (unquote(key), value.value())).collect()
+            }
+        }
+    }
+
+    pub fn spelling(&self) -> Spelling {
+        let mut text = String::new();
+        self.write(&mut text);
+        Spelling(text.into())
+    }
+
+    /// Takes a member out of an object.
+    pub fn remove(&mut self, name: &str) -> Option<Self> {
+        let Self::Object(members) = self else { return None };
+        Some(members.remove(members.iter().position(|(key, _)| unquote(key) == name)?).1)
+    }
+
+    /// Replaces each string and key for which `replacement` returns another.
+    pub fn replace_strings(&mut self, replacement: &impl Fn(&str) -> Option<String>) {
+        let replace = |token: &mut Cow<'a, str>| {
+            if token.starts_with('"')
+                && let Some(text) = replacement(&unquote(token))
+            {
+                *token = Value::from(text).to_string().into();
+            }
+        };
+        match self {
+            Self::Scalar(token) => replace(token),
+            Self::Array(items) => items.iter_mut().for_each(|item| item.replace_strings(replacement)),
+            Self::Object(members) => {
+                for (key, value) in members {
+                    replace(key);
+                    value.replace_strings(replacement);
+                }
+            }
+        }
+    }
+
+    fn from_valid(text: &'a str) -> Option<Self> {
+        let mut tokens = tokens(text);
+        Self::from_tokens(tokens.next()?, &mut tokens, 0)
+    }
+
+    fn from_tokens(first: &'a str, rest: &mut impl Iterator<Item = &'a str>, depth: usize) -> Option<Self> {
+        match first {
+            "[" | "{" if depth == MAX_DEPTH => None,
+            "[" => {
+                let mut items = Vec::new();
+                while let Some(token) = rest.next().filter(|token| *token != "]") {
+                    items.push(Self::from_tokens(token, rest, depth + 1)?);
+                }
+                Some(Self::Array(items))
+            }
+            "{" => {
+                let (mut members, mut positions) = (Vec::new(), HashMap::new());
+                while let Some(key) = rest.next().filter(|token| *token != "}") {
+                    let member = (Cow::Borrowed(key), Self::from_tokens(rest.next()?, rest, depth + 1)?);
+                    let position = *positions.entry(unquote(key)).or_insert(members.len());
+                    match members.get_mut(position) {
+                        Some(earlier) => *earlier = member,
+                        None => members.push(member),
+                    }
+                }
+                Some(Self::Object(members))
+            }
+            _ => Some(Self::Scalar(first.into())),
+        }
+    }
+
+    fn write(&self, out: &mut String) {
+        match self {
+            Self::Scalar(token) => out.push_str(token),
+            Self::Array(items) => write_list(out, ['[', ']'], items, |out, item| item.write(out)),
+            Self::Object(members) => write_list(out, ['{', '}'], members, |out, (key, value)| {
+                out.push_str(key);
+                out.push(':');
+                value.write(out);
+            }),
+        }
+    }
+}
+
+impl Spelling {
+    pub fn write(&self, out: &mut String, value: &Value) {
+        write_value(out, value, WrittenJson::from_valid(&self.0).as_ref());
+    }
+
+    pub fn write_object(&self, out: &mut String, fields: &Map<String, Value>) {
+        write_object(out, fields, WrittenJson::from_valid(&self.0).as_ref());
+    }
+
+    pub fn size_bytes(&self) -> usize {
+        self.0.len()
+    }
+}
+
+/// The first token of a member of the outermost object. The text need not be valid.
+pub fn find_member<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let (mut depth, mut key) = (0_usize, None);
+    for token in tokens(text) {
+        if depth == 1 {
+            match key.take() {
+                Some(key) if key == name => return Some(token),
+                Some(_) => {}
+                None => key = Some(token.trim_matches('"')),
+            }
+        }
+        match token {
+            "[" | "{" => depth += 1,
+            "]" | "}" => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    None
+}
+
+fn write_value(out: &mut String, value: &Value, written: Option<&WrittenJson<'_>>) {
+    match (value, written) {
+        (Value::Object(fields), _) => write_object(out, fields, written),
+        // The gate removes and appends items, but changes none.
+        (Value::Array(items), Some(WrittenJson::Array(originals))) => {
+            let mut originals = originals.as_slice();
+            write_list(out, ['[', ']'], items, |out, item| {
+                match originals.iter().position(|original| original.value() == *item) {
+                    Some(index) => {
+                        originals[index].write(out);
+                        originals = &originals[index + 1..];
+                    }
+                    None => write_value(out, item, None),
+                }
+            });
+        }
+        (_, Some(WrittenJson::Scalar(token))) if scalar(token) == *value => out.push_str(token),
+        _ => write!(out, "{value}").expect("a string takes any text"),
+    }
+}
+
+fn write_object(out: &mut String, fields: &Map<String, Value>, written: Option<&WrittenJson<'_>>) {
+    let members = if let Some(WrittenJson::Object(members)) = written { members.as_slice() } else { &[] };
+    let members: HashMap<String, _> = members.iter().map(|member| (unquote(&member.0), member)).collect();
+    write_list(out, ['{', '}'], fields, |out, (name, value)| {
+        let member = members.get(name);
+        match member {
+            Some((key, _)) => out.push_str(key),
+            None => write_value(out, &name.as_str().into(), None),
+        }
+        out.push(':');
+        write_value(out, value, member.map(|(_, written)| written));
+    });
+}
+
+fn write_list<T>(
+    out: &mut String,
+    [open, close]: [char; 2],
+    items: impl IntoIterator<Item = T>,
+    mut write_item: impl FnMut(&mut String, T),
+) {
+    out.push(open);
+    for (index, item) in items.into_iter().enumerate() {
+        if index > 0 {
+            out.push(',');
+        }
+        write_item(out, item);
+    }
+    out.push(close);
+}
+
+/// Brackets, strings with their quotes, and other scalars.
+fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
+    let is_between = |letter: char| letter.is_ascii_whitespace() || matches!(letter, ',' | ':');
+    let is_bracket = |letter: char| matches!(letter, '[' | ']' | '{' | '}');
+    std::iter::from_fn(move || {
+        text = text.trim_start_matches(is_between);
+        let length = match text.chars().next()? {
+            '"' => {
+                let mut end = 1;
+                loop {
+                    end += memchr::memchr2(b'"', b'\\', text.as_bytes().get(end..)?)?;
+                    if text.as_bytes()[end] == b'"' {
+                        break end + 1;
+                    }
+                    end += 2;
+                }
+            }
+            first if is_bracket(first) => 1,
+            _ => text.find(|letter| is_between(letter) || is_bracket(letter)).unwrap_or(text.len()),
+        };
+        let token;
+        (token, text) = text.split_at(length);
+        Some(token)
+    })
+}
+
+fn scalar(token: &str) -> Value {
+    match token {
+        "null" => Value::Null,
+        "true" | "false" => (token == "true").into(),
+        _ if token.starts_with('"') => unquote(token).into(),
+        _ => exact_number(token).unwrap_or_else(|| token.into()),
+    }
+}
+
+fn exact_number(token: &str) -> Option<Value> {
+    if let Ok(integer) =
+        token.parse::<i64>().map(Value::from).or_else(|_| token.parse::<u64>().map(Value::from))
+    {
+        return Some(integer);
+    }
+    let digits = |number: &str| {
+        let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
+    };
+    let float = token.parse::<f64>().ok().filter(|float| float.is_finite())?;
+    (digits(token) == digits(&format!("{float:e}"))).then(|| float.into())
+}
+
+/// Decodes a valid string token.
+fn unquote(token: &str) -> String {
+    let content = &token[1..token.len() - 1];
+    if !content.contains('\\') {
+        return content.to_owned();
+    }
+    serde_json::from_str(token).unwrap_or_else(|_| {
+        // Only a lone surrogate makes that fail. The text between the `\u` escapes still decodes.
+        let (mut units, mut rest) = (Vec::new(), content);
+        while let Some((plain, escape)) = rest.split_once('\\') {
+            units.extend(plain.encode_utf16());
+            let (escape, after) = escape.split_at(if escape.starts_with('u') { 5 } else { 1 });
+            match escape.strip_prefix('u') {
+                Some(digits) => units.extend(u16::from_str_radix(digits, 16).ok()),
+                None => units.extend(unquote(&format!("\"\\{escape}\"")).encode_utf16()),
+            }
+            rest = after;
+        }
+        units.extend(rest.encode_utf16());
+        String::from_utf16_lossy(&units)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn rewritten(text: &str, change: impl FnOnce(&mut Value)) -> String {
+        let written = WrittenJson::parse(text.as_bytes()).unwrap();
+        let (mut value, mut out) = (written.value(), String::new());
+        change(&mut value);
+        written.spelling().write(&mut out, &value);
+        out
+    }
+
+    #[test]
+    fn numbers_and_strings_keep_their_spelling() {
+        let scalars =
+            r#"25000000000000000001 -0 1.10 1E2 1e999 0.12345678901234567890123 "\ud83d" "\u00e9\/é\\" """#;
+        for scalar in scalars.split(' ') {
+            let text = format!(r#"{{"\u0061":{scalar},"b":[{scalar},{{"c":{scalar}}}]}}"#);
+            assert_eq!(rewritten(&text.replace(',', " ,\n"), |_| {}), text);
+        }
+    }
+
+    #[test]
+    fn a_change_leaves_the_rest_as_it_was() {
+        let changed = rewritten(r#"{"a":1.0,"list":[{"n":1e1},{"n":2e1}],"z":1.0}"#, |value| {
+            value["a"] = "new".into();
+            value["list"] = json!([value["list"][1], {"n": 3}]);
+        });
+        assert_eq!(changed, r#"{"a":"new","list":[{"n":2e1},{"n":3}],"z":1.0}"#);
+        assert_eq!(rewritten(r#"[{"a":1,"\u0061":2}]"#, |_| {}), r#"[{"\u0061":2}]"#);
+    }
+
+    #[test]
+    fn policies_and_approvers_never_see_a_rounded_number() {
+        let text = br#"[25000000000000000001, 1e999, 1e-999, 100.00000000000000000000, 0.1, "a\n\ud83d\ud83d\ude80"]"#;
+        let expected = json!(["25000000000000000001", "1e999", "1e-999", 100.0, 0.1, "a\n\u{fffd}🚀"]);
+        assert_eq!(WrittenJson::parse(text).unwrap().value(), expected);
+    }
+
+    #[test]
+    fn a_member_is_found_in_text_that_is_not_json() {
+        let text = r#"{"a":"id","result":{"id":1,"n":[NaN,"}\""]},"id":7}"#;
+        assert_eq!((find_member(text, "id"), find_member(text, "method")), (Some("7"), None));
+    }
+}

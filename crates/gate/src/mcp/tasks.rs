@@ -1,0 +1,77 @@
+//! Calls that the server runs as tasks. A request about such a task is authorized as the call that has started it.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use serde_json::Value;
+
+use super::{message::Invocation, subject::Subject};
+
+const MAX_TASKS: usize = 1024;
+/// Of the calls that are kept for their arguments.
+const MAX_BYTES: usize = 8 << 20;
+const METHODS: [&str; 4] = ["tasks/get", "tasks/result", "tasks/update", "tasks/cancel"];
+
+/// What a call has asked for, and whether a person has approved it.
+#[derive(Clone)]
+pub struct Authorized {
+    pub subjects: Arc<[Subject]>,
+    pub is_approved: bool,
+}
+
+/// The newest tasks of a conversation.
+#[derive(Default)]
+pub struct ServerTasks(VecDeque<ServerTask>);
+
+struct ServerTask {
+    id: String,
+    call: Authorized,
+    bytes: usize,
+}
+
+impl ServerTasks {
+    /// Notes the task, if `result` says that the server has started one.
+    pub fn note_result(&mut self, request: &Invocation, call: &Authorized, result: &Value) {
+        // The protocol's versions have two forms.
+        let task = if result["resultType"] == "task" { result } else { &result["task"] };
+        let Some(id) = task["taskId"].as_str() else { return };
+        if call.subjects.is_empty() || request.method.starts_with("tasks/") {
+            return;
+        }
+        let bytes = id.len() + request.spelling.size_bytes();
+        self.0.push_front(ServerTask { id: id.to_owned(), call: call.clone(), bytes });
+        self.0.truncate(MAX_TASKS);
+        while self.0.len() > 1 && self.0.iter().map(|task| task.bytes).sum::<usize>() > MAX_BYTES {
+            self.0.pop_back();
+        }
+    }
+
+    /// The call whose task the request is about.
+    pub fn call_of(&self, request: &Invocation) -> Option<Authorized> {
+        let id = request.text("taskId").filter(|_| METHODS.contains(&request.method.as_str()))?;
+        self.0.iter().find(|task| task.id == id).map(|task| task.call.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{super::message::CALL_TOOL, *};
+
+    #[test]
+    fn only_a_task_that_a_call_has_started_stands_for_that_call() {
+        let request = Invocation::new(CALL_TOOL, json!({"name": "research"}));
+        let call = Authorized { subjects: Subject::of(&request).into(), is_approved: false };
+        let mut tasks = ServerTasks::default();
+        tasks.note_result(&request, &call, &json!({"task": {"taskId": "nested"}}));
+        tasks.note_result(&request, &call, &json!({"resultType": "task", "taskId": "flat"}));
+        tasks.note_result(&request, &call, &json!({"resultType": "complete", "taskId": "mentioned"}));
+        let tool = |method: &str, id: &str| {
+            let call = tasks.call_of(&Invocation::new(method, json!({"taskId": id})))?;
+            Some(call.subjects[0].name.clone())
+        };
+        assert_eq!(tool("tasks/result", "nested").as_deref(), Some("research"));
+        assert_eq!(tool("tasks/get", "flat").as_deref(), Some("research"));
+        assert_eq!((tool("tasks/get", "mentioned"), tool("vendor/export", "flat")), (None, None));
+    }
+}
