@@ -99,6 +99,18 @@ impl Policies {
         Ok(!self.is_allowed(question, &self.matches(&self.outline()?.strict, question)?)?)
     }
 
+    /// For `request` and `call`: which of `method`, `path`, `tool` and `arguments` a statement reads that can apply to this caller.
+    pub fn attributes_read(&self, question: &PolicyRequest) -> Result<Vec<&'static str>, PolicyError> {
+        let mut attributes = Vec::new();
+        for (attribute, readers) in &self.outline()?.readers {
+            let response = self.evaluate(readers, question)?;
+            if response.decision() == Decision::Allow || response.diagnostics().errors().next().is_some() {
+                attributes.push(*attribute);
+            }
+        }
+        Ok(attributes)
+    }
+
     /// False only if a call is denied whatever its arguments are.
     pub fn may_allow(&self, question: &PolicyRequest) -> Result<bool, PolicyError> {
         let response = self.evaluate(&self.outline()?.lenient, question)?;

@@ -13,6 +13,8 @@ const OF_THIRD_LEVEL: [&str; 10] =
     ["groups", "address", "gate", "listener", "approved", "method", "path", "server", "tool", "arguments"];
 /// With those of SQL, the attributes that differ between the statements of one caller.
 const OF_ONE_REQUEST: [&str; 4] = ["now", "weekday", "approved", "database"];
+/// The attributes that describe an HTTP request or an MCP call.
+const OF_HTTP_AND_MCP: [&str; 4] = ["method", "path", "tool", "arguments"];
 
 /// What a gate needs to know of the policies as a whole.
 pub(crate) struct Outline {
@@ -25,6 +27,8 @@ pub(crate) struct Outline {
     pub(crate) strict: PolicySet,
     /// The statements on `query`, by what they see of it.
     pub(crate) by_view: BTreeMap<SqlView, PolicySet>,
+    /// For each attribute of HTTP and MCP, the statements that read it, as permits that match if they could for some request.
+    pub(crate) readers: BTreeMap<&'static str, PolicySet>,
 }
 
 impl Outline {
@@ -35,6 +39,7 @@ impl Outline {
             lenient: PolicySet::new(),
             strict: PolicySet::new(),
             by_view: BTreeMap::new(),
+            readers: BTreeMap::new(),
         };
         let add = |set: &mut PolicySet, policy| set.add(policy).map_err(|error| PolicyError::new(&error));
         let varying = [&OF_SQL[..], &OF_ONE_REQUEST[..]].concat();
@@ -53,6 +58,14 @@ impl Outline {
             let is_permit = policy.effect() == Effect::Permit;
             if speaks_of(policy, Action::Query) || speaks_of(policy, Action::Execute) {
                 add(&mut outline.strict, without_attributes(policy, json.clone(), &varying, !is_permit)?)?;
+            }
+            for attribute in OF_HTTP_AND_MCP.into_iter().filter(|attribute| reads(&json, &[attribute])) {
+                let (mut permit, unknown) = (json.clone(), [OF_HTTP_AND_MCP, OF_ONE_REQUEST].concat());
+                permit["effect"] = "permit".into();
+                add(
+                    outline.readers.entry(attribute).or_default(),
+                    without_attributes(policy, permit, &unknown, true)?,
+                )?;
             }
             if speaks_of(policy, Action::Call) {
                 add(&mut outline.lenient, without_attributes(policy, json, &["arguments"], is_permit)?)?;

@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use crate::{Refusal, SqlDepth};
+use crate::Refusal;
 
 /// Sessions on different threads seldom wait for the same lock.
 const SHARDS: usize = 16;
@@ -46,18 +46,23 @@ impl Verdicts {
     }
 }
 
-/// By session.
-#[derive(Default)]
-pub(super) struct SqlDepths([Mutex<HashMap<u64, SqlDepth>>; SHARDS]);
+/// One value for each session.
+pub(super) struct SessionCache<T>([Mutex<HashMap<u64, T>>; SHARDS]);
 
-impl SqlDepths {
-    pub(super) fn get_or_find(&self, session: u64, find: impl FnOnce() -> SqlDepth) -> SqlDepth {
+impl<T> Default for SessionCache<T> {
+    fn default() -> Self {
+        Self(Default::default())
+    }
+}
+
+impl<T: Clone> SessionCache<T> {
+    pub(super) fn get_or_find(&self, session: u64, find: impl FnOnce() -> T) -> T {
         let shard = &self.0[usize::from(session.to_le_bytes()[0]) % SHARDS];
-        let mut depths = shard.lock().unwrap_or_else(PoisonError::into_inner);
-        if depths.len() >= VERDICTS_OF_SHARD {
-            depths.clear();
+        let mut values = shard.lock().unwrap_or_else(PoisonError::into_inner);
+        if values.len() >= VERDICTS_OF_SHARD {
+            values.clear();
         }
-        *depths.entry(session).or_insert_with(find)
+        values.entry(session).or_insert_with(find).clone()
     }
 }
 

@@ -67,6 +67,11 @@ impl Hearing<'_> {
         }
     }
 
+    /// Returns `None` if the policies cannot be evaluated.
+    pub(super) fn attributes_read(&self, action: Action) -> Option<Vec<&'static str>> {
+        self.policies.attributes_read(&self.question(action, |_| {})).ok()
+    }
+
     /// Opaque SQL needs no `permit` of `query`, whose sets would tell only a part. A `forbid` applies to that part.
     fn hear_sql(&self, statement: &Statement, database: Database<'_>) -> Result<(), Refusal> {
         if let Some(why) = &statement.opaque

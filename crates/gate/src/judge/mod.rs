@@ -12,7 +12,7 @@ use api::v1;
 use policy::Action;
 
 use self::{
-    cache::{SqlDepths, Verdicts},
+    cache::{SessionCache, Verdicts},
     hearing::Hearing,
 };
 use crate::{Caller, Cause, Refusal, Request, SqlDepth, Statement};
@@ -48,13 +48,21 @@ pub struct Rules {
     policies: Arc<Policies>,
     identities: BTreeMap<String, v1::GateIdentity>,
     verdicts: Verdicts,
-    sql_depths: SqlDepths,
+    sql_depths: SessionCache<SqlDepth>,
+    /// A session makes either HTTP requests or MCP calls, so the action is no part of the key.
+    attributes_read: SessionCache<Option<Vec<&'static str>>>,
 }
 
 impl Rules {
     #[must_use]
     pub fn new(policies: Arc<Policies>, identities: BTreeMap<String, v1::GateIdentity>) -> Self {
-        Self { policies, identities, verdicts: Verdicts::default(), sql_depths: SqlDepths::default() }
+        Self {
+            policies,
+            identities,
+            verdicts: Verdicts::default(),
+            sql_depths: SessionCache::default(),
+            attributes_read: SessionCache::default(),
+        }
     }
 
     #[must_use]
@@ -111,6 +119,19 @@ impl Rules {
             }
             Ok(_) if caller.proof == policy::PASSWORD_PROOF => SqlDepth::Stripped,
             Ok(_) => SqlDepth::Parsed,
+        }
+    }
+
+    /// Whether a policy on `request` or `call` that can apply to the caller reads one of these attributes of the context.
+    #[must_use]
+    pub fn reads_any(&self, session: u64, caller: &Caller, action: Action, attributes: &[&str]) -> bool {
+        match self.hearing(caller, false, 0) {
+            Ok(hearing) if hearing.policies.governs(action) => {
+                let read = self.attributes_read.get_or_find(session, || hearing.attributes_read(action));
+                read.is_none_or(|read| read.iter().any(|attribute| attributes.contains(attribute)))
+            }
+            // Every request is allowed, or every request is refused.
+            Ok(_) | Err(_) => false,
         }
     }
 

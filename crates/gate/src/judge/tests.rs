@@ -57,6 +57,21 @@ fn policies_see_the_caller_its_identity_and_the_request() {
 }
 
 #[test]
+fn a_path_is_read_only_by_a_policy_that_can_apply_to_the_caller() {
+    let head = r#"(principal, action == Action::"request", resource)"#;
+    for (effect, condition, expected) in [
+        ("forbid", r#"unless { context.method == "GET" && context.path like "/a/*" }"#, true),
+        ("permit", r#"when { context.listener == "shop" && context.path == "/a" }"#, true),
+        ("forbid", r#"when { context.weekday == "sunday" && context.path == "/a" }"#, true),
+        ("forbid", r#"when { context.listener == "other" && context.path == "/a" }"#, false),
+        ("forbid", r#"when { context.method == "DELETE" }"#, false),
+    ] {
+        let rules = rules(&[&format!("{effect} {head} {condition};")]);
+        assert_eq!(rules.reads_any(1, &caller(), Action::Request, &["path"]), expected, "{condition}");
+    }
+}
+
+#[test]
 fn opaque_sql_needs_its_own_permit_and_gets_past_no_forbid() {
     let opaque = |tables| Statement { opaque: Some("it runs code".into()), ..select(tables) };
     let (application, code) = (Caller { proof: "password".into(), ..caller() }, Arc::new(opaque(&[])));

@@ -126,6 +126,12 @@ impl Session {
         self.0.gate.rules().judge(self.id(), self.caller(), request, false, self.now_ms())
     }
 
+    /// Whether a policy on `request` or `call` that can apply to the caller reads one of these attributes of the context.
+    #[must_use]
+    pub fn policy_reads(&self, action: policy::Action, attributes: &[&str]) -> bool {
+        self.0.gate.rules().reads_any(self.id(), self.caller(), action, attributes)
+    }
+
     /// Changes only when policies or identities have.
     #[must_use]
     pub fn rules(&self) -> watch::Receiver<Arc<Rules>> {
