@@ -21,6 +21,7 @@ pub(super) struct BodyFilter {
     excerpt: Option<Excerpt>,
     links: Option<JsonLinks>,
     output: Output,
+    has_input: bool,
     decoded_bytes: u64,
     passed_bytes: u64,
 }
@@ -55,11 +56,16 @@ impl BodyFilter {
             Output::Original(VecDeque::new())
         };
         let (decoder, mask) = (coding.decoder(), mask.stream());
-        Self { decoder, mask, excerpt, links, output, decoded_bytes: 0, passed_bytes: 0 }
+        Self { decoder, mask, excerpt, links, output, has_input: false, decoded_bytes: 0, passed_bytes: 0 }
     }
 
     /// Returns what the caller may get now.
     pub(super) async fn push(&mut self, mut chunk: Bytes, next: Next) -> Result<Bytes, Refusal> {
+        self.has_input |= !chunk.is_empty();
+        // Servers label empty bodies as compressed too.
+        if !self.has_input {
+            return Ok(chunk);
+        }
         let mut output = Vec::new();
         while !matches!(self.decoder, Codec::Identity) && chunk.len() > COMPRESSED_STEP_BYTES {
             output.extend_from_slice(&self.step(chunk.split_to(COMPRESSED_STEP_BYTES), Next::More)?);
