@@ -16,7 +16,7 @@ use model::{
     feed::event::Subject,
     level::Level,
     name::{CredentialName, GrantId, IdentityName, TargetName},
-    process::grant::Grant,
+    process::{grant::Grant, task::TaskLogin},
     resource::credential::Credential,
     time::{Span, Time},
 };
@@ -76,13 +76,19 @@ impl PolicyEvaluator {
         Some(Decision { policies: state.policy_version(), verdict, request })
     }
 
-    /// Checks whether an existing lease would be renewed now.
+    /// Checks whether an existing lease would be renewed now, for the time that it has left.
     pub(crate) fn allows(&self, state: &State, lease: &Grant, now: Time) -> Result<(), String> {
-        let Some(question) = of_lease(state, Action::Renew, lease, now) else { return Ok(()) };
-        match self.policies_of(state)?.judge(&question) {
-            Verdict::Allowed { .. } => Ok(()),
-            Verdict::Denied { why } => Err(why),
-        }
+        let policies = self.policies_of(state)?;
+        let check = |action, ttl| match of_lease(state, action, lease, ttl, now).map(|it| policies.judge(&it))
+        {
+            Some(Verdict::Denied { why }) => Err(why),
+            Some(Verdict::Allowed { .. }) | None => Ok(()),
+        };
+        let left = lease.expires.unwrap_or_default().since(now.max(state.now()));
+        // A policy that limits only the length of renewals does not end a longer lease that may be issued.
+        check(Action::Renew, left).or_else(|why| {
+            check(Action::Renew, Span(0)).and_then(|()| check(Action::Issue, left)).map_err(|_| why)
+        })
     }
 
     /// A policy that this program cannot read was declared by a newer one: nobody knows what it forbids.
@@ -156,7 +162,8 @@ fn for_lease(state: &State, caller: &Caller, command: &Command, now: Time) -> Op
     let by = caller.principal.clone();
     let proof = proof_word(caller.token.as_str().starts_with(EXCHANGED));
     if let Command::IssueLease(it) = command {
-        let lasts = it.ttl.0;
+        let login = TaskLogin { target: it.target.clone(), role: it.role.clone() };
+        let lasts = state.effective_lease_ttl(&it.identity, &login, &it.task, it.ttl, now).0;
         let context = PolicyContext {
             role: it.role.clone(),
             task: it.task.clone(),
@@ -173,16 +180,20 @@ fn for_lease(state: &State, caller: &Caller, command: &Command, now: Time) -> Op
         return Some(PolicyRequest { context: as_declared(state, &it.identity, context), ..question });
     }
     let Command::RenewLease(it) = command else { return None };
-    let question = of_lease(state, Action::Renew, state.grants().get(&it.id)?, now)?;
+    let row = state.grants().get(&it.id)?;
+    let (lease, login) =
+        (row.lease.as_ref()?, TaskLogin { target: row.target.clone(), role: row.role.clone() });
+    let ttl = state.effective_lease_ttl(&lease.identity, &login, &lease.task, it.ttl, now);
+    let question = of_lease(state, Action::Renew, row, ttl, now)?;
     // A gate renews in the place of the workload that it has let in.
     if state.gate_of(it.id).is_some() {
         return Some(question);
     }
-    let context = PolicyContext { lasts: it.ttl.0, proof: proof.to_owned(), by, ..question.context };
+    let context = PolicyContext { proof: proof.to_owned(), by, ..question.context };
     Some(PolicyRequest { context, ..question })
 }
 
-fn of_lease(state: &State, action: Action, row: &Grant, now: Time) -> Option<PolicyRequest> {
+fn of_lease(state: &State, action: Action, row: &Grant, ttl: Span, now: Time) -> Option<PolicyRequest> {
     let lease = row.lease.as_ref()?;
     let gated = state.origin_of(row.id).filter(|origin| origin.gate.is_some());
     let context = PolicyContext {
@@ -192,6 +203,7 @@ fn of_lease(state: &State, action: Action, row: &Grant, now: Time) -> Option<Pol
         task: lease.task.clone(),
         step: lease.step.clone(),
         on_behalf_of: done_for(state, &lease.task),
+        lasts: ttl.0,
         by: row.requester.clone(),
         address: address(state, &lease.issued_to),
         ..PolicyContext::default()
@@ -314,49 +326,4 @@ pub(crate) fn simulate(
 }
 
 #[cfg(test)]
-mod tests {
-    use api::v1;
-    use model::{
-        command::{IssueLease, PutLeaseTemplate, PutPolicy},
-        outcome::CommandEffect,
-    };
-
-    use crate::testing::{Node, declare};
-
-    #[tokio::test]
-    async fn an_open_lease_is_judged_by_the_address_that_it_was_issued_to() {
-        let node = Node::start_upgraded();
-        declare(&node.cluster, &node.context.keys, []);
-        let template = PutLeaseTemplate::try_from(v1::LeaseTemplate {
-            name: "read".into(),
-            target: "db".into(),
-            role: "readers".into(),
-            max_ttl_ms: 600_000,
-            identities: vec!["orders".into()],
-            ..Default::default()
-        });
-        let template = template.unwrap();
-        node.cluster.apply("test", template.clone().into()).unwrap();
-        let text =
-            r#"forbid (principal, action, resource) unless { context.address.isInRange(ip("10.0.0.0/8")) };"#;
-        let policy = PutPolicy { name: "office".parse().unwrap(), text: text.into() };
-        node.cluster.apply("test", policy.into()).unwrap();
-        for (from, goes_on) in [("10.1.2.3", true), ("192.0.2.1", false)] {
-            let issue = IssueLease {
-                identity: "orders".parse().unwrap(),
-                target: template.target.clone(),
-                role: template.role.clone(),
-                task: "nightly".into(),
-                step: String::new(),
-                ttl: template.max_ttl,
-                from: from.into(),
-                gate: None,
-            };
-            let issued = node.cluster.apply("test", issue.into()).unwrap();
-            let CommandEffect::Requested(id) = issued else { panic!("{issued:?}") };
-            let state = node.context.consensus.local();
-            let judged = node.context.judge.allows(&state, state.grants().get(&id).unwrap(), state.now());
-            assert_eq!(judged.is_ok(), goes_on, "{from}: {judged:?}");
-        }
-    }
-}
+mod tests;

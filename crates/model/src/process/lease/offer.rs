@@ -46,6 +46,24 @@ impl State {
         Ok((template, ttl.min(until.since(now))))
     }
 
+    /// How long a lease would last if it were issued or renewed at `now`. A `requested` ttl of 0 selects the template's longest.
+    #[must_use]
+    pub fn effective_lease_ttl(
+        &self,
+        identity: &IdentityName,
+        login: &TaskLogin,
+        task: &str,
+        requested: Span,
+        now: Time,
+    ) -> Span {
+        let template = self.offered(identity, &login.target, &login.role).ok();
+        let Some((row, template)) = self.identities.get(identity).zip(template) else { return requested };
+        let ttl = if requested == Span(0) { template.longest_for(row, now) } else { requested };
+        let task_end = self.step_for(task, identity, login).ok().flatten().map(|(task, _)| task.ends);
+        let ends = task_end.into_iter().chain([self.needed_until(row)]);
+        ends.filter(|end| *end > now).map(|end| end.since(now)).fold(ttl, Span::min)
+    }
+
     /// Until when somebody has said that the identity is needed.
     pub(crate) fn check_needed(&self, identity: &Identity, now: Time) -> Result<Time, Refusal> {
         let until = self.needed_until(identity);

@@ -1,0 +1,104 @@
+use api::v1::{self, admin_service_server::AdminService as _};
+use model::{
+    command::{IssueLease, PutLeaseTemplate, PutPolicy, StartTask},
+    name::GrantId,
+    outcome::CommandEffect,
+    process::task::TaskLogin,
+    time::Span,
+};
+
+use crate::testing::{Node, declare};
+
+/// `orders` may lease `readers` at `db` for two hours, as far as `policy` allows.
+fn node_with(policy: &str) -> Node {
+    let node = Node::start_upgraded();
+    declare(&node.cluster, &node.context.keys, []);
+    let template = PutLeaseTemplate::try_from(v1::LeaseTemplate {
+        name: "read".into(),
+        target: "db".into(),
+        role: "readers".into(),
+        max_ttl_ms: Span::hours(2).0,
+        identities: vec!["orders".into()],
+        ..Default::default()
+    });
+    node.cluster.apply("test", template.unwrap().into()).unwrap();
+    node.cluster
+        .apply("test", PutPolicy { name: "only".parse().unwrap(), text: policy.into() }.into())
+        .unwrap();
+    node
+}
+
+fn request(ttl: Span) -> v1::IssueLeaseRequest {
+    let (identity, target, role, task) = ("orders".into(), "db".into(), "readers".into(), "nightly".into());
+    v1::IssueLeaseRequest { identity, target, role, task, ttl_ms: ttl.0, ..Default::default() }
+}
+
+/// Issues a lease without consulting the policies.
+fn open_lease(node: &Node, ttl: Span, from: &str) -> GrantId {
+    let issue = IssueLease { from: from.into(), ..IssueLease::try_from(request(ttl)).unwrap() };
+    let issued = node.cluster.apply("test", issue.into()).unwrap();
+    let CommandEffect::Requested(id) = issued else { panic!("{issued:?}") };
+    id
+}
+
+fn stays_open(node: &Node, id: GrantId) -> bool {
+    let state = node.context.consensus.local();
+    node.context.judge.allows(&state, state.grants().get(&id).unwrap(), state.now()).is_ok()
+}
+
+#[tokio::test]
+async fn an_open_lease_is_judged_by_the_address_that_it_was_issued_to() {
+    let node = node_with(
+        r#"forbid (principal, action, resource) unless { context.address.isInRange(ip("10.0.0.0/8")) };"#,
+    );
+    assert!(stays_open(&node, open_lease(&node, Span(0), "10.1.2.3")));
+    assert!(!stays_open(&node, open_lease(&node, Span(0), "192.0.2.1")));
+}
+
+#[tokio::test]
+async fn a_limit_on_the_ttl_applies_to_the_default_and_to_open_leases() {
+    let node = node_with(
+        r#"@remedy("too long") forbid (principal, action, resource) when { context.lasts > duration("30m") };"#,
+    );
+    let refusal = node.admin().issue_lease(node.request("admin", request(Span(0)))).await.unwrap_err();
+    assert!(refusal.message().contains("too long"), "{refusal}");
+
+    let short = open_lease(&node, Span::minutes(30), "");
+    let renewal = v1::RenewLeaseRequest { id: short.to_string(), ttl_ms: 0 };
+    let refusal = node.admin().renew_lease(node.request("admin", renewal)).await.unwrap_err();
+    assert!(refusal.message().contains("too long"), "{refusal}");
+
+    assert!(stays_open(&node, short));
+    assert!(!stays_open(&node, open_lease(&node, Span(0), "")));
+}
+
+#[tokio::test]
+async fn a_limit_on_renewals_alone_does_not_end_a_longer_lease() {
+    let node = node_with(
+        r#"forbid (principal, action == Action::"renew", resource) when { context.lasts > duration("30m") };"#,
+    );
+    assert!(stays_open(&node, open_lease(&node, Span(0), "")));
+}
+
+#[tokio::test]
+async fn the_effective_ttl_ends_with_the_task() {
+    let node = node_with(r#"forbid (principal, action == Action::"read", resource);"#);
+    let logins = vec![v1::TaskLogin { target: "db".into(), role: "readers".into() }];
+    let start = StartTask::try_from(v1::StartTaskRequest {
+        name: "short".into(),
+        identity: "orders".into(),
+        steps: vec![v1::TaskStep { name: "extract".into(), logins }],
+        lasts_ms: Span::minutes(10).0,
+        ..Default::default()
+    });
+    node.cluster.apply("test", start.unwrap().into()).unwrap();
+    let enter = model::command::EnterStep { task: "short".parse().unwrap(), step: "extract".into() };
+    node.cluster.apply("test", enter.into()).unwrap();
+
+    let state = node.context.consensus.local();
+    let login = TaskLogin { target: "db".parse().unwrap(), role: "readers".into() };
+    let ttl =
+        |task| state.effective_lease_ttl(&"orders".parse().unwrap(), &login, task, Span(0), state.now());
+    assert_eq!(ttl("nightly"), Span::hours(2));
+    assert!((Span::minutes(9)..=Span::minutes(10)).contains(&ttl("short")), "{}", ttl("short"));
+}
