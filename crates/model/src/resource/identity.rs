@@ -124,7 +124,7 @@ impl Identity {
     }
 
     /// How it widens access compared with `old`.
-    fn grows_from(&self, old: &Self) -> Option<&'static str> {
+    fn grows_from(&self, old: &Self, state: &State) -> Option<&'static str> {
         let proof = |it: &Self| it.authentication.clone().map(|it| (it.issuer, it.claims, it.certificate));
         let changes = [
             (self.autonomy < old.autonomy, "longer leases, by a lower `autonomy`"),
@@ -132,6 +132,21 @@ impl Identity {
             (old.authentication.is_some() && self.has_other_keys_than(old), "keys from another place"),
             (old.hours.is_some() && self.hours != old.hours, "other `hours`"),
             (old.declared_tasks.is_some() && self.has_more_task_authors_than(old), "tasks from more authors"),
+        ];
+        let found = changes.into_iter().find_map(|(is_so, what)| is_so.then_some(what));
+        found.or_else(|| self.trust_grows_from(old, state).filter(|_| state.level() >= Level::FOURTH))
+    }
+
+    /// Which proofs it accepts that `old` did not, apart from those with another issuer, claims or certificate.
+    fn trust_grows_from(&self, old: &Self, state: &State) -> Option<&'static str> {
+        let new = self.authentication.as_ref()?;
+        let Some(old) = &old.authentication else {
+            return state.may_lease(&self.name).then_some("a proof with which workloads get its leases");
+        };
+        let changes = [
+            (new.audience != old.audience, "another `audience`"),
+            (new.keys != old.keys, "other `keys`"),
+            (new.authorities != old.authorities, "other `authorities`"),
         ];
         changes.into_iter().find_map(|(is_so, what)| is_so.then_some(what))
     }
@@ -199,7 +214,7 @@ impl Apply for PutIdentity {
         if self.review_by <= state.now() {
             return refuse(Code::ReviewDateRequired, "`reviewBy` is missing or lies in the past");
         }
-        match old.map(|old| self.grows_from(old)) {
+        match old.map(|old| self.grows_from(old, state)) {
             None => state.watch_identity(&self.name),
             Some(Some(more)) if state.level() >= Level::THIRD => {
                 let lowered = old.filter(|old| self.autonomy < old.autonomy).map(|old| {

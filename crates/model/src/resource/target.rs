@@ -11,6 +11,7 @@ use crate::{
     caps,
     finding::Kind,
     growth::AddedFields,
+    level::Level,
     name::{NetworkName, TargetName},
     outcome::{CommandEffect, Outcome},
     refusal::Code,
@@ -168,8 +169,7 @@ impl Apply for PutTarget {
             break_glass_roles: self.break_glass_roles.clone(),
             network: self.network.clone(),
         };
-        let is_more = |role: &&String| old.is_some_and(|old| !old.break_glass_roles.contains(role));
-        let more: Vec<_> = self.break_glass_roles.iter().filter(is_more).cloned().collect();
+        let more = self.added_break_glass_roles(state);
         if let Some(old) = old {
             state.record_target_move(old, &target)?;
             state.index.remove_target(old);
@@ -183,6 +183,24 @@ impl Apply for PutTarget {
         let effect = put(&mut state.targets, self.name.clone(), target);
         state.note_network(self.network.as_ref());
         Ok(effect)
+    }
+}
+
+impl Target {
+    /// The roles that break-glass did not hand out before. A new target is compared with the others at its server, if there are any.
+    fn added_break_glass_roles(&self, state: &State) -> Vec<&str> {
+        let is_comparable = state.level() >= Level::FOURTH && self.params.contains_key("host");
+        let before: Vec<&Self> = match state.targets.get(&self.name) {
+            Some(old) => vec![old],
+            None if is_comparable && !self.break_glass_roles.is_empty() => {
+                state.index.beside(self).filter_map(|name| state.targets.get(name)).collect()
+            }
+            None => Vec::new(),
+        };
+        let is_added = |role: &&String| {
+            !before.is_empty() && before.iter().all(|it| !it.break_glass_roles.contains(role))
+        };
+        self.break_glass_roles.iter().filter(is_added).map(String::as_str).collect()
     }
 }
 

@@ -155,11 +155,14 @@ impl LeaseTemplate {
         Ok(())
     }
 
-    /// What a new template adds for identities that are set up already: they were at work, or are older than an hour.
+    /// What a new template adds for identities that are set up already: they were at work, are older than an hour, or have a
+    /// template.
     fn adds_to(&self, state: &State) -> Option<String> {
         let is_set_up = |name: &&IdentityName| {
             let standing = state.standing_of(name);
-            standing.used.is_some() || state.now().since(standing.since) > Span::hours(1)
+            standing.used.is_some()
+                || state.now().since(standing.since) > Span::hours(1)
+                || state.level() >= Level::FOURTH && state.may_lease(name)
         };
         let names: Vec<_> = self.identities.iter().filter(is_set_up).map(IdentityName::as_str).collect();
         (state.level() >= Level::THIRD && !names.is_empty())

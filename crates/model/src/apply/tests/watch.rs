@@ -6,13 +6,14 @@ use super::{
     conditions::{notification, request},
     findings::{found, objects},
     lease::{self, ask, issue, make, template},
-    machine::{consumer, credential, identity, single},
+    machine::{consumer, credential, identity, single, target},
     name,
 };
 use crate::{
     access::token::{Role, Terms},
     command::{
-        ApproveGrant, IssueToken, PutConsumer, PutIdentity, PutLeaseTemplate, RaiseLevel, RevealGrant,
+        ApproveGrant, IssueToken, PutConsumer, PutIdentity, PutLeaseTemplate, PutTarget, RaiseLevel,
+        RevealGrant,
     },
     finding::Kind,
     level::Level,
@@ -151,6 +152,48 @@ fn a_second_template_and_a_lifted_limit_are_rights_that_grew() {
     machine.ok(PutLeaseTemplate { name: name("write-db"), role: "writer".into(), ..template() });
     machine.ok(template());
     assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["template/write-db", "template/read-db"]);
+}
+
+#[test]
+fn a_second_template_is_growth_even_for_an_identity_that_is_new_and_unused() {
+    let mut machine = lease::machine();
+    assert!(machine.state.findings().is_empty());
+    machine.ok(PutLeaseTemplate { name: name("write-db"), role: "writer".into(), ..template() });
+    assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["template/write-db"]);
+}
+
+#[test]
+fn a_second_target_at_a_server_is_growth_if_it_adds_break_glass_roles() {
+    let mut machine = machine();
+    let at = |target_name, host: &str, role: &str| PutTarget {
+        params: [("host".to_owned(), host.to_owned())].into(),
+        break_glass_roles: vec![role.to_owned()],
+        ..target(target_name)
+    };
+    machine.ok(at("first", "one.example", "reader"));
+    machine.ok(at("alike", "one.example", "reader"));
+    machine.ok(at("elsewhere", "two.example", "admin"));
+    machine.ok(at("wider", "one.example", "admin"));
+    assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["target/wider"]);
+}
+
+#[test]
+fn an_identity_grows_when_it_accepts_more_proofs() {
+    let by = Authentication {
+        issuer: String::new(),
+        audience: String::new(),
+        claims: [].into(),
+        keys: String::new(),
+        certificate: "spiffe://corp/report".into(),
+        authorities: "ours".into(),
+    };
+    let mut machine = lease::machine();
+    for by in [by.clone(), Authentication { authorities: "theirs".into(), ..by }] {
+        machine.ok_by("ann", PutIdentity { authentication: Some(by), ..identity("report") });
+    }
+    let both = "ann gives identity `report` a proof with which workloads get its leases; \
+                ann gives identity `report` other `authorities` (2 times)";
+    assert_eq!(texts(&machine, Kind::PrivilegeGrown), [both]);
 }
 
 #[test]
