@@ -122,7 +122,11 @@ pub fn timing(text: &str) {
     let written = Timing::Cron { expression: expression.into(), zone: zone.into() };
     let read = Timing::cron(expression, zone, Time(1_700_000_000_000));
     let (from, to) = expression.split_once(' ').unwrap_or((expression, ""));
-    let period = crate::timing::Dates { from: from.into(), to: to.into() }.period(zone, Default::default());
+    let period = crate::timing::Dates { from: from.into(), to: to.into() }.period(
+        zone,
+        Default::default(),
+        crate::level::Level::NEWEST,
+    );
     assert!(period.ok().is_none_or(|it| it.start < it.end), "{text}");
     let every = Timing::every(Span(start.0 >> 20), Span(start.0 & 0xffff), PERIOD_FLOOR);
     for timing in [Some(written), read.ok(), every.ok()].into_iter().flatten() {

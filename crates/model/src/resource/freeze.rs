@@ -17,7 +17,7 @@ use crate::{
     },
     table::Row,
     time::Time,
-    timing::{Clock, Dates, DatesError, Period},
+    timing::{Dates, DatesError, Period},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +94,7 @@ impl Apply for PutFreeze {
         if !state.freezes.contains(&self.name) {
             check::count("freezes", state.freezes.len() + 1, caps::FREEZES)?;
         }
-        let periods = periods(&self.dates, &self.zone, state.clock())
+        let periods = periods(&self.dates, &self.zone, state)
             .map_err(|error| Refusal::new(Code::InvalidRequest, error.to_string()))?;
         let Self { name, owner, reason, dates, zone, selector, labels } = self.clone();
         let row = Freeze { name, owner, reason, dates, zone, selector, labels, periods };
@@ -168,15 +168,18 @@ impl State {
     pub(crate) fn review_freezes(&mut self) {
         for mut row in self.freezes.values().cloned().collect::<Vec<_>>() {
             // Dates that newer rules would empty keep their instants.
-            row.periods = periods(&row.dates, &row.zone, self.clock()).unwrap_or(row.periods);
+            row.periods = periods(&row.dates, &row.zone, self).unwrap_or(row.periods);
             put(&mut self.freezes, row.name.clone(), row);
         }
         self.review_deferrals();
     }
 }
 
-fn periods(dates: &[Dates], zone: &str, clock: Clock<'_>) -> Result<Vec<Period>, DatesError> {
-    let mut periods = dates.iter().map(|it| it.period(zone, clock)).collect::<Result<Vec<_>, _>>()?;
+fn periods(dates: &[Dates], zone: &str, state: &State) -> Result<Vec<Period>, DatesError> {
+    let mut periods = dates
+        .iter()
+        .map(|it| it.period(zone, state.clock(), state.level()))
+        .collect::<Result<Vec<_>, _>>()?;
     periods.sort();
     Ok(periods)
 }

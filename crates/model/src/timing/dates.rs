@@ -1,13 +1,13 @@
 //! Dates and times as people write them into a calendar, read by the wall clock of a time zone.
 
-use chrono::{Datelike as _, NaiveDate, NaiveDateTime, NaiveTime};
+use chrono::{DateTime, Datelike as _, FixedOffset, NaiveDate, NaiveDateTime, NaiveTime};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{Clock, TimingError, crontab::quoted, zone::Zone};
-use crate::time::Time;
+use crate::{level::Level, time::Time};
 
-/// From one date or time to another, such as `2027-11-26` or `2027-11-26T18:00`.
+/// From one date or time to another, such as `2027-11-26`, `2027-11-26 18:00` or `2027-11-26T18:00:00+01:00`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dates {
     pub from: String,
@@ -39,29 +39,79 @@ impl Dates {
     /// # Errors
     ///
     /// A date or the zone cannot be read, or the end is not after the start.
-    pub fn period(&self, zone: &str, clock: Clock<'_>) -> Result<Period, DatesError> {
+    pub fn period(&self, zone: &str, clock: Clock<'_>, level: Level) -> Result<Period, DatesError> {
         let zone = Zone::parse(zone, clock.zones)?;
-        let (first_day, first_time) = parse(&self.from)?;
-        let (last_day, last_time) = if self.to.is_empty() { (first_day, None) } else { parse(&self.to)? };
-        let start = zone.shown(first_day.and_time(first_time.unwrap_or(NaiveTime::MIN))).map(|it| it.first);
-        let end = match last_time {
-            Some(time) => zone.shown(last_day.and_time(time)).map(|it| it.again.unwrap_or(it.first)),
-            None => last_day.succ_opt().and_then(|day| Some(zone.shown(day.and_time(NaiveTime::MIN))?.first)),
+        let from = WrittenDate::parse(&self.from, level)?;
+        let to = if self.to.is_empty() {
+            WrittenDate { time: None, ..from }
+        } else {
+            WrittenDate::parse(&self.to, level)?
+        };
+        let start = from
+            .instants(&zone, from.day.and_time(from.time.unwrap_or(NaiveTime::MIN)))
+            .map(|(first, _)| first);
+        let end = match to.time {
+            Some(time) => to.instants(&zone, to.day.and_time(time)).map(|(_, last)| last),
+            None => {
+                to.day.succ_opt().and_then(|day| Some(to.instants(&zone, day.and_time(NaiveTime::MIN))?.0))
+            }
         };
         let period = start.zip(end).map(|(start, end)| Period { start, end }).filter(|it| it.start < it.end);
         period.ok_or_else(|| DatesError::Empty { from: quoted(&self.from), to: quoted(&self.to) })
     }
 }
 
-fn parse(text: &str) -> Result<(NaiveDate, Option<NaiveTime>), DatesError> {
-    let with_time = |form| NaiveDateTime::parse_from_str(text, form).map(|it| (it.date(), Some(it.time())));
-    let read = NaiveDate::parse_from_str(text, "%Y-%m-%d")
-        .map(|day| (day, None))
-        .or_else(|_| with_time("%Y-%m-%dT%H:%M"))
-        .or_else(|_| with_time("%Y-%m-%dT%H:%M:%S"));
-    let is_plain = text.len() <= "2027-11-26T18:00:00".len() && text.bytes().all(|it| it.is_ascii_graphic());
-    let read = read.ok().filter(|(day, _)| is_plain && (1971..=2100).contains(&day.year()));
-    read.ok_or_else(|| DatesError::Syntax(quoted(text)))
+#[derive(Clone, Copy)]
+struct WrittenDate {
+    day: NaiveDate,
+    time: Option<NaiveTime>,
+    /// Takes the place of the time zone.
+    offset: Option<FixedOffset>,
+}
+
+impl WrittenDate {
+    fn parse(text: &str, level: Level) -> Result<Self, DatesError> {
+        let read = if level < Level::FOURTH {
+            Self::local(text)
+        } else {
+            let joined = text.replacen(' ', "T", 1);
+            Self::local(&joined).or_else(|| Self::with_offset(&joined))
+        };
+        read.filter(|it| (1971..=2100).contains(&it.day.year()))
+            .ok_or_else(|| DatesError::Syntax(quoted(text)))
+    }
+
+    fn local(text: &str) -> Option<Self> {
+        let with_time =
+            |form| NaiveDateTime::parse_from_str(text, form).map(|it| (it.date(), Some(it.time())));
+        let read = NaiveDate::parse_from_str(text, "%Y-%m-%d")
+            .map(|day| (day, None))
+            .or_else(|_| with_time("%Y-%m-%dT%H:%M"))
+            .or_else(|_| with_time("%Y-%m-%dT%H:%M:%S"));
+        let (day, time) = read.ok().filter(|_| is_plain(text, "2027-11-26T18:00:00"))?;
+        Some(Self { day, time, offset: None })
+    }
+
+    /// RFC 3339, in which the seconds may be left out.
+    fn with_offset(text: &str) -> Option<Self> {
+        let read = DateTime::parse_from_rfc3339(text)
+            .or_else(|_| DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M%#z"));
+        let at = read.ok().filter(|_| is_plain(text, "2027-11-26T18:00:00.123456789+01:00"))?;
+        Some(Self { day: at.date_naive(), time: Some(at.time()), offset: Some(*at.offset()) })
+    }
+
+    /// The first and the last instant at which its clock shows `local`.
+    fn instants(self, zone: &Zone, local: NaiveDateTime) -> Option<(Time, Time)> {
+        let Some(offset) = self.offset else {
+            return zone.shown(local).map(|it| (it.first, it.again.unwrap_or(it.first)));
+        };
+        let at = Time(local.and_local_timezone(offset).single()?.timestamp_millis().try_into().ok()?);
+        Some((at, at))
+    }
+}
+
+fn is_plain(text: &str, longest: &str) -> bool {
+    text.len() <= longest.len() && text.bytes().all(|it| it.is_ascii_graphic())
 }
 
 #[cfg(test)]
@@ -70,7 +120,7 @@ mod tests {
     use crate::timing::tests::utc;
 
     fn period(from: &str, to: &str) -> Result<Period, DatesError> {
-        Dates { from: from.into(), to: to.into() }.period("Europe/Prague", Clock::default())
+        Dates { from: from.into(), to: to.into() }.period("Europe/Prague", Clock::default(), Level::NEWEST)
     }
 
     #[test]
@@ -80,6 +130,9 @@ mod tests {
             ("2027-03-28", "", "2027-03-27T23:00", "2027-03-28T22:00"),
             ("2027-10-31", "", "2027-10-30T22:00", "2027-10-31T23:00"),
             ("2027-07-01T18:00", "", "2027-07-01T16:00", "2027-07-01T22:00"),
+            ("2027-11-25 18:00", "2027-11-26 06:00:00", "2027-11-25T17:00", "2027-11-26T05:00"),
+            ("2027-11-25T18:00:00-05:00", "2027-11-26T18:00Z", "2027-11-25T23:00", "2027-11-26T18:00"),
+            ("2027-11-25 18:00:00+09:00", "", "2027-11-25T09:00", "2027-11-25T15:00"),
             ("2027-03-28T02:30", "2027-03-28T04:00:00", "2027-03-28T01:00", "2027-03-28T02:00"),
             ("2027-10-31T02:15", "2027-10-31T02:30", "2027-10-31T00:15", "2027-10-31T01:30"),
         ] {
@@ -89,11 +142,22 @@ mod tests {
 
     #[test]
     fn what_is_no_period_is_refused() {
-        for from in ["", "26.11.2027", "2027-02-30", "2027-11-26T18:00Z", "1969-01-01", "2027-11-\n26"] {
+        for from in ["", "26.11.2027", "2027-02-30", "2027-11-26T18:00+25:00", "1969-01-01", "2027-11-\n26"] {
             assert!(matches!(period(from, ""), Err(DatesError::Syntax(_))), "{from}");
         }
         assert!(matches!(period("2027-11-26", "2027-11-25"), Err(DatesError::Empty { .. })));
         let dates = Dates { from: "2027-11-26".into(), to: String::new() };
-        assert!(matches!(dates.period("Mars", Clock::default()), Err(DatesError::Zone(_))));
+        assert!(matches!(dates.period("Mars", Clock::default(), Level::NEWEST), Err(DatesError::Zone(_))));
+    }
+
+    #[test]
+    fn spaces_and_offsets_are_refused_while_older_nodes_may_apply_the_command() {
+        for from in ["2027-11-25 18:00", "2027-11-25T18:00:00Z"] {
+            let dates = Dates { from: from.into(), to: String::new() };
+            assert!(matches!(
+                dates.period("UTC", Clock::default(), Level::THIRD),
+                Err(DatesError::Syntax(_))
+            ));
+        }
     }
 }
