@@ -171,9 +171,7 @@ impl CertificateProblem {
 
     fn from_status(status: &Status) -> Option<Self> {
         causes(status).find_map(|error| {
-            let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-            let of_tls = error.downcast_ref().or_else(|| inner.and_then(|inner| inner.downcast_ref()));
-            of_tls.and_then(Self::from_tls).or_else(|| Self::from_text(&error.to_string()))
+            tls_error(error).and_then(Self::from_tls).or_else(|| Self::from_text(&error.to_string()))
         })
     }
 }
@@ -323,7 +321,17 @@ pub(crate) fn lacks_cause(status: &Status) -> bool {
 
 /// The innermost cause, which says more than that the transport failed.
 pub(crate) fn innermost(status: &Status) -> String {
+    let not_tls = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
+    if causes(status).any(|error| tls_error(error) == Some(&not_tls)) {
+        return "the server does not speak TLS: if it is a node with `client_tls = \"off\"`, write its address with `http://`".to_owned();
+    }
     causes(status).last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
+/// An `io::Error` hides the error of rustls that it wraps from `source`.
+fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
+    let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+    error.downcast_ref().or_else(|| inner.and_then(|inner| inner.downcast_ref()))
 }
 
 /// The causes of `status`, the innermost last.
@@ -384,6 +392,13 @@ mod tests {
         let error = Error::from_status("a", &status);
         assert!(matches!(error, Error::Certificate { problem: P::ServerUnknown, .. }), "{error:?}");
         assert!(error.had_no_effect() && !error.is_transient());
+    }
+
+    #[test]
+    fn a_server_without_tls_is_named_as_the_cause() {
+        let garbled = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
+        let cause = innermost(&Status::from_error(Box::new(std::io::Error::other(garbled))));
+        assert!(cause.contains("does not speak TLS") && cause.contains("`http://`"), "{cause}");
     }
 
     #[test]

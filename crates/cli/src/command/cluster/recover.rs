@@ -68,6 +68,11 @@ pub async fn run(app: &App, it: Recover) -> Outcome {
             let next = "give the active root key; if the node has its own `[tls]` certificate, give its CA as --cacert";
             return Err(CommandError::refused(error.to_string(), next));
         }
+        Err(error @ Error::Unreachable { .. }) => {
+            let (message, next) =
+                (error.to_string(), "check --server, and whether that node runs".to_owned());
+            return Err(CommandError::Said { exit: Exit::Unreachable, message, next });
+        }
         answer => answer?,
     };
     let [path, ..] = files;
