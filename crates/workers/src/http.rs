@@ -59,6 +59,7 @@ pub struct Reply {
     /// The `Retry-After` header in seconds, if there is one.
     pub retry_after: Option<u64>,
     pub content_type: String,
+    location: Option<String>,
     /// The server's `Date` header, in whole seconds.
     pub date: Option<SystemTime>,
     pub body: Zeroizing<Vec<u8>>,
@@ -145,7 +146,8 @@ impl Http {
         let retry_after = header("retry-after").and_then(seconds);
         let date = header("date").and_then(|it| httpdate::parse_http_date(it).ok());
         let content_type = shortened(header("content-type").unwrap_or("of no type"));
-        Ok(Reply { status, retry_after, content_type, date, body })
+        let location = header("location").map(str::to_owned);
+        Ok(Reply { status, retry_after, content_type, location, date, body })
     }
 
     /// Like `send`, with all headers.
@@ -192,6 +194,14 @@ async fn read(mut response: Response, longest: usize) -> Result<Answer, Fault> {
 }
 
 impl Reply {
+    /// Where this response to a request for `url` redirects to, if it is a redirect.
+    #[must_use]
+    pub fn redirect_from(&self, url: &str) -> Option<String> {
+        let location =
+            self.location.as_ref().filter(|_| matches!(self.status.as_u16(), 301..=303 | 307 | 308))?;
+        Some(reqwest::Url::parse(url).ok()?.join(location).ok()?.into())
+    }
+
     /// The body as JSON. Errors never quote the content.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Fault> {
         serde_json::from_slice(&self.body).map_err(|error| {

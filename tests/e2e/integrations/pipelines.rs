@@ -149,6 +149,7 @@ async fn explain_says_why_a_token_is_refused_and_never_repeats_it() {
         (json!({ "aud": "sts.amazonaws.com" }), "the nearest, `report`, differs in `aud`"),
         (json!({ "aud": "sts.amazonaws.com" }), "report aud NO revolve sts.amazonaws.com"),
         (json!({ "iss": format!("{here}/") }), "no identity has its issuer"),
+        (json!({ "event_name": "pull_request_target" }), "report event_name NO schedule pull_request_target"),
         (json!({ "ref": null }), "report ref NO refs/heads/main (missing)"),
         (json!({ "ref": "\u{1b}[2J" }), r"report ref NO refs/heads/main \u{1b}[2J"),
     ] {
@@ -175,7 +176,7 @@ async fn explain_says_why_a_token_is_refused_and_never_repeats_it() {
     let output = piped.stdin(Stdio::from(fs::File::open(file).unwrap())).output().unwrap();
     let shown: Value = serde_json::from_slice(&output.stdout).unwrap();
     let expected = json!({ "claim": "repository_id", "declared": "111", "found": "456789", "fits": false });
-    assert_eq!(shown["identities"][0]["claims"][3], expected, "{shown}");
+    assert_eq!(shown["identities"][0]["claims"][4], expected, "{shown}");
 }
 
 /// A server of the only authority that the node's system trusts.

@@ -24,13 +24,15 @@ use workers::{
 use zeroize::Zeroizing;
 
 use super::{
-    claims::{Claims, trust_domain},
+    claims::{Claims, is_trust_domain, trust_domain},
     issuer::{refused, unavailable},
+    key_cache::KeyCache,
     key_set::KeySet,
 };
 use crate::{config::Config, error::CallError, service::context::ServiceContext};
 
 const READ_WITHIN: Duration = Duration::from_secs(5);
+const MAX_REDIRECTS: usize = 3;
 /// Most that is read of a file of the node.
 const FILE_BYTES: u64 = 1 << 20;
 
@@ -84,12 +86,14 @@ pub(super) struct KeyReader {
     source: Source,
     reach: Reach,
     files: Option<NodeFiles>,
+    cache: Arc<KeyCache>,
 }
 
 impl KeyReader {
     pub(super) fn new(context: &ServiceContext, source: &Source) -> Self {
         let files = context.node.as_ref().map(|node| node.files.clone());
-        Self { source: source.clone(), reach: context.limits.reach.clone(), files }
+        let cache = context.issuers.cache(source);
+        Self { source: source.clone(), reach: context.limits.reach.clone(), files, cache }
     }
 
     pub(super) async fn read(self) -> Result<KeySet, CallError> {
@@ -100,9 +104,13 @@ impl KeyReader {
 
     async fn fetch(self: Arc<Self>) -> Result<KeySet, CallError> {
         let reader = Arc::clone(&self);
-        let (http, token, latest) = blocking(move || {
+        let (http, token, known_sequence, latest) = blocking(move || {
             let (http, latest) = reader.client()?;
-            Ok::<_, CallError>((http, reader.token()?, latest))
+            let known_sequence = match &latest {
+                Some(latest) => latest.sequence(),
+                None => reader.cache.known().and_then(|keys| keys.sequence),
+            };
+            Ok::<_, CallError>((http, reader.token()?, known_sequence, latest))
         })
         .await??;
         let reply = if self.source.from.url.is_empty() {
@@ -112,9 +120,16 @@ impl KeyReader {
         };
         let keys =
             KeySet::parse(&reply.body).ok_or_else(|| refused("the keys of its issuer are not a JWKS"))?;
+        if let Some((served, known)) =
+            keys.sequence.zip(known_sequence).filter(|(served, known)| served < known)
+        {
+            return Err(unavailable(&format!(
+                "its trust domain serves an outdated bundle: `spiffe_sequence` is {served}, and was {known} before"
+            )));
+        }
         if let Some(latest) = latest.filter(|_| !keys.authorities.is_empty()) {
-            let authorities = keys.authorities.clone();
-            if let Err(error) = blocking(move || latest.write(&authorities)).await? {
+            let (authorities, sequence) = (keys.authorities.clone(), keys.sequence);
+            if let Err(error) = blocking(move || latest.write(&authorities, sequence)).await? {
                 tracing::error!(issuer = self.source.issuer, %error, "cannot keep the bundle in the data folder");
             }
         }
@@ -133,6 +148,30 @@ impl KeyReader {
     }
 
     async fn get(&self, http: &Http, url: &str, token: Option<&str>) -> Result<Reply, CallError> {
+        let mut url = url.to_owned();
+        let mut reply = self.send(http, &url, token).await?;
+        // Only a bundle endpoint may redirect (SPIFFE Federation, section 5.2.1.4). The token is for the declared URL alone.
+        for _ in 0..MAX_REDIRECTS {
+            let Some(next) = reply.redirect_from(&url).filter(|_| is_trust_domain(&self.source.issuer))
+            else {
+                break;
+            };
+            if !next.starts_with("https://") {
+                return Err(refused("its bundle endpoint redirects to a URL that is not `https`"));
+            }
+            reply = self.send(http, &next, None).await?;
+            url = next;
+        }
+        let why = format!("its issuer answers with status {}", reply.status.as_u16());
+        match reply.status.as_u16() {
+            200..=299 => Ok(reply),
+            401 | 403 => Err(refused(&format!("{why}: see `keysFrom.tokenFile` of the identity"))),
+            408 | 429 | 500..=599 => Err(unavailable(&why)),
+            _ => Err(refused(&format!("{why}: check `issuer` and `keysFrom.url` of the identity"))),
+        }
+    }
+
+    async fn send(&self, http: &Http, url: &str, token: Option<&str>) -> Result<Reply, CallError> {
         self.reach
             .check_url(url)
             .map_err(|error| refused(&format!("its issuer cannot be asked: {error}")))?;
@@ -141,15 +180,7 @@ impl KeyReader {
             Some(token) => request.bearer_auth(token),
             None => request,
         };
-        let reply = http.send(request).await;
-        let reply = reply.map_err(|fault| unavailable(&format!("its issuer does not answer: {fault}")))?;
-        let why = format!("its issuer answers with status {}", reply.status.as_u16());
-        match reply.status.as_u16() {
-            200..=299 => Ok(reply),
-            401 | 403 => Err(refused(&format!("{why}: see `keysFrom.tokenFile` of the identity"))),
-            408 | 429 | 500..=599 => Err(unavailable(&why)),
-            _ => Err(refused(&format!("{why}: check `issuer` and `keysFrom.url` of the identity"))),
-        }
+        http.send(request).await.map_err(|fault| unavailable(&format!("its issuer does not answer: {fault}")))
     }
 
     fn client(&self) -> Result<(Http, Option<LatestBundle>), CallError> {
@@ -223,6 +254,9 @@ struct LatestBundle {
 }
 
 impl LatestBundle {
+    /// Begins the line before the authorities. PEM readers skip it.
+    const SEQUENCE: &str = "spiffe_sequence ";
+
     fn new(folder: &Path, source: &Source, declared: &str) -> Self {
         let KeySource { url, ca_file, spiffe_id, .. } = &source.from;
         let name = hex::encode(Sha256::digest(format!("{spiffe_id}\n{url}\n{ca_file}")));
@@ -233,14 +267,20 @@ impl LatestBundle {
         Some(fs::read_to_string(&self.path).ok()?.strip_prefix(&self.origin)?.to_owned())
     }
 
-    fn write(&self, authorities: &str) -> io::Result<()> {
-        if self.read().as_deref() == Some(authorities) {
+    fn sequence(&self) -> Option<u64> {
+        self.read()?.lines().next()?.strip_prefix(Self::SEQUENCE)?.parse().ok()
+    }
+
+    fn write(&self, authorities: &str, sequence: Option<u64>) -> io::Result<()> {
+        let text =
+            sequence.map(|number| format!("{}{number}\n", Self::SEQUENCE)).unwrap_or_default() + authorities;
+        if self.read().as_ref() == Some(&text) {
             return Ok(());
         }
         self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
         let temporary = self.path.with_extension("new");
         let mut file = File::create(&temporary)?;
-        file.write_all([self.origin.as_str(), authorities].concat().as_bytes())?;
+        file.write_all([self.origin.as_str(), &text].concat().as_bytes())?;
         file.sync_all()?;
         fs::rename(temporary, &self.path)
     }
@@ -265,8 +305,8 @@ mod tests {
             let settings =
                 NodeSettings { store_files: Some(vec![allowed.clone()]), ..NodeSettings::default() };
             let files = Some(NodeFiles { settings, bundles: PathBuf::new() });
-            let reader =
-                KeyReader { source: Source { issuer: String::new(), from }, reach: Reach::default(), files };
+            let source = Source { issuer: String::new(), from };
+            let reader = KeyReader { source, reach: Reach::default(), files, cache: Arc::default() };
             reader.token().map_err(|error| error.to_string())
         };
         assert_eq!(token("allowed/token", Some(JWT)).unwrap().unwrap().as_str(), JWT);
@@ -289,8 +329,10 @@ mod tests {
         let latest =
             |declared| LatestBundle::new(folder.path(), &Source::discovered("spiffe://corp"), declared);
         assert_eq!(latest("first").read(), None);
-        latest("first").write("second").unwrap();
+        latest("first").write("second", None).unwrap();
         assert_eq!(latest("first").read().as_deref(), Some("second"));
-        assert_eq!(latest("replaced").read(), None);
+        latest("first").write("third", Some(7)).unwrap();
+        assert_eq!(latest("first").sequence(), Some(7));
+        assert_eq!((latest("replaced").read(), latest("replaced").sequence()), (None, None));
     }
 }

@@ -17,18 +17,21 @@ pub(crate) struct KeySet {
     /// Those that issue X.509-SVIDs, as PEM.
     pub(super) authorities: String,
     pub(crate) refresh_after: Duration,
+    /// Rises with each change of a bundle.
+    pub(super) sequence: Option<u64>,
 }
 
 #[derive(Deserialize)]
 struct Document {
     keys: Vec<Value>,
     spiffe_refresh_hint: Option<u64>,
+    spiffe_sequence: Option<u64>,
 }
 
 impl KeySet {
     /// Leaves out keys that are unreadable or for another use, as both specifications ask.
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
-        let Document { keys, spiffe_refresh_hint } = serde_json::from_slice(text).ok()?;
+        let Document { keys, spiffe_refresh_hint, spiffe_sequence } = serde_json::from_slice(text).ok()?;
         let authorities = keys.iter().filter(|key| key["use"] == "x509-svid").filter_map(authority).collect();
         let signs = |key: &Value| matches!(key["use"].as_str(), None | Some("sig" | "jwt-svid"));
         let keys =
@@ -37,6 +40,7 @@ impl KeySet {
         Some(Self {
             keys,
             authorities,
+            sequence: spiffe_sequence,
             refresh_after: Duration::from_secs(seconds.unwrap_or(REFRESH_SECONDS)),
         })
     }

@@ -124,6 +124,8 @@ pub struct Publisher {
 pub struct Site {
     tls: TlsAcceptor,
     documents: BTreeMap<String, Value>,
+    /// Where requests for each path are redirected to.
+    pub redirects: BTreeMap<&'static str, String>,
     /// The bearer token that requests need.
     pub token: Option<String>,
     pub is_down: bool,
@@ -139,6 +141,7 @@ impl Publisher {
         let site = Arc::new(Mutex::new(Site {
             tls: acceptor(own),
             documents: BTreeMap::new(),
+            redirects: BTreeMap::new(),
             token: None,
             is_down: false,
             delay: Duration::ZERO,
@@ -197,21 +200,25 @@ async fn serve(stream: TcpStream, site: Arc<Mutex<Site>>) -> Option<()> {
         stream.read_buf(&mut head).await.ok().filter(|read| *read > 0)?;
     }
     let head = String::from_utf8(head).ok()?;
+    let path = head.split(' ').nth(1)?;
+    let location = site.lock().unwrap().redirects.get(path).map(|to| format!("Location: {to}\r\n"));
     let (status, body, delay) = {
         let mut site = site.lock().unwrap();
-        let path = head.split(' ').nth(1)?;
         site.asked.push(path.to_owned());
         let token = head.lines().find_map(|line| line.strip_prefix("authorization: Bearer "));
         match site.documents.get(path) {
             _ if site.is_down => (503, String::new(), Duration::ZERO),
             _ if token != site.token.as_deref() => (401, String::new(), Duration::ZERO),
+            _ if location.is_some() => (307, String::new(), Duration::ZERO),
             Some(document) => (200, document.to_string(), site.delay),
             None => (404, String::new(), Duration::ZERO),
         }
     };
     tokio::time::sleep(delay).await;
-    let answer =
-        format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let (location, length) = (location.unwrap_or_default(), body.len());
+    let answer = format!(
+        "HTTP/1.1 {status} X\r\n{location}Connection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+    );
     stream.write_all(answer.as_bytes()).await.ok()?;
     stream.shutdown().await.ok()
 }

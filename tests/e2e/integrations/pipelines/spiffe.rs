@@ -103,6 +103,32 @@ async fn no_other_server_is_believed_to_be_the_bundle_endpoint() {
     }
 }
 
+#[tokio::test]
+async fn a_bundle_endpoint_may_redirect_and_an_older_bundle_does_not_replace_a_newer_one() {
+    let (web, old, new) = (Web::start().await, Signer::ec("old"), Signer::ec("new"));
+    let cluster = Cluster::start_with(web.setup()).await;
+    let publish = |signer: &Signer, sequence: u64| {
+        web.site.publish("/cdn", json!({ "keys": [signer.jwk("jwt-svid")], "spiffe_sequence": sequence }));
+    };
+    let present = async |signer: &Signer| {
+        exchange(&cluster, &signer.sign(&json!({ "sub": WORKLOAD, "aud": "revolve" }))).await
+    };
+    publish(&new, 2);
+    web.site.site().redirects.insert("/", "/cdn".to_owned());
+    declare(&cluster, "reports", &from_guide("SPIFFE", 0, &[(ENDPOINT, &web.site.url)])).await;
+    assert_says(&present(&new).await, 200, "access_token");
+
+    // A token with an unknown key makes the node read the bundle again.
+    publish(&old, 1);
+    assert_says(&present(&old).await, 503, "outdated bundle");
+    assert_says(&present(&new).await, 200, "access_token");
+
+    web.site.site().redirects.insert("/", web.site.url.replace("https", "http"));
+    assert_says(&present(&old).await, 400, "not `https`");
+    web.site.site().redirects.insert("/", "/".to_owned());
+    assert_says(&present(&old).await, 400, "status 307");
+}
+
 fn bundle(keys: &[Value]) -> Value {
     json!({ "keys": keys, "spiffe_refresh_hint": 1 })
 }
