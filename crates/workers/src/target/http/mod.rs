@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     fault::Fault,
-    http::{Http as Client, check_url},
+    http::{Http as Client, Reply, check_url, shortened},
     params::{Description, Form, Param, ParamError, Params},
     secret::{Login, Material, PASSWORD, Password},
 };
@@ -259,6 +259,30 @@ impl Service {
         Ok(found)
     }
 
+    /// Some services accept a disabled token, and report its state in the body. A body without that state proves nothing.
+    fn check_probe_body(
+        &self,
+        request: &Request,
+        variables: &[(&'static str, &str)],
+        reply: &Reply,
+    ) -> Result<Probe, Fault> {
+        if request.answer.only.is_empty() {
+            return Ok(Probe::Live);
+        }
+        let body: Value = reply.json()?;
+        for (pointer, template) in &request.answer.only {
+            let found = body.pointer(pointer).and_then(text);
+            let found = found.ok_or_else(|| {
+                Fault::rejected(format!("`probe`: the response has no value at `{pointer}`"))
+            })?;
+            if found != *self.caller.filled(template, variables)? {
+                let found = shortened(&self.caller.hidden(request, variables, &found));
+                return Ok(Probe::Refused(format!("`probe`: the response has `{found}` at `{pointer}`")));
+            }
+        }
+        Ok(Probe::Live)
+    }
+
     /// The items of one page, and the ids of those that count.
     fn listed(
         &self,
@@ -313,7 +337,9 @@ impl Provider for Service {
             Ok((request, self.caller.send(request, &variables).await?))
         };
         match asked.await {
-            Ok((request, reply)) if request.succeeds(reply.status) => Probe::Live,
+            Ok((request, reply)) if request.succeeds(reply.status) => {
+                self.check_probe_body(request, &variables, &reply).unwrap_or_else(Probe::Unknown)
+            }
             Ok((request, reply)) => {
                 let fault = self.caller.refusal(request, &variables, &reply);
                 if request.is_refused(reply.status) {

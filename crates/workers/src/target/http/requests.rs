@@ -108,7 +108,7 @@ pub struct Answer {
     pub secret: String,
     pub items: String,
     pub id: String,
-    /// What the items have that count.
+    /// The values by which an item of a list counts, or the response to a probe means that the login works.
     pub only: Vec<(String, Template)>,
 }
 
@@ -402,12 +402,11 @@ fn check_fields(verb: Verb, form: &RequestForm) -> Result<(), String> {
             Some(_) | None => {}
         }
     }
-    for (field, is_given, of) in
-        [("where", form.only.is_some(), Verb::List), ("refused", form.refused.is_some(), Verb::Probe)]
-    {
-        if is_given && of != verb {
-            return Err(format!("`{name}.{field}` means nothing: it belongs to `{}`", of.as_str()));
-        }
+    if form.only.is_some() && !matches!(verb, Verb::List | Verb::Probe) {
+        return Err(format!("`{name}.where` means nothing: it belongs to `list` or `probe`"));
+    }
+    if form.refused.is_some() && verb != Verb::Probe {
+        return Err(format!("`{name}.refused` means nothing: it belongs to `probe`"));
     }
     let codes = form.success.iter().chain(&form.refused).flatten();
     match codes.into_iter().find(|code| !(200..600).contains(*code)) {

@@ -159,3 +159,26 @@ async fn a_404_is_not_reported_as_ended_and_the_targets_own_token_is_never_retir
     let fault = service.retire(&RetireRequest { login: &own, survivor: None }).await.unwrap_err();
     assert!(fault.message.contains("cannot end itself"), "{fault}");
 }
+
+#[tokio::test]
+async fn a_probe_with_where_does_not_accept_a_disabled_token() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let requests = ISSUED.replace("path: /me", "path: /me, where: {/result/status: active}");
+    let target = target(&url, &requests, &[("value", "issued"), ("plan", "x")]);
+    let access = Material::new([("token".to_owned(), "own".into())]);
+    let service = Http.connect(&target, access, &NodeSettings::default()).unwrap();
+    let login = Login::new("7", secrecy::SecretString::from("s3cr"));
+    let probe = async |body: &str| {
+        let response = format!("200 X\r\nConnection: close\r\n\r\n{body}");
+        tokio::join!(service.probe(&login), serve(&listener, &response)).0
+    };
+    assert_eq!(probe(r#"{"result": {"status": "active"}}"#).await, Probe::Live);
+    assert_eq!(
+        probe(r#"{"result": {"status": "disabled"}}"#).await,
+        Probe::Refused("`probe`: the response has `disabled` at `/result/status`".to_owned())
+    );
+    for unclear in [r#"{"result": null}"#, "<html>"] {
+        assert!(matches!(probe(unclear).await, Probe::Unknown(_)), "{unclear}");
+    }
+}
