@@ -18,6 +18,8 @@ use crate::{
 
 /// IAM's answer that something of this name exists.
 const EXISTS: &str = "EntityAlreadyExists";
+/// IAM's answer that a user cannot be deleted while it has keys, policies or the like.
+const CONFLICT: &str = "DeleteConflict";
 /// The policy by which a user ends at AWS itself.
 const END: &str = "revolve-end";
 
@@ -104,16 +106,56 @@ impl Users {
             done(off.map(drop))?;
             done(client.delete_virtual_mfa_device().serial_number(serial).send().await.map(drop))?;
         }
-        // The one that forbids everything goes last.
-        let policies = done(client.list_user_policies().user_name(name).send().await)?;
-        let mut policies = policies.map(|found| found.policy_names).unwrap_or_default();
-        policies.sort_by_key(|policy| policy == END);
-        for policy in policies {
-            done(client.delete_user_policy().user_name(name).policy_name(policy).send().await.map(drop))?;
+        // Looked for only on a conflict, so that the usual removal needs no rights to them.
+        if !delete_user(client, name).await? {
+            end(client, name, None).await?;
+            delete_other_credentials(client, name).await?;
+            if !delete_user(client, name).await? {
+                end(client, name, None).await?;
+                return Err(Fault::retryable(format!(
+                    "IAM cannot delete `{user}`, because something is still attached to it"
+                )));
+            }
         }
-        done(client.delete_user().user_name(name).send().await.map(drop))?;
         Ok(format!("`{user}` is removed"))
     }
+}
+
+/// Deletes a user with its inline policies. Returns false if IAM refuses because the user still has something else.
+async fn delete_user(client: &Client, user: &str) -> Result<bool, Fault> {
+    // The one that forbids everything goes last.
+    let policies = done(client.list_user_policies().user_name(user).send().await)?;
+    let mut policies = policies.map(|found| found.policy_names).unwrap_or_default();
+    policies.sort_by_key(|policy| policy == END);
+    for policy in policies {
+        done(client.delete_user_policy().user_name(user).policy_name(policy).send().await.map(drop))?;
+    }
+    match client.delete_user().user_name(user).send().await {
+        Err(error) if aws::is(&error, CONFLICT) => Ok(false),
+        deleted => done(deleted.map(drop)).map(|_| true),
+    }
+}
+
+/// Deletes the SSH keys, signing certificates and service-specific credentials that a user has made for itself.
+async fn delete_other_credentials(client: &Client, user: &str) -> Result<(), Fault> {
+    let keys = done(client.list_ssh_public_keys().user_name(user).send().await)?;
+    for key in keys.and_then(|found| found.ssh_public_keys).unwrap_or_default() {
+        let delete = client.delete_ssh_public_key().user_name(user).ssh_public_key_id(key.ssh_public_key_id);
+        done(delete.send().await.map(drop))?;
+    }
+    let certificates = done(client.list_signing_certificates().user_name(user).send().await)?;
+    for certificate in certificates.into_iter().flat_map(|found| found.certificates) {
+        let delete =
+            client.delete_signing_certificate().user_name(user).certificate_id(certificate.certificate_id);
+        done(delete.send().await.map(drop))?;
+    }
+    let credentials = done(client.list_service_specific_credentials().user_name(user).send().await)?;
+    for credential in credentials.and_then(|found| found.service_specific_credentials).unwrap_or_default() {
+        let delete = client.delete_service_specific_credential().user_name(user);
+        let delete = delete.service_specific_credential_id(credential.service_specific_credential_id);
+        done(delete.send().await.map(drop))?;
+    }
+    Ok(())
 }
 
 /// Forbids a user everything from `at` on, or from now on; nothing if there is no such user.
@@ -162,4 +204,71 @@ fn without(mut fault: Fault, password: &str) -> Fault {
 fn checked(user: &str) -> Result<&str, Fault> {
     let refused = || Fault::permanent(format!("`{user}` is not a temporary user"));
     Some(user).filter(|user| user.starts_with(TEMPORARY_PREFIX)).ok_or_else(refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+    use crate::{
+        secret::Material,
+        target::{
+            Kind as _, NodeSettings,
+            aws_iam::{AwsIam, tests::target},
+        },
+    };
+
+    /// The kinds of credentials, each with the element that lists them.
+    const KINDS: [(&str, &str); 3] = [
+        ("SSHPublicKey", "SSHPublicKeys"),
+        ("SigningCertificate", "Certificates"),
+        ("ServiceSpecificCredential", "ServiceSpecificCredentials"),
+    ];
+
+    #[tokio::test]
+    async fn a_user_is_deleted_with_its_ssh_keys_certificates_and_service_credentials() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let target = target(&[("region", "eu-west-1"), ("endpoint_url", &url)], &[]);
+        let access = ["access_key_id", "secret_access_key"].map(|name| (name.to_owned(), "admin".into()));
+        let iam = AwsIam.connect(&target, Material::new(access), &NodeSettings::default()).unwrap();
+        let mut attached = BTreeSet::from(KINDS.map(|(kind, _)| kind));
+        let serving = async {
+            loop {
+                respond(listener.accept().await.unwrap().0, &mut attached).await;
+            }
+        };
+        tokio::select! {
+            removed = iam.remove("revolve_bg_1", "admins") => assert_eq!(removed.unwrap(), "`revolve_bg_1` is removed"),
+            () = serving => {}
+        }
+        assert!(attached.is_empty(), "{attached:?}");
+    }
+
+    /// Like IAM, refuses to delete the user while something is attached.
+    async fn respond(mut stream: TcpStream, attached: &mut BTreeSet<&str>) {
+        let mut request = Vec::new();
+        while !String::from_utf8_lossy(&request).contains("revolve_bg_1") {
+            assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
+        }
+        let request = String::from_utf8(request).unwrap();
+        let action = request.split_once("Action=").unwrap().1.split('&').next().unwrap();
+        attached.retain(|kind| action != format!("Delete{kind}"));
+        let listed = KINDS.iter().find(|(kind, _)| action == format!("List{kind}s"));
+        let result =
+            listed.map(|(_, list)| format!("<{list}><member></member></{list}>")).unwrap_or_default();
+        let (status, body) = if action == "DeleteUser" && !attached.is_empty() {
+            (409, format!("<ErrorResponse><Error><Code>{CONFLICT}</Code></Error></ErrorResponse>"))
+        } else {
+            (200, format!("<{action}Response><{action}Result>{result}</{action}Result></{action}Response>"))
+        };
+        let head = format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}", body.len());
+        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+    }
 }
