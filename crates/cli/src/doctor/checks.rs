@@ -34,7 +34,7 @@ pub(super) const CHECKS: &[(&str, Check)] = &[
     ("root-key", root_key),
     ("ending-access", own_certificate),
     ("logins", restored::logins),
-    ("status", older_node),
+    ("status", incomplete_status),
 ];
 
 /// A finding without the name of its check.
@@ -147,14 +147,34 @@ fn quorum(seen: &Examination) -> Vec<Problem> {
 }
 
 fn learners(seen: &Examination) -> Vec<Problem> {
+    const WHY: &str = "it does not count for the quorum";
     let learners = seen.members().iter().filter(|member| !member.voter);
     learners
         .map(|member| {
+            let name = node(member.id);
+            if member.awaited {
+                let next = format!("start it, or run `revolve cluster remove {name}`");
+                return problem(
+                    Severity::Warning,
+                    format!("{name} has joined but never connected"),
+                    WHY,
+                    next,
+                );
+            }
+            if !seen.is_up(member) {
+                let what = format!("{name} is a learner and does not answer");
+                return problem(Severity::Warning, what, WHY, "start it, or repair its network");
+            }
+            let next = if member.stays_learner {
+                format!("if it should vote, run `revolve cluster promote {name}`")
+            } else {
+                "wait for it to catch up; it then becomes a voter, or logs why not".to_owned()
+            };
             problem(
                 Severity::Notice,
-                format!("{} is a learner: it receives everything and does not vote", node(member.id)),
-                "it does not count for the quorum",
-                "wait for it to catch up; it then becomes a voter, or logs why not",
+                format!("{name} is a learner: it follows the log and does not vote"),
+                WHY,
+                next,
             )
         })
         .collect()
@@ -324,7 +344,16 @@ fn own_certificate(seen: &Examination) -> Vec<Problem> {
     left.map(expiring).into_iter().collect()
 }
 
-fn older_node(seen: &Examination) -> Vec<Problem> {
+fn incomplete_status(seen: &Examination) -> Vec<Problem> {
+    if seen.status.is_none() && seen.leader().is_some() {
+        let why = "rotations, revocations and the other findings were not checked";
+        return vec![problem(
+            Severity::Warning,
+            "no node reported the cluster's status",
+            why,
+            "revolve status",
+        )];
+    }
     let older = seen.status.iter().filter(|it| !it.has_all_findings && Status::from(*it).needs_attention());
     let why = "Nodes of older versions do not list every finding.";
     older.map(|_| problem(Severity::Warning, "the status needs attention", why, "revolve status")).collect()

@@ -200,3 +200,22 @@ fn what_a_restored_cluster_finds_at_its_targets_is_told_of() {
         findings.into_iter().filter(|(check, _)| *check == "logins").map(|(_, how)| how).collect();
     assert_eq!(logins, [Critical, Warning, Warning]);
 }
+
+#[test]
+fn a_learner_that_never_connected_or_is_down_needs_attention() {
+    let report = |learner: Member| {
+        let mut seen = healthy();
+        seen.nodes[0].answer.as_mut().unwrap().members.push(learner);
+        let report = examine(&seen);
+        assert!(report.needs_attention());
+        screen(&report)
+    };
+    let down = Member { id: 4, ..Member::default() };
+    assert!(report(down.clone()).contains("node-4 is a learner and does not answer"));
+    assert!(report(Member { awaited: true, ..down }).contains("node-4 has joined but never connected"));
+}
+
+#[test]
+fn a_status_that_could_not_be_read_is_not_called_healthy() {
+    assert_eq!(found(&Examination { status: None, ..healthy() }), [("status", Severity::Warning)]);
+}

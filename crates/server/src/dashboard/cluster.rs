@@ -23,7 +23,7 @@ pub(super) async fn show(visit: PageRequest) -> Page {
             tr id={ "node-" (member.id) } {
                 th scope="row" { "node " (member.id) @if member.id == it.node { " (this one)" } }
                 td { (badge(tone, state)) }
-                td { @if member.voter { "votes" } @else { "learns" } }
+                td { @if member.voter { "voter" } @else { "non-voter" } }
                 td { @match member.lag { Some(lag) => { (lag) " entries" }, None => "–" } }
                 td { (member.client_address) }
                 td { (member.version) }
