@@ -238,6 +238,7 @@ asked! {
         /// The event; omit it and set `ttl` to waive all outstanding events
         revision: Option<u64>,
         /// How long the waiver lasts; permanent by default
+        #[serde(default, deserialize_with = "scalar::nonzero_option")]
         #[serde(rename = "ttl", alias = "lasts")]
         lasts: Option<Span> = lasts_ms,
         reason: String,
@@ -433,6 +434,7 @@ asked! {
     } for IssueTokenRequest;
     struct JoinTokenWanted {
         name: Option<String>,
+        #[serde(default, deserialize_with = "scalar::nonzero_option")]
         ttl: Option<Span> = ttl_ms,
         reason: String,
     } for CreateJoinTokenRequest;
@@ -441,6 +443,7 @@ asked! {
         name: String,
         /// PKCS #10, PEM
         request: String = request_pem,
+        #[serde(default, deserialize_with = "scalar::nonzero_option")]
         ttl: Option<Span> = ttl_ms,
     } for IssueCertificateRequest;
     struct CertificateAgain {

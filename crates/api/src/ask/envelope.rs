@@ -4,7 +4,11 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{Ask, IntoValue};
-use crate::{FieldError, document::Span, v1};
+use crate::{
+    FieldError,
+    document::{Span, scalar},
+    v1,
+};
 
 /// A person who holds a share
 #[derive(Clone, Deserialize, JsonSchema)]
@@ -27,6 +31,7 @@ asked! {
         /// One of the target's `breakGlassRoles`
         role: String,
         /// How long it lasts after approval; two years by default
+        #[serde(default, deserialize_with = "scalar::nonzero_option")]
         ttl: Option<Span> = ttl_ms,
         /// How many holders open it together, at least 2
         threshold: u32,

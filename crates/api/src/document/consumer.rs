@@ -60,17 +60,17 @@ document! {
         #[serde(skip_serializing_if = "String::is_empty")]
         contact: String,
         /// Time to enforce a revoked version or ended grant; the event's deadline by default
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         revoked_within: Option<document::Span> = revoked_within_ms,
         /// Time to switch to a new version; the event's deadline by default
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         rotated_within: Option<document::Span> = rotated_within_ms,
         /// How long after a deadline the notification `consumer-silent` goes out; never by default
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         #[serde(rename(deserialize = "escalateAfter"), alias = "tellAfter")]
         tell_after: Option<document::Span> = tell_after_ms,
         /// How long after a deadline it is suspended, and can read only the versions it must switch to; never by default
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         suspend_after: Option<document::Span> = suspend_after_ms,
     }
 }
@@ -316,6 +316,7 @@ impl ResourceMessage for v1::Consumer {
     fn summary(&self) -> Summary {
         let (state, tone) = match self.outstanding {
             n if self.suspended => (format!("suspended, {n} outstanding"), Tone::Bad),
+            0 if self.last_answer_ms == 0 => ("no acknowledgement yet".to_owned(), Tone::Plain),
             0 => ("settled".to_owned(), Tone::Good),
             n if !self.undelivered.is_empty() => (format!("{n} outstanding, delivery fails"), Tone::Bad),
             n => (format!("{n} outstanding, oldest {}", oldest_outstanding(self)), Tone::Warn),

@@ -94,10 +94,10 @@ document! {
     /// What limits the harm of a key that is not rotated
     struct CompensatingControlsSpec declares v1::CompensatingControls {
         /// Where its sessions may come from, such as `10.2.0.0/16`
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         networks: Vec<String>,
         /// All that its users may have, in the target's words, such as `SELECT on public.invoices`
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         privileges: Vec<String>,
         /// Report the first use from each address
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]

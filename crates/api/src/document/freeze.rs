@@ -24,7 +24,7 @@ document! {
         reason: String,
         dates: Vec<FreezeDatesSpec>,
         /// An IANA time zone, such as `Europe/Prague`; UTC by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         time_zone: Option<String>,
         /// The credentials that it is for; all by default
         #[serde(default, skip_serializing_if = "is_all")]
@@ -35,10 +35,10 @@ document! {
 document! {
     /// One period of a freeze
     struct FreezeDatesSpec declares v1::FreezeDates {
-        /// Such as `2027-11-26` or `2027-11-26T18:00`
+        /// Such as `2027-11-26`, `2027-11-26 18:00` or, with its own offset, `2027-11-26T18:00:00+01:00`
         from: String,
         /// A date alone includes the whole day; the day of `from` by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         to: Option<String>,
     }
 }
@@ -47,14 +47,14 @@ document! {
     /// A credential must match every field that is given
     #[serde(default)]
     struct FreezeSelectorSpec declares v1::FreezeSelector {
-        #[serde(skip_serializing_if = "Vec::is_empty")]
+        #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         environments: Vec<String>,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
+        #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         owners: Vec<String>,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
+        #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         targets: Vec<String>,
         /// Labels of the credential or its identity
-        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+        #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "scalar::nonempty")]
         #[schemars(with = "BTreeMap<String, scalar::Text>")]
         labels: BTreeMap<String, String>,
     }

@@ -18,6 +18,7 @@ use model::{
 use super::{
     Date, Moment, Summary, Timestamp, Tone,
     field::document,
+    scalar,
     template::{WindowSpec, window},
 };
 use crate::{
@@ -47,14 +48,14 @@ document! {
         #[serde(skip_serializing_if = "Option::is_none")]
         authentication: Option<AuthenticationSpec>,
         /// How much it decides by itself, which limits its leases; `scripted` by default
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         #[schemars(extend("enum" = words(&AUTONOMY)))]
         autonomy: Option<String>,
         /// Its working hours; sessions and leases outside them raise a finding
         #[serde(skip_serializing_if = "Option::is_none")]
         hours: Option<WindowSpec>,
         /// With `declared` it has leases only in tasks that others declare; `own` by default
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         #[schemars(extend("enum" = words(&TASKS)))]
         tasks: Option<String>,
         /// The identities that may declare its tasks, beside admins and operators
@@ -134,13 +135,13 @@ document! {
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         claims: BTreeMap<String, String>,
         /// The keys of the issuer (JWKS), where the nodes cannot read them from it
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         keys: Option<String>,
         /// In place of an issuer: its SPIFFE ID, such as `spiffe://corp/reports`, or the name of a certificate of this cluster
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         certificate: Option<String>,
         /// Who issues such certificates (PEM); this cluster by default
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         authorities: Option<String>,
         /// Where nodes read the keys and authorities; by OpenID discovery unless given
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -153,16 +154,16 @@ document! {
     #[serde(default)]
     struct KeySourceSpec declares v1::KeySource {
         /// A JWKS or a SPIFFE bundle endpoint; by OpenID discovery unless given
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         url: Option<String>,
         /// A file on every node with the authorities of that server (PEM); the system's by default
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         ca_file: Option<String>,
         /// A file on every node with a JWT that is sent to `url`, such as that of a service account
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         token_file: Option<String>,
         /// The SPIFFE ID of the bundle endpoint, for the profile `https_spiffe`
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         spiffe_id: Option<String>,
     }
 }

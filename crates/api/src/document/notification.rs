@@ -23,7 +23,7 @@ document! {
         /// The responsible person or team
         owner: String,
         /// The events to send; all by default
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         #[schemars(with = "Vec<Event>")]
         events: Vec<String>,
         /// Only notify about these environments, owners or targets; all by default
@@ -52,11 +52,11 @@ document! {
     /// Filters; an omitted list matches everything
     #[serde(default)]
     struct SelectorSpec declares v1::NotificationSelector {
-        #[serde(skip_serializing_if = "Vec::is_empty")]
+        #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         environments: Vec<String>,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
+        #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         owners: Vec<String>,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
+        #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         targets: Vec<String>,
     }
 }
@@ -192,7 +192,8 @@ impl ResourceMessage for v1::Notification {
 
     fn summary(&self) -> Summary {
         let (state, tone) = match self.failed_attempts {
-            0 => ("ready".to_owned(), Tone::Good),
+            0 if self.last_told_ms == 0 => ("nothing sent yet".to_owned(), Tone::Plain),
+            0 => ("delivered".to_owned(), Tone::Good),
             count => (format!("{count} attempts failed: {}", self.failure), Tone::Bad),
         };
         Summary {

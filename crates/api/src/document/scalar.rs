@@ -74,6 +74,26 @@ pub(crate) fn nonzero_option<'de, D: Deserializer<'de>, T: Deserialize<'de> + De
     Ok(given)
 }
 
+/// Refuses an empty text, list or map where the wire reads that as "not set", which would lift a restriction or select a default.
+pub(crate) fn nonempty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + PartialEq>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(nonempty_option(deserializer)?.unwrap_or_default())
+}
+
+/// The same for an optional field.
+pub(crate) fn nonempty_option<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + PartialEq>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    let given = Option::<T>::deserialize(deserializer)?;
+    if given == Some(T::default()) {
+        return Err(de::Error::custom(
+            "an empty value would select the default: give a value, or leave the field out",
+        ));
+    }
+    Ok(given)
+}
+
 impl fmt::Display for Span {
     /// All units that are not zero, such as `1d 4h 30m`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

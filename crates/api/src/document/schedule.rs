@@ -43,7 +43,7 @@ document! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         jitter: Option<scalar::Span> = jitter_ms,
         /// What to do with missed fire times; `run-once` by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         #[schemars(extend("enum" = words(&MISFIRES)))]
         misfire: Option<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,10 +82,10 @@ pub struct TimingSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<scalar::Span>,
     /// Five fields or a macro, such as `0 9 * * 1`; see crontab(5)
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
     pub cron: Option<String>,
     /// An IANA time zone, such as `Europe/Prague`; UTC by default
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
     pub time_zone: Option<String>,
 }
 
@@ -123,7 +123,7 @@ document! {
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         overlap_quiet: Option<scalar::Span> = overlap_quiet_ms,
         /// What happens at `overlapMax` if a consumer has not switched; `hold` by default
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         #[schemars(extend("enum" = words(&OVERLAP_ENDS)))]
         on_overlap_end: Option<String>,
         /// Time that consumers have for each event; `15m` by default

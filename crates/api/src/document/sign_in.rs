@@ -33,25 +33,25 @@ document! {
         #[serde(default, skip_serializing)]
         client_secret: Option<SecretRef>,
         /// `device` for `revolve login` alone, `browser` for the dashboard alone; both by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         flow: Option<String>,
         /// The role of each group, such as `platform: operator`
         roles: BTreeMap<String, String>,
         /// The scopes to request; `openid email groups` by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         scope: Option<String>,
         /// The claim that names the person; `email` by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         name_claim: Option<String>,
         /// The claim that lists their groups, by name or as a path such as `/realm_access/roles`; `groups` by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         groups_claim: Option<String>,
         /// Session lifetime, at most `24h`; `8h` by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         #[serde(rename(deserialize = "ttl"), alias = "lasts")]
         lasts: Option<scalar::Span> = lasts_ms,
         /// The keys of the provider (JWKS), where the nodes cannot read them from it
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         keys: Option<String>,
     }
 }

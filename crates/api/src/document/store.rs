@@ -82,7 +82,7 @@ impl ResourceMessage for v1::Store {
     }
 
     fn summary(&self) -> Summary {
-        Summary { about: self.kind.clone(), state: "ready".to_owned(), ..Summary::default() }
+        Summary { about: self.kind.clone(), state: "declared".to_owned(), ..Summary::default() }
     }
 
     fn concerns(&self, credential: &v1::Credential) -> bool {

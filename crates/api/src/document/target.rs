@@ -12,7 +12,7 @@ use model::{
     time::Time,
 };
 
-use super::{SecretRef, Summary, Tone, field::document, scalar};
+use super::{SecretRef, Summary, field::document, scalar};
 use crate::{
     FieldError,
     field_error::{word, words},
@@ -135,13 +135,12 @@ impl ResourceMessage for v1::Target {
     }
 
     fn summary(&self) -> Summary {
-        let (state, tone) =
-            if self.has_admin_password { ("ready", Tone::Plain) } else { ("no access secrets", Tone::Plain) };
+        // Only a check knows whether the target works.
+        let state = if self.has_admin_password { "declared" } else { "no access secrets" };
         let place = if self.network.is_empty() { String::new() } else { format!(" in {}", self.network) };
         Summary {
             about: format!("{}{place}", self.provider),
             state: state.to_owned(),
-            tone,
             target: Some(self.name.clone()),
             ..Summary::default()
         }

@@ -41,7 +41,7 @@ document! {
         #[serde(deserialize_with = "one_target")]
         target: String,
         /// The role at the target whose privileges the lease gets. With `may`, only the name by which leases are asked for: the template's by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         role: Option<String>,
         /// Exactly what the lease may do, in place of a role
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,7 +51,7 @@ document! {
         /// The identities that may request a lease
         identities: Vec<String>,
         /// Lend only through these gates, so that no workload has the password
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         gates: Vec<String>,
         /// Maximum concurrent leases; unlimited by default
         #[serde(default, deserialize_with = "scalar::nonzero", skip_serializing_if = "is_zero")]
@@ -63,7 +63,7 @@ document! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         window: Option<WindowSpec>,
         /// The highest autonomy level allowed; any by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         #[schemars(extend("enum" = words(&AUTONOMY)))]
         autonomy: Option<String>,
         /// Allows a longer `maxTtl` than that autonomy level permits, and more than one action on one data set
@@ -82,10 +82,10 @@ document! {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         write: Vec<String>,
         /// By table: only these columns
-        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "scalar::nonempty")]
         columns: BTreeMap<String, Vec<String>>,
         /// By table: only the rows in which each of these columns has its value
-        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "scalar::nonempty")]
         #[schemars(with = "BTreeMap<String, BTreeMap<String, scalar::Text>>")]
         rows: BTreeMap<String, BTreeMap<String, String>>,
     }
@@ -119,7 +119,7 @@ document! {
         /// Such as `* 8-17 * * mon-fri`; see crontab(5)
         cron: String,
         /// An IANA time zone, such as `Europe/Prague`; UTC by default
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         time_zone: Option<String>,
     }
 }

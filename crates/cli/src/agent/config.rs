@@ -18,7 +18,10 @@ use server::text;
 use super::{render::Format, write::Access};
 use crate::{
     exit::CommandError,
-    resource::document::{Words, parse_one},
+    resource::{
+        blank_fields::refuse_blank_fields,
+        document::{Words, parse_one},
+    },
     settings::Flags,
 };
 
@@ -172,6 +175,7 @@ pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
     let text = text::read(path)
         .map_err(|error| CommandError::usage(format!("`{called}` cannot be read: {error}"), ""))?;
     let written: ConfigFile = parse_one(&text, &called, &Words { page: PAGE, variant: "word" })?;
+    refuse_blank_fields(&text, &called)?;
     let folder = path.parent().unwrap_or(Path::new("."));
     let ConfigFile { cluster, instance, state, credentials } = written;
     cluster.fill(flags, folder);
@@ -190,6 +194,8 @@ pub fn check(
     credentials: Vec<WrittenCredential>,
     folder: &Path,
 ) -> Result<Config, CommandError> {
+    let texts = [("instance", instance.as_deref().is_some_and(is_blank)), ("state", is_empty(&state))];
+    refuse_empty(texts).map_err(|message| CommandError::usage(message, PAGE))?;
     if credentials.is_empty() {
         return Err(CommandError::usage("no credential is named", PAGE));
     }
@@ -225,6 +231,19 @@ pub fn host_name() -> Result<String, CommandError> {
 fn read_credential(written: WrittenCredential, folder: &Path) -> Result<Credential, CommandError> {
     let WrittenCredential { name, files, signal, exec, systemd, check, check_within, grace } = written;
     let wrong = |message: String| CommandError::usage(format!("credential `{name}`: {message}"), PAGE);
+    refuse_empty([
+        ("name", is_blank(&name)),
+        ("path", files.iter().any(|file| is_empty(&file.path))),
+        ("exec", exec.iter().flatten().next().is_some_and(|program| is_blank(program))),
+        ("check", check.first().is_some_and(|program| is_blank(program))),
+        ("unit", systemd.as_ref().is_some_and(|it| is_blank(&it.unit))),
+    ])
+    .map_err(wrong)?;
+    if check_within == Some(Span(0)) {
+        return Err(wrong(
+            "no check can succeed within `checkWithin: 0s`: leave it out, or allow more time".into(),
+        ));
+    }
     let files: Vec<Target> =
         files.into_iter().map(|file| read_target(file, folder)).collect::<Result<_, _>>()?;
     let tell = match (signal, exec, systemd) {
@@ -248,7 +267,26 @@ fn read_credential(written: WrittenCredential, folder: &Path) -> Result<Credenti
     Ok(Credential { name, files, tell, check, check_within, grace })
 }
 
+/// Takes each field with whether it is empty.
+fn refuse_empty(fields: impl IntoIterator<Item = (&'static str, bool)>) -> Result<(), String> {
+    let empty = fields.into_iter().find(|(_, is_empty)| *is_empty);
+    empty.map_or(Ok(()), |(field, _)| Err(format!("`{field}` is empty")))
+}
+
+fn is_blank(text: &str) -> bool {
+    text.trim().is_empty()
+}
+
+/// Joined to a directory, an empty path would name that directory.
+fn is_empty(path: &Path) -> bool {
+    path.as_os_str().is_empty()
+}
+
 fn read_signal(written: WrittenSignal, folder: &Path) -> Result<Tell, String> {
+    refuse_empty([
+        ("pidFile", written.pid_file.as_deref().is_some_and(is_empty)),
+        ("process", written.process.as_deref().is_some_and(is_blank)),
+    ])?;
     let to = match (written.pid_file, written.process) {
         (Some(path), None) => Receiver::PidFile(folder.join(path)),
         (None, Some(name)) => Receiver::Process(name),
@@ -404,6 +442,13 @@ credentials:
             ("signal: hup", "signal: hop", "`hop` is not a signal"),
             ("process: orders, ", "", "`signal` needs either `pidFile` or `process`"),
             ("    check: ", "    exec: [x]\n    check: ", "keep one of `signal`, `exec` and `systemd`"),
+            ("checkWithin: 5s", "checkWithin: 0s", "no check can succeed"),
+            ("check: [/usr/bin/orders, --check]", "check:", "`check` has no value"),
+            ("/usr/bin/orders", "''", "`check` is empty"),
+            ("instance: orders-1", "instance: ''", "`instance` is empty"),
+            ("state: state", "state: ''", "`state` is empty"),
+            ("process: orders", "process: ''", "`process` is empty"),
+            ("path: db.conf", "path: ''", "`path` is empty"),
             ("checkWithin: 5s", "grace: 5s", "keep one of `check` and `grace`"),
             ("path: db.conf", "path: /run/orders/db.env", "`/run/orders/db.env` is written twice"),
         ] {

@@ -4,7 +4,7 @@ use api::document::Declaration;
 use serde::de::DeserializeOwned;
 use serde_saphyr::{Spanned, budget::BudgetBreach};
 
-use super::DECLARED;
+use super::{DECLARED, blank_fields::refuse_blank_fields};
 use crate::exit::CommandError;
 
 /// Most YAML nodes of a declared resource on average, with the `status` that is read over.
@@ -44,7 +44,11 @@ fn parse_at_most(most: usize, text: &str, file: &str) -> Result<Vec<Document>, C
     let options = serde_saphyr::options! { with_snippet: false, budget: budget };
     let documents = serde_saphyr::from_multiple_with_options::<Document>(text, options);
     let documents = documents.map_err(|error| explain(&error, text, file, most, &DECLARATIONS))?;
-    if documents.len() > most { Err(too_many(file, most)) } else { Ok(documents) }
+    if documents.len() > most {
+        return Err(too_many(file, most));
+    }
+    refuse_blank_fields(text, file)?;
+    Ok(documents)
 }
 
 /// What is said of a file, or of all together, when it declares more than is taken at once.
@@ -181,6 +185,32 @@ mod tests {
         let may = spec.may.as_ref().unwrap();
         assert_eq!((&*may.columns["s.t"][0], &*may.rows["s.t"]["tenant"]), ("id", "007"));
         assert!(fault(&text("{reed: [s.t]}")).contains("unknown field `reed`"));
+    }
+
+    #[test]
+    fn an_empty_or_zero_setting_does_not_select_the_default() {
+        let template = "target: pg, maxTtl: 5m, identities: [job]";
+        let freeze = "owner: a, reason: b, dates: [{from: 2099-01-01}]";
+        for (kind, valid, wrong, expected) in [
+            ("Consumer", "owner: a", "silence: {suspendAfter: 0s}", "`suspendAfter`: 0 has no meaning"),
+            ("Consumer", "owner: a", "silence: {tellAfter: 0s}", "0 has no meaning"),
+            ("Consumer", "owner: a", "silence: {revokedWithin: 0s}", "0 has no meaning"),
+            ("Consumer", "owner: a", "silence: {rotatedWithin: 0s}", "0 has no meaning"),
+            ("LeaseTemplate", template, "atOnce: ", "`atOnce` has no value"),
+            ("LeaseTemplate", template, "window: ", "`window` has no value"),
+            ("LeaseTemplate", template, "gates: []", "an empty value"),
+            ("LeaseTemplate", template, "autonomy: ''", "an empty value"),
+            ("LeaseTemplate", template, "may: {read: [s.t], rows: {}}", "an empty value"),
+            ("Identity", "owner: a", "tasks: ''", "an empty value"),
+            ("Identity", "owner: a", "authentication: {certificate: c, authorities: ''}", "an empty value"),
+            ("Notification", "owner: a, kind: slack", "events: []", "an empty value"),
+            ("Freeze", freeze, "selector: {environments: []}", "an empty value"),
+        ] {
+            let head = format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: n}}\nspec:");
+            parse(&format!("{head} {{{valid}}}"), "f.yaml").unwrap();
+            let fault = fault(&format!("{head} {{{valid}, {wrong}}}"));
+            assert!(fault.starts_with("f.yaml:4:") && fault.contains(expected), "{wrong}: {fault}");
+        }
     }
 
     #[test]

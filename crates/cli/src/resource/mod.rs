@@ -1,5 +1,6 @@
 //! Resources as they are declared in YAML: reading files, and the secrets that they refer to.
 
+pub mod blank_fields;
 pub mod document;
 #[cfg(test)]
 mod fuzz;

@@ -42,6 +42,8 @@ pub enum ConfigError {
     Lifetime(f64),
     #[error("`{setting}` is {value}: {wanted}")]
     Setting { setting: &'static str, value: String, wanted: &'static str },
+    #[error("`{0}` is empty: give a value, or leave it out")]
+    Empty(&'static str),
     /// Never quotes the value, which may hold a password.
     #[error("`{setting}` is refused: {why}")]
     Refused { setting: &'static str, why: String },
@@ -67,12 +69,24 @@ impl Config {
                 return Err(ConfigError::UnusedCertificate);
             }
         }
+        self.check_texts()?;
         self.check_values()?;
         self.parse_outbound()?;
         if !CERTIFICATE_LIFETIMES.contains(&self.certificates.lifetime()) {
             return Err(ConfigError::Lifetime(self.certificates.lifetime_hours));
         }
         Ok(())
+    }
+
+    fn check_texts(&self) -> Result<(), ConfigError> {
+        let texts = [
+            ("listen.advertise", self.listen.advertise.as_slice()),
+            ("listen.advertise_peer", self.listen.advertise_peer.as_slice()),
+            ("join.servers", self.join.servers.as_slice()),
+            ("outbound.proxy_user", self.outbound.proxy_user.as_slice()),
+        ];
+        let empty = texts.into_iter().find(|(_, texts)| texts.iter().any(|text| text.trim().is_empty()));
+        empty.map_or(Ok(()), |(setting, _)| Err(ConfigError::Empty(setting)))
     }
 
     /// Refuses values with which a node would not work, or would do nothing.

@@ -23,25 +23,37 @@ impl Config {
             text::read(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
         let mut config: Self = text::from_toml(&text)
             .map_err(|message| ConfigError::Malformed { path: path.into(), message })?;
-        let folder = path.parent().unwrap_or(Path::new("."));
-        let paths = [
-            Some(&mut config.data),
-            config.root_key_file.as_mut(),
-            config.next_root_key_file.as_mut(),
-            config.exec_folder.as_mut(),
-            config.bootstrap_token_file.as_mut(),
-            config.outbound.proxy_password_file.as_mut(),
-            config.outbound.ca_file.as_mut(),
-        ];
-        let join = [config.join.token_file.as_mut(), config.join.ca_file.as_mut()];
-        let tls = config.tls.iter_mut().flat_map(|tls| [&mut tls.cert_file, &mut tls.key_file]);
-        let store_files = config.store_files.iter_mut().flatten();
-        for path in paths.into_iter().chain(join).flatten().chain(tls).chain(store_files) {
-            *path = folder.join(&path);
-        }
+        config.resolve_paths(path.parent().unwrap_or(Path::new(".")))?;
         config.apply_environment(environment)?;
         config.check()?;
         Ok(config)
+    }
+
+    /// Refuses an empty path, which would name `folder` itself, and so the directory that holds the root key.
+    fn resolve_paths(&mut self, folder: &Path) -> Result<(), ConfigError> {
+        let optional = [
+            ("data", Some(&mut self.data)),
+            ("root_key_file", self.root_key_file.as_mut()),
+            ("next_root_key_file", self.next_root_key_file.as_mut()),
+            ("exec_folder", self.exec_folder.as_mut()),
+            ("bootstrap_token_file", self.bootstrap_token_file.as_mut()),
+            ("outbound.proxy_password_file", self.outbound.proxy_password_file.as_mut()),
+            ("outbound.ca_file", self.outbound.ca_file.as_mut()),
+            ("join.token_file", self.join.token_file.as_mut()),
+            ("join.ca_file", self.join.ca_file.as_mut()),
+        ];
+        let given = optional.into_iter().filter_map(|(setting, path)| Some((setting, path?)));
+        let tls = self.tls.iter_mut();
+        let tls =
+            tls.flat_map(|tls| [("tls.cert_file", &mut tls.cert_file), ("tls.key_file", &mut tls.key_file)]);
+        let store_files = self.store_files.iter_mut().flatten().map(|path| ("store_files", path));
+        for (setting, path) in given.chain(tls).chain(store_files) {
+            if path.as_os_str().is_empty() {
+                return Err(ConfigError::Empty(setting));
+            }
+            *path = folder.join(&path);
+        }
+        Ok(())
     }
 
     fn apply_environment(&mut self, environment: impl Fn(&str) -> Option<String>) -> Result<(), ConfigError> {

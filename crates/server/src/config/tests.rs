@@ -140,3 +140,16 @@ fn links_lead_to_the_advertised_address_unless_another_is_given() {
     assert_eq!(given("https://r.example/ui/").unwrap().unwrap(), "https://r.example/ui");
     assert!(given("r.example").is_err() && given("https://r.example/ui?a b").is_err());
 }
+
+#[test]
+fn an_empty_path_or_address_is_refused() {
+    for (setting, text) in [
+        ("data", GOOD.replace("\"data\"", "\"\"")),
+        ("exec_folder", format!("exec_folder = \"\"\n{GOOD}")),
+        ("store_files", format!("store_files = [\"tokens\", \"\"]\n{GOOD}")),
+        ("listen.advertise", GOOD.replace("[listen]", "[listen]\nadvertise = \"\"")),
+        ("join.servers", format!("{GOOD}\n[join]\nservers = [\"\"]")),
+    ] {
+        assert!(matches!(load(&text), Err(ConfigError::Empty(named)) if named == setting), "{setting}");
+    }
+}

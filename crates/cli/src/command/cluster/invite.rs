@@ -19,7 +19,7 @@ pub struct Invite {
     #[arg(long, value_parser = text())]
     name: Option<String>,
     /// Lifetime, at most 24h
-    #[arg(long = "ttl", alias = "expires", value_name = "SPAN", default_value = "1h")]
+    #[arg(long = "ttl", alias = "expires", value_name = "SPAN", default_value = "1h", value_parser = Span::parse_nonzero)]
     expires: Span,
     /// Reason, for the audit log
     #[arg(long, value_parser = text())]

@@ -1,0 +1,93 @@
+//! Finds YAML fields that have no value, such as `atOnce:`. Serde reads them as omitted, so a template variable that expanded to
+//! nothing would silently lift a limit.
+
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+
+use crate::exit::CommandError;
+
+/// Collections for which no value plainly means that there are none.
+const MAY_BE_BLANK: [&str; 7] =
+    ["access", "breakGlassRoles", "files", "params", "stores", "tasksFrom", "workloads"];
+/// Top-level fields that hold no settings.
+const UNCHECKED: [&str; 2] = ["metadata", "status"];
+
+/// A collection that is being read.
+enum Collection {
+    List,
+    /// With the field whose value comes next.
+    Map(Option<Field>),
+}
+
+struct Field {
+    name: String,
+    line: usize,
+}
+
+/// Refuses the first field without a value. Call it after parsing, which reports syntax errors.
+pub fn refuse_blank_fields(text: &str, file: &str) -> Result<(), CommandError> {
+    let Some(Field { name, line }) = first_blank_field(text) else { return Ok(()) };
+    Err(CommandError::usage(
+        format!("{file}:{line}: `{name}` has no value"),
+        "give it one, or remove the field",
+    ))
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is open")]
+fn first_blank_field(text: &str) -> Option<Field> {
+    let mut open: Vec<Collection> = Vec::new();
+    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
+        match event {
+            Event::MappingStart(..) => open.push(Collection::Map(None)),
+            Event::SequenceStart(..) => open.push(Collection::List),
+            Event::MappingEnd | Event::SequenceEnd => {
+                open.pop();
+                end_value(&mut open);
+            }
+            Event::Alias(_) => end_value(&mut open),
+            Event::Scalar(value, style, ..) => {
+                let Some(Collection::Map(pending)) = open.last_mut() else { continue };
+                let Some(field) = pending.take() else {
+                    *pending = Some(Field { name: value.into_owned(), line: span.start.line() });
+                    continue;
+                };
+                // The parser reports a missing value as `~`.
+                let is_blank = style == ScalarStyle::Plain && value == "~";
+                if is_blank && needs_value(&open, &field) {
+                    return Some(field);
+                }
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+fn end_value(open: &mut [Collection]) {
+    if let Some(Collection::Map(pending)) = open.last_mut() {
+        *pending = None;
+    }
+}
+
+fn needs_value(open: &[Collection], field: &Field) -> bool {
+    let top = if let Some(Collection::Map(Some(top))) = open.first() { top } else { field };
+    !UNCHECKED.contains(&top.name.as_str()) && !MAY_BE_BLANK.contains(&field.name.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_without_a_value_is_found_at_any_depth() {
+        for (text, expected) in [
+            ("spec:\n  identities: [a]\n  atOnce:\n  role: r\n", Some(("atOnce", 3))),
+            ("spec: {silence: {suspendAfter: }}", Some(("suspendAfter", 1))),
+            ("a: &a [b]\nc: *a\n---\nlist:\n- name: x\n  check: # later\n", Some(("check", 6))),
+            ("spec:\n  window: null\n  role: '~'\n  params:\n", None),
+            ("metadata:\n  labels:\nstatus:\n  next:\n---\nstatus:\n", None),
+        ] {
+            let found = first_blank_field(text);
+            assert_eq!(found.as_ref().map(|it| (it.name.as_str(), it.line)), expected, "{text}");
+        }
+    }
+}
