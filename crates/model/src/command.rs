@@ -297,6 +297,7 @@ crate::resource::commands_with_resources! {
     232 "breakglass.print" PrintEnvelope in process::envelope;
     233 "breakglass.drill" DrillEnvelope in process::envelope;
     234 "breakglass.opened" RecordOpening in process::envelope;
+    236 "breakglass.key-expiry" RecordExpiringKey in process::envelope;
     410 "identity.usage" RecordUsage in usage;
     510 "gate.record" CommitSegment in calls;
     520 "approval.request" RequestApproval in process::approval;

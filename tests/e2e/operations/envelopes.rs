@@ -85,6 +85,28 @@ async fn two_of_three_open_an_envelope_without_any_node_and_the_cluster_tells_an
 }
 
 #[tokio::test]
+async fn a_holders_key_that_expires_before_the_envelope_is_reported() {
+    let (stage, safe) = (Stage::bare(Setup::default()).await, Safe::new());
+    safe.run("gpg --homedir bob --batch --passphrase= --quick-generate-key dan@example.com future-default default 1d");
+    safe.run("gpg --homedir bob --armor --output dan.pub --export dan@example.com");
+    stage.apply(vec![stage.target(ROTATOR_PASSWORD).into()]).await;
+    let seal = format!(
+        "breakglass seal --target {TARGET} --role {GROUP} --reason outages --holder ann=ann.pub --holder dan=dan.pub"
+    );
+    let sealed = safe.online(&stage, &seal).output().unwrap();
+    assert_eq!(done(&sealed), "bg-1\n");
+    assert!(String::from_utf8_lossy(&sealed.stderr).contains("warning: the key of `dan` expires at"));
+
+    let approver = stage.cluster.client(stage.cluster.token("dora", "dora", "approver").await);
+    approver.approve_grant(client::v1::ApproveGrantRequest { id: "bg-1".into() }).await.unwrap();
+    eventually("a finding about the key", WITHIN, async || {
+        let listed = stage.cluster.cli(["finding", "list", "--kind", "envelope-due", "-ojson"]);
+        String::from_utf8_lossy(&listed.stdout).contains("grant/bg-1/key")
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn an_envelope_opened_at_a_standby_leaves_no_mark_and_is_found_by_its_session() {
     let limits = vec![("watch_every_ms".to_owned(), 1_000)];
     let cluster = harness::Setup { nodes: 1, limits, ..harness::Setup::default() };

@@ -93,7 +93,10 @@ pub async fn seal(app: &App, args: Seal) -> Result<(), CommandError> {
     let holders = holders.into_iter().map(holder).collect::<Result<_, _>>()?;
     let ttl_ms = ttl.unwrap_or_default().0;
     let request = v1::SealEnvelopeRequest { target, role, ttl_ms, threshold, holders, reason };
-    let id = app.client()?.seal_envelope(request).await?.id;
+    let v1::SealEnvelopeResponse { id, warnings } = app.client()?.seal_envelope(request).await?;
+    for warning in warnings {
+        app.output.note(&format!("warning: {warning}"));
+    }
     app.output.text(&GrantReference { id: id.clone() }, &format!("{id}\n"))?;
     app.output.note(&format!(
         "someone else compares the keys in `revolve breakglass get {id} -o yaml` and approves it; \

@@ -50,6 +50,17 @@ impl<'a> Search<'a> {
             let next = format!("revolve breakglass end {id} --reason REASON");
             return due("replace", row.requested, format!("needs replacing: {}", quoted(&flaw)), next);
         }
+        if let Some(key) =
+            row.expiring_key.as_ref().filter(|it| it.expires.since(self.now) <= caps::ENVELOPE_ENDS_SOON)
+        {
+            let since = Time(key.expires.0.saturating_sub(caps::ENVELOPE_ENDS_SOON.0)).max(row.requested);
+            let (holder, expires) = (quoted(&key.holder), seconds(key.expires));
+            let what = format!(
+                "cannot be printed after the key of `{holder}` expires at {expires}; printed copies still open: \
+                 seal another with a renewed key"
+            );
+            return due("key", since, what, "revolve help envelopes".to_owned());
+        }
         let Some(printed) = envelope.printed else {
             let next = format!("revolve breakglass print {id}");
             return due("print", row.requested, "has not been printed".to_owned(), next);

@@ -42,6 +42,13 @@ pub struct Holder {
     pub fingerprint: String,
 }
 
+/// A holder's key that expires before the envelope. From then on the envelope cannot be printed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpiringKey {
+    pub holder: String,
+    pub expires: Time,
+}
+
 /// Asks for an envelope. Like any grant, it waits for another person's approval.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealEnvelope {
@@ -72,6 +79,13 @@ pub struct RecordOpening {
     pub tried: Time,
     /// What the target showed.
     pub evidence: String,
+}
+
+/// Records the first key of an envelope to expire, which only `gpg` can read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordExpiringKey {
+    pub id: GrantId,
+    pub key: ExpiringKey,
 }
 
 impl Envelope {
@@ -232,6 +246,25 @@ impl Apply for RecordOpening {
         grant.opened = Some(state.now());
         grant.expires = grant.expires.map(|end| end.min(state.now().plus(caps::ENVELOPE_GRACE)));
         state.write_grant(grant);
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl Apply for RecordExpiringKey {
+    const SINCE: Level = Level::FOURTH;
+
+    fn object(&self) -> String {
+        format!("grant/{}", self.id)
+    }
+
+    fn detail(&self) -> String {
+        format!("the key of {} expires at {}", self.key.holder, self.key.expires)
+    }
+
+    fn apply(&self, state: &mut State, _: &str) -> Outcome {
+        check::at_most("holder", &self.key.holder, caps::PLACE_BYTES)?;
+        let (grant, _) = state.sealed_envelope(self.id)?;
+        state.write_grant(Grant { expiring_key: Some(Box::new(self.key.clone())), ..grant.clone() });
         Ok(CommandEffect::Changed)
     }
 }

@@ -1,13 +1,24 @@
 //! The leader asks the targets whether envelopes were opened: at once when it takes over, then as often as it samples sessions.
+//! It also records when the keys of their holders expire.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use model::{
-    State, command::RecordOpening, name::GrantId, process::grant::Grant, refusal::Code, sealed::associated,
+    State,
+    command::{RecordExpiringKey, RecordOpening},
+    level::Level,
+    name::GrantId,
+    process::grant::Grant,
+    refusal::Code,
+    sealed::associated,
 };
 use tokio::time::{Instant, sleep};
-use workers::{Login, Material, envelope::find_opening, task::Trial};
+use workers::{
+    Login, Material,
+    envelope::{expiring_keys, find_opening},
+    task::Trial,
+};
 
 use super::context::ServiceContext;
 use crate::{error::CallError, reconcile::task};
@@ -17,7 +28,7 @@ const AT_ONCE: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(context: &ServiceContext) -> Infallible {
-    let mut due = Instant::now();
+    let (mut due, mut inspected) = (Instant::now(), BTreeSet::new());
     loop {
         sleep(TICK).await;
         if !context.consensus.watch().borrow().is_leader {
@@ -35,6 +46,7 @@ pub(super) async fn run(context: &ServiceContext) -> Infallible {
             }
         });
         looks.await;
+        inspect_new_keys(context, &mut inspected).await;
         due = Instant::now() + context.limits.watch_every;
     }
 }
@@ -43,6 +55,38 @@ pub(super) async fn run(context: &ServiceContext) -> Infallible {
 fn sealed(state: &State) -> Vec<GrantId> {
     let sealed = state.open_envelopes().filter(|(row, _)| row.is_sealed() && !state.is_observing());
     sealed.map(|(row, _)| row.id).collect()
+}
+
+/// The keys of an envelope never change, so each envelope is inspected once.
+async fn inspect_new_keys(context: &ServiceContext, inspected: &mut BTreeSet<GrantId>) {
+    let state = context.consensus.local();
+    if state.level() < Level::FOURTH {
+        return;
+    }
+    let ids = sealed(&state);
+    inspected.retain(|id| ids.contains(id));
+    for id in ids {
+        if inspected.contains(&id) {
+            continue;
+        }
+        match record_expiring_key(context, &state, id).await {
+            Ok(()) => inspected.extend([id]),
+            Err(error) => {
+                tracing::warn!(grant = %id, %error, "failed to check when the holders' keys expire")
+            }
+        }
+    }
+}
+
+async fn record_expiring_key(context: &ServiceContext, state: &State, id: GrantId) -> Result<(), CallError> {
+    let (grant, envelope) = state.sealed_envelope(id).map_err(CallError::Refused)?;
+    let Some(end) = grant.expires.filter(|_| grant.expiring_key.is_none()) else { return Ok(()) };
+    let keys = expiring_keys(&envelope.holders, end).await;
+    let keys = keys.map_err(|error| CallError::Internal(error.to_string()))?;
+    let Some(key) = keys.into_iter().next() else { return Ok(()) };
+    let outcome =
+        context.consensus.propose("system".to_owned(), RecordExpiringKey { id, key }.into()).await?;
+    outcome.map(drop).map_err(CallError::RefusedByModel)
 }
 
 /// Asks the target about one envelope, and commits an opening.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use model::caps;
+use model::{caps, time::Time};
 use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 use zeroize::Zeroizing;
 
@@ -67,13 +67,18 @@ impl PublicKey {
             Self::Age(recipient) => return Ok(recipient.chars().take(caps::PLACE_BYTES).collect()),
             Self::Pgp(key) => key,
         };
-        let listed = gpg(key, &["--with-colons", "--show-keys"], &[]).await?;
-        let listed = String::from_utf8_lossy(&listed);
+        let listed = list(key).await?;
         let keys = listed.lines().filter(|line| line.starts_with("pub:")).count();
         let first =
             listed.lines().find(|line| line.starts_with("fpr:")).and_then(|line| line.split(':').nth(9));
         let only = first.filter(|_| keys == 1).map(str::to_owned);
         only.ok_or_else(|| invalid(format!("the file holds {keys} keys: export one")))
+    }
+
+    /// When `gpg` stops encrypting to it; `None` if it never does. Decryption works afterwards too.
+    pub async fn expiry(&self) -> Result<Option<Time>, EnvelopeError> {
+        let Self::Pgp(key) = self else { return Ok(None) };
+        Ok(encryption_expiry(&list(key).await?))
     }
 
     pub(super) async fn encrypt(&self, plain: &[u8]) -> Result<Vec<u8>, EnvelopeError> {
@@ -108,6 +113,32 @@ pub(super) fn decrypt(
         command.arg("--decrypt").arg(file.path()).stdin(Stdio::inherit()).stderr(Stdio::inherit()).output()
     };
     output_of(program, run()).map(Zeroizing::new)
+}
+
+/// Describes a key in the colon format of GnuPG's `doc/DETAILS`.
+async fn list(key: &str) -> Result<String, EnvelopeError> {
+    Ok(String::from_utf8_lossy(&gpg(key, &["--with-colons", "--show-keys"], &[]).await?).into_owned())
+}
+
+/// Encryption ends with the primary key, or earlier with the last valid key that can encrypt.
+pub(super) fn encryption_expiry(listed: &str) -> Option<Time> {
+    let (mut primary, mut encrypting) = (Time::MAX, None);
+    for line in listed.lines() {
+        let fields: Vec<&str> = line.split(':').collect();
+        let [kind @ ("pub" | "sub"), validity, _, _, _, _, expires, _, _, _, _, capabilities, ..] =
+            fields[..]
+        else {
+            continue;
+        };
+        let expires = expires.parse().map_or(Time::MAX, |seconds: u64| Time(seconds.saturating_mul(1_000)));
+        if kind == "pub" {
+            primary = expires;
+        }
+        if capabilities.contains('e') && !matches!(validity, "r" | "i") {
+            encrypting = encrypting.max(Some(expires));
+        }
+    }
+    Some(primary.min(encrypting.unwrap_or(Time::MAX))).filter(|end| *end != Time::MAX)
 }
 
 /// Runs `gpg` in an empty home, with the file of `key` as its last argument.

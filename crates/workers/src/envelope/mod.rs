@@ -10,7 +10,10 @@ use std::{collections::BTreeMap, path::Path};
 use blahaj::Sharks;
 use model::{
     name::GrantId,
-    process::{envelope::Envelope, grant::Grant},
+    process::{
+        envelope::{Envelope, ExpiringKey, Holder},
+        grant::Grant,
+    },
     resource::target::Target,
     time::Time,
 };
@@ -135,6 +138,18 @@ pub async fn print(
         text += &paper::write(number, &Part { is_pgp: key.is_pgp(), ciphertext });
     }
     Ok(text)
+}
+
+/// The holders' keys that expire before `end`, the earliest first.
+pub async fn expiring_keys(holders: &[Holder], end: Time) -> Result<Vec<ExpiringKey>, EnvelopeError> {
+    let mut found = Vec::new();
+    for Holder { name, key, .. } in holders {
+        let expiry = PublicKey::parse(key)?.expiry().await.map_err(|error| error.of(name))?;
+        let early = expiry.filter(|expires| *expires < end);
+        found.extend(early.map(|expires| ExpiringKey { holder: name.clone(), expires }));
+    }
+    found.sort_by_key(|key| key.expires);
+    Ok(found)
 }
 
 /// What a drill yields. The password does not follow from it.

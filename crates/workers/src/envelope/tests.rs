@@ -125,3 +125,26 @@ fn texts_of_any_content_are_read_or_refused() {
         crate::fuzz::envelope,
     );
 }
+
+#[test]
+fn encryption_ends_with_the_primary_key_or_the_last_valid_encryption_subkey() {
+    let line = |kind: &str, validity: &str, expires: &str, capabilities: &str| {
+        format!("{kind}:{validity}:255:18:0123456789ABCDEF:1:{expires}:::::{capabilities}:::::cv25519::\n")
+    };
+    for (primary, subkeys, expected) in [
+        ("", vec![("-", "", "e")], None),
+        ("50", vec![("-", "", "e")], Some(50)),
+        ("50", vec![("e", "10", "e"), ("-", "30", "e"), ("-", "40", "s")], Some(30)),
+        ("", vec![("-", "30", "e"), ("r", "", "e")], Some(30)),
+    ] {
+        let mut listed = line("pub", "-", primary, "scESC");
+        listed.extend(
+            subkeys.into_iter().map(|(validity, expires, usage)| line("sub", validity, expires, usage)),
+        );
+        assert_eq!(
+            key::encryption_expiry(&listed),
+            expected.map(|seconds| Time(seconds * 1_000)),
+            "{listed}"
+        );
+    }
+}

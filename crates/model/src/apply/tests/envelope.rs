@@ -9,15 +9,15 @@ use super::{
 use crate::{
     caps,
     command::{
-        ApproveGrant, DrillEnvelope, PrintEnvelope, RaiseLevel, RecordDeparture, RecordOpening, RevealGrant,
-        ReviewGrant, SealEnvelope,
+        ApproveGrant, DrillEnvelope, PrintEnvelope, RaiseLevel, RecordDeparture, RecordExpiringKey,
+        RecordOpening, RevealGrant, ReviewGrant, SealEnvelope,
     },
     finding::Kind,
     level::Level,
     name::GrantId,
     process::{
         attempt::{Job, Step, StepOutcome},
-        envelope::Holder,
+        envelope::{ExpiringKey, Holder},
         grant::GrantStage,
     },
     refusal::Code,
@@ -140,6 +140,19 @@ fn an_opened_envelope_is_told_until_its_review_and_replaced_once() {
     );
     machine.ok(opening(&machine, next));
     assert_eq!(machine.state.grants().len(), 2, "what was never printed is not replaced");
+}
+
+#[test]
+fn a_holders_key_is_reported_from_thirty_days_before_it_expires() {
+    let mut machine = printed();
+    let key = ExpiringKey { holder: "dan".into(), expires: machine.now.plus(Span::days(40)) };
+    machine.ok(RecordExpiringKey { id: ID, key });
+    assert_eq!(objects(&machine, Kind::EnvelopeDue), NONE);
+    for _ in 0..2 {
+        machine.wait(Span::days(25));
+        assert_eq!(objects(&machine, Kind::EnvelopeDue), ["grant/bg-1/key"]);
+    }
+    assert!(found(&machine, Kind::EnvelopeDue)[0].text.contains("the key of `dan` expires at"));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::{
     process::{
         Process,
         attempt::{FailureClass, Liveness, Progress, Step},
-        envelope::Envelope,
+        envelope::{Envelope, ExpiringKey},
         lease::Lease,
     },
     resource::permissions::Permissions,
@@ -69,6 +69,8 @@ pub struct Grant {
     pub may: Option<Box<Permissions>>,
     /// When the target showed that the envelope was opened. Its login works for [`caps::ENVELOPE_GRACE`] more.
     pub opened: Option<Time>,
+    /// The first key of the envelope's holders to expire, if one does before the envelope.
+    pub expiring_key: Option<Box<ExpiringKey>>,
 }
 
 impl Row for Grant {
@@ -82,7 +84,7 @@ impl Row for Grant {
 
     fn added_fields(&self) -> AddedFields {
         let second = AddedFields::default().with(2, &self.notes).with(2, &self.lease);
-        second.with(3, &self.envelope).with(3, &self.may).with(4, &self.opened)
+        second.with(3, &self.envelope).with(3, &self.may).with(4, &self.opened).with(4, &self.expiring_key)
     }
 }
 
@@ -151,6 +153,7 @@ impl Grant {
             envelope: None,
             may: None,
             opened: None,
+            expiring_key: None,
         }
     }
 

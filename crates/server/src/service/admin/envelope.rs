@@ -8,7 +8,10 @@ use model::{
     caps,
     command::{DrillEnvelope, PrintEnvelope, SealEnvelope},
     outcome::CommandEffect,
-    process::{attempt::Liveness, envelope::Holder},
+    process::{
+        attempt::Liveness,
+        envelope::{ExpiringKey, Holder},
+    },
     refusal::Code,
     time::Span,
 };
@@ -40,9 +43,23 @@ pub(super) async fn seal(
         holders: try_join_all(request.holders.iter().map(holder)).await?,
         reason: request.reason,
     };
+    let expiring = envelope::expiring_keys(&command.holders, call.now().plus(command.ttl)).await;
+    let expiring = expiring.map_err(|error| CallError::refused(Code::InvalidRequest, error.to_string()))?;
     let applied = call.propose_once(command).await?;
     let CommandEffect::Requested(id) = applied else { return Err(CallError::unexpected(&applied)) };
-    Ok(v1::SealEnvelopeResponse { id: id.to_string() })
+    Ok(v1::SealEnvelopeResponse {
+        id: id.to_string(),
+        warnings: expiring.iter().map(expiry_warning).collect(),
+    })
+}
+
+fn expiry_warning(key: &ExpiringKey) -> String {
+    format!(
+        "the key of `{}` expires at {}, before the envelope; from then on neither the envelope nor a replacement can be printed: \
+         extend the key, or give a shorter `ttl`",
+        key.holder.escape_debug(),
+        key.expires
+    )
 }
 
 async fn holder(wanted: &v1::EnvelopeHolder) -> Result<Holder, CallError> {

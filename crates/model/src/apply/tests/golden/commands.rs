@@ -28,13 +28,17 @@ fn workers() -> Vec<Command> {
 }
 
 fn envelopes() -> Vec<Command> {
-    use crate::command::{DrillEnvelope, PrintEnvelope, RecordOpening};
+    use crate::{
+        command::{DrillEnvelope, PrintEnvelope, RecordExpiringKey, RecordOpening},
+        process::envelope::ExpiringKey,
+    };
     let id = GrantId(1);
     vec![
         crate::apply::tests::envelope::seal().into(),
         PrintEnvelope { id }.into(),
         DrillEnvelope { id, has_passed: true }.into(),
         RecordOpening { id, tried: Time(2), evidence: "e".into() }.into(),
+        RecordExpiringKey { id, key: ExpiringKey { holder: "dan".into(), expires: Time(3) } }.into(),
     ]
 }
 

@@ -452,6 +452,11 @@ impl Move {
             3 if tried.is_ok() => {
                 crate::command::DrillEnvelope { id, has_passed: self.c.is_multiple_of(2) }.into()
             }
+            8 if tried.is_ok() && state.level() >= Level::FOURTH && self.c.is_multiple_of(2) => {
+                let key =
+                    crate::process::envelope::ExpiringKey { holder: "dan".into(), expires: state.now() };
+                crate::command::RecordExpiringKey { id, key }.into()
+            }
             4 | 8 if tried.is_ok() => {
                 crate::command::RecordOpening { id, tried: tried.unwrap(), evidence: reason }.into()
             }
