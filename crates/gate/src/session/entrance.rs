@@ -169,6 +169,7 @@ impl Entrance {
     pub(crate) fn check_ready(&self) -> Result<(), Refusal> {
         let Inner { gate, listener, .. } = &*self.0;
         gate.check_standing(listener)?;
+        gate.passwords.check(listener)?;
         gate.recorder.ready()?;
         listener.credential().map_or(Ok(()), |name| gate.credential(name).check_ready())
     }

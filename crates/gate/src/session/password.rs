@@ -101,6 +101,7 @@ mod tests {
         assert!(session.ended().now_or_never().unwrap().message.contains("rev-3"));
         assert!(reported().refused);
         scene.hear(review()).await;
+        assert!(scene.entrance.check_ready().is_err());
         let refusal = scene.admit().await.unwrap_err();
         assert!(refusal.cause == Cause::Unproven && refusal.remedy.contains("`password.file`"), "{refusal}");
     }
