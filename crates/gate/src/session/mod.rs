@@ -118,7 +118,12 @@ impl Session {
     pub fn count_request(&self) -> Result<(), Refusal> {
         self.is_open()?;
         self.0.gate.recorder.ready()?;
-        self.0.admitted.usage.count_request(&self.0.admitted.listener, Instant::now())
+        let Admitted { listener, usage, .. } = &*self.0.admitted;
+        // Reading the clock for each request is a noticeable part of relaying it.
+        if listener.limits.requests_per_minute.is_none() {
+            return Ok(());
+        }
+        usage.count_request(listener, Instant::now())
     }
 
     /// The policies alone: for what is under way when the rules change.
