@@ -16,7 +16,10 @@ use model::{
     feed::event::Subject,
     level::Level,
     name::{CredentialName, GrantId, IdentityName, TargetName},
-    process::{grant::Grant, task::TaskLogin},
+    process::{
+        grant::Grant,
+        task::{Task, TaskLogin},
+    },
     resource::credential::Credential,
     time::{Span, Time},
 };
@@ -232,10 +235,10 @@ fn person(state: &State, caller: &Caller) -> PolicyEntity {
     }
 }
 
-/// A lease of a declared task is for its current step, also if the request names none.
+/// A lease of a task with steps is for its current step, whichever step the request names.
 fn step_of(state: &State, lease: &IssueLease) -> String {
-    let current = state.declared_task(&lease.task).and_then(|(task, _)| task.present());
-    current.filter(|_| lease.step.is_empty()).map_or(&lease.step, |step| &step.name).clone()
+    let current = state.task_of(&lease.identity, &lease.task).and_then(Task::present);
+    current.map_or(&lease.step, |step| &step.name).clone()
 }
 
 /// The person for whom a task with steps is done.

@@ -81,8 +81,10 @@ async fn a_limit_on_renewals_alone_does_not_end_a_longer_lease() {
 }
 
 #[tokio::test]
-async fn the_effective_ttl_ends_with_the_task() {
-    let node = node_with(r#"forbid (principal, action == Action::"read", resource);"#);
+async fn a_task_supplies_the_step_and_limits_the_ttl() {
+    let node = node_with(
+        r#"@remedy("not yet") forbid (principal, action, resource) when { context.step == "extract" };"#,
+    );
     let logins = vec![v1::TaskLogin { target: "db".into(), role: "readers".into() }];
     let start = StartTask::try_from(v1::StartTaskRequest {
         name: "short".into(),
@@ -94,6 +96,11 @@ async fn the_effective_ttl_ends_with_the_task() {
     node.cluster.apply("test", start.unwrap().into()).unwrap();
     let enter = model::command::EnterStep { task: "short".parse().unwrap(), step: "extract".into() };
     node.cluster.apply("test", enter.into()).unwrap();
+    for step in ["", "another"] {
+        let wanted = v1::IssueLeaseRequest { task: "short".into(), step: step.into(), ..request(Span(0)) };
+        let refusal = node.admin().issue_lease(node.request("admin", wanted)).await.unwrap_err();
+        assert!(refusal.message().contains("not yet"), "{refusal}");
+    }
 
     let state = node.context.consensus.local();
     let login = TaskLogin { target: "db".parse().unwrap(), role: "readers".into() };
