@@ -87,3 +87,11 @@ pub struct Statement {
     /// Why the sets may lack something: it runs or defines code, or the grammar does not take it.
     pub opaque: Option<String>,
 }
+
+impl Statement {
+    /// Whether the text may not have parsed. Its names may then be values, so keep them out of records and refusals.
+    #[must_use]
+    pub fn may_be_unparsed(&self) -> bool {
+        self.opaque.is_some() && self.text.ends_with('…')
+    }
+}

@@ -86,10 +86,11 @@ impl Hearing<'_> {
             Some(denial) if statement.opaque.is_none() || !denial.forbidden_by.is_empty() => {
                 let kinds = statement.kinds.iter().copied().collect::<Vec<_>>().join(", ");
                 let what = if kinds.is_empty() { "this query".to_owned() } else { format!("this `{kinds}`") };
-                // The names in a text that does not parse may be values.
-                let is_doubtful = statement.opaque.is_some() && statement.text.ends_with('…');
-                let names =
-                    if is_doubtful { String::new() } else { self.minded(statement, database).join(", ") };
+                let names = if statement.may_be_unparsed() {
+                    String::new()
+                } else {
+                    self.minded(statement, database).join(", ")
+                };
                 let mut what = if names.is_empty() {
                     what
                 } else {

@@ -54,8 +54,9 @@ fn names(request: &Invocation) -> String {
 fn effects(sql: &[Arc<Statement>]) -> String {
     let mut kinds: BTreeSet<&str> = sql.iter().flat_map(|it| it.kinds.iter().copied()).collect();
     kinds.extend(sql.iter().any(|it| it.opaque.is_some()).then_some("opaque"));
-    let writes: BTreeSet<&str> = sql.iter().flat_map(|it| &it.writes).map(String::as_str).collect();
-    let tables = sql.iter().flat_map(|it| &it.tables).map(String::as_str);
+    let parsed = || sql.iter().filter(|it| !it.may_be_unparsed());
+    let writes: BTreeSet<&str> = parsed().flat_map(|it| &it.writes).map(String::as_str).collect();
+    let tables = parsed().flat_map(|it| &it.tables).map(String::as_str);
     let reads: BTreeSet<&str> = tables.filter(|table| !writes.contains(table)).collect();
     let mut effects = listed(kinds);
     for (verb, tables) in [("writes", writes), ("reads", reads)] {
