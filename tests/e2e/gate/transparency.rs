@@ -94,9 +94,9 @@ async fn nothing_is_refused_without_a_policy_and_the_first_policy_applies_to_ope
     fs::write(&invoice, "an invoice").unwrap();
     let import =
         format!("\\lo_import '{}'\nSELECT convert_from(lo_get(:LASTOID), 'UTF8');\n", invoice.display());
-    let old_habits =
-        b"SET standard_conforming_strings = off; SET escape_string_warning = off; SELECT 'O\\'Brien';
-        SET client_encoding = LATIN1; SELECT length('M\xfcller');";
+    let old_habits = b"SET standard_conforming_strings = off; SET escape_string_warning = off;
+        SELECT 'O\\'Brien'; SET client_encoding = LATIN1;
+        SELECT length('M\xfcller');";
     let huge = format!("SELECT length('{}');", "x".repeat(17 << 20));
     fs::write(&script, [import.as_bytes(), old_habits, huge.as_bytes()].concat()).unwrap();
     let output =
