@@ -116,7 +116,9 @@ async fn a_session_takes_its_state_to_the_new_login_and_stays_while_it_cannot() 
 
     scene.policy("no-customers", NO_CUSTOMERS);
     let caller = &callers[0];
-    eventually("the policy", WITHIN, async || caller.batch_execute("TABLE shop.customers").await.is_err())
+    // A statement that is running when the policy arrives ends its connection.
+    let other = program(gate.address("direct")).await;
+    eventually("the policy", WITHIN, async || other.batch_execute("TABLE shop.customers").await.is_err())
         .await;
     caller.batch_execute("BEGIN; DELETE FROM shop.orders").await.unwrap();
     assert_eq!(refusal(caller.query("TABLE shop.customers", &[]).await).code().code(), "42501");

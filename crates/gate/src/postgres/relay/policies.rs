@@ -160,10 +160,7 @@ impl<G: Guard> Relay<G> {
 
     fn judge_uncommitted(&self, after: u64) -> Result<(), Refusal> {
         self.policy.uncommitted.after(after).try_for_each(|statement| self.judge(statement)).map_err(
-            |refusal| Refusal {
-                message: format!("{refusal}, so the open transaction is rolled back"),
-                ..refusal
-            },
+            |refusal| Refusal { message: format!("{refusal}, which this connection has begun"), ..refusal },
         )
     }
 

@@ -281,7 +281,7 @@ fn a_transaction_is_judged_again_before_anything_that_commits_it() {
         play.caller(&requests);
         play.upstream(answers);
         play.relay.guard.word = "delete";
-        assert_eq!(play.cut_by(commit).message, "forbidden, so the open transaction is rolled back");
+        assert_eq!(play.cut_by(commit).message, "forbidden, which this connection has begun");
     }
 }
 
