@@ -103,7 +103,7 @@ impl ListenerVerifier {
         }
         let mut working = Vec::new();
         for (Destination { database, replication }, outcome) in outcomes {
-            let purpose = if replication.is_some() { " for replication" } else { "" };
+            let purpose = if replication.is_some() { " (replication)" } else { "" };
             match outcome {
                 Ok(()) => working.push(format!("{}{purpose}", database.escape_debug())),
                 Err(error) => {
