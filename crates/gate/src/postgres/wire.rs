@@ -12,6 +12,7 @@ const MESSAGE_BYTES: usize = 1 << 30;
 const NAME_BYTES: usize = 63;
 
 pub(super) const FEATURE_NOT_SUPPORTED: &str = "0A000";
+pub(super) const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 /// The gate's own statement and portal.
 pub(super) const OWN: &[u8] = b"revolve gate";

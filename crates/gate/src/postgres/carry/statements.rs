@@ -13,7 +13,7 @@ use crate::postgres::{
     hints::resumes_another,
     relay::Prepared,
     upstream::{Row, Upstream, UpstreamError},
-    wire::{FEATURE_NOT_SUPPORTED, Name, RowShape, SqlError, Violation},
+    wire::{FEATURE_NOT_SUPPORTED, LOCK_NOT_AVAILABLE, Name, RowShape, SqlError, Violation},
 };
 
 /// Keeps the name of a statement that no longer fits the database, so that `DEALLOCATE` works and `EXECUTE` fails as before.
@@ -29,7 +29,7 @@ const FIRST_USER_OID: u32 = 16_384;
 const BATCH_BYTES: usize = 16 << 10;
 const ANSWER_BYTES: usize = 1 << 20;
 /// The errors that say nothing about a statement: lock timeouts, deadlocks, lack of resources, and cancellations.
-const TRANSIENT_ERRORS: [&str; 4] = ["55P03", "40", "53", "57"];
+const TRANSIENT_ERRORS: [&str; 4] = [LOCK_NOT_AVAILABLE, "40", "53", "57"];
 const UNKNOWN_STATEMENT: &str = "26000";
 
 pub(super) enum Source {

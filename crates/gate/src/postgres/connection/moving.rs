@@ -15,6 +15,7 @@ use crate::{
         login,
         relay::{Pause, Standing},
         upstream::UpstreamError,
+        wire::LOCK_NOT_AVAILABLE,
     },
 };
 
@@ -136,11 +137,14 @@ impl Connection {
             }
             Ok(state) => match self.take_along(state).await? {
                 Ok(()) => return Ok(Ok(())),
-                Err(error) => error.to_string(),
+                Err(error) => error,
             },
-            Err(UpstreamError::Sql(error)) if !error.is_fatal => error.to_string(),
+            Err(UpstreamError::Sql(error)) if !error.is_fatal => error.into(),
             Err(error) => return Err(End::Lost(error)),
         };
+        if matches!(&error, UpstreamError::Sql(error) if error.code == LOCK_NOT_AVAILABLE) {
+            return Ok(Err(("it has prepared a statement on a locked table".to_owned(), HELD_PAUSE)));
+        }
         let pause = FAILED_PAUSES[self.moves.failures.min(FAILED_PAUSES.len() - 1)];
         self.moves.failures += 1;
         Ok(Err((format!("the move has failed: {error}"), pause)))
