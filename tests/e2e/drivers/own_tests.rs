@@ -6,7 +6,8 @@ use harness::{Child, surroundings};
 
 use crate::gate::scene::{CREDENTIAL, OLD_PASSWORD, Scene};
 
-const DATABASE: &str = "driver_tests";
+/// Some of asyncpg's tests insist on this name.
+const DATABASE: &str = "postgres";
 /// The role of the direct run. It is also the gate's fixed user name, so that both runs use the same settings.
 const USER: &str = "app";
 const MIN_ROTATIONS: usize = 3;
@@ -29,13 +30,15 @@ async fn asyncpg_passes_the_same_tests_through_a_rotating_gate() {
         "--ignore=tests/test_connect.py",
         "--ignore=tests/test__sourcecode.py",
         "--ignore=tests/test_subinterpreters.py",
+        // It allows a query 250 ms, which depends on the machine.
+        "--deselect=tests/test_introspection.py::TestIntrospection::test_introspection_on_large_db",
     ];
-    compare(&Driver { name: "asyncpg", arguments, min_passed: 190 }).await;
+    compare(&Driver { name: "asyncpg", arguments, min_passed: 270 }).await;
 }
 
 #[tokio::test]
 async fn psycopg2_passes_the_same_tests_through_a_rotating_gate() {
-    compare(&Driver { name: "psycopg2", arguments: &["tests"], min_passed: 600 }).await;
+    compare(&Driver { name: "psycopg2", arguments: &["tests"], min_passed: 690 }).await;
 }
 
 mod suite_psycopg {
@@ -57,17 +60,13 @@ mod suite_psycopg {
 }
 
 async fn compare(driver: &Driver) {
-    let scene = Scene::start().await;
-    let roles = format!(
-        "ALTER ROLE {USER} PASSWORD '{OLD_PASSWORD}'; ALTER ROLE {USER} SET role = orders;
-         ALTER ROLE app_a SET role = orders; ALTER ROLE app_b SET role = orders"
-    );
-    scene.postgres.admin().await.batch_execute(&roles).await.unwrap();
-    recreate_database(&scene).await;
-    let (direct, output) = run(&scene, driver, scene.postgres.address()).await;
+    let (direct, output) = {
+        let scene = start_scene().await;
+        run(&scene, driver, scene.postgres.address()).await
+    };
     assert!(direct.len() >= driver.min_passed, "only {} tests pass directly:\n{output}", direct.len());
 
-    recreate_database(&scene).await;
+    let scene = start_scene().await;
     let listener = format!(
         "listeners:\n  - {{name: tests, listen: '127.0.0.1:0', credential: {CREDENTIAL}, postgres: {{}},
              password: {{username: {USER}, file: old.password}}}}\n"
@@ -94,10 +93,15 @@ async fn compare(driver: &Driver) {
     assert!(rotations >= MIN_ROTATIONS, "only {rotations} rotations:\n{}", gate.log());
 }
 
-async fn recreate_database(scene: &Scene) {
-    let admin = scene.postgres.admin().await;
-    admin.batch_execute(&format!("DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)")).await.unwrap();
-    admin.batch_execute(&format!("CREATE DATABASE {DATABASE} OWNER orders")).await.unwrap();
+async fn start_scene() -> Scene {
+    let scene = Scene::start().await;
+    let roles = format!(
+        "ALTER DATABASE {DATABASE} OWNER TO orders; ALTER ROLE orders CREATEDB; GRANT pg_signal_backend TO orders;
+         ALTER ROLE {USER} PASSWORD '{OLD_PASSWORD}'; ALTER ROLE {USER} SET role = orders;
+         ALTER ROLE app_a SET role = orders; ALTER ROLE app_b SET role = orders"
+    );
+    scene.postgres.admin().await.batch_execute(&roles).await.unwrap();
+    scene
 }
 
 /// Returns the names of the tests that passed, and pytest's report on the others.
@@ -110,7 +114,7 @@ async fn run(scene: &Scene, driver: &Driver, server: SocketAddr) -> (BTreeSet<St
 
     let mut command = Command::new(surroundings::drivers_python());
     command
-        .args(["-m", "pytest", "--quiet", "--tb=short", "--show-capture=no", "-rp"])
+        .args(["-m", "pytest", "--quiet", "--tb=native", "--show-capture=no", "-rp"])
         .args(driver.arguments);
     command.current_dir(directory.path()).env("PYTHONHASHSEED", "1");
     command.env("PGHOST", server.ip().to_string()).env("PGPORT", server.port().to_string());
