@@ -64,6 +64,7 @@ document! {
         length: u32,
         /// `alphanumeric` by default
         #[schemars(extend("enum" = words(&ALPHABETS), "default" = "alphanumeric"))]
+        #[serde(deserialize_with = "scalar::nonempty")]
         alphabet: String,
     }
 }

@@ -443,7 +443,7 @@ credentials:
             ("process: orders, ", "", "`signal` needs either `pidFile` or `process`"),
             ("    check: ", "    exec: [x]\n    check: ", "keep one of `signal`, `exec` and `systemd`"),
             ("checkWithin: 5s", "checkWithin: 0s", "no check can succeed"),
-            ("check: [/usr/bin/orders, --check]", "check:", "`check` has no value"),
+            ("checkWithin: 5s", "checkWithin:", "`checkWithin` has no value"),
             ("/usr/bin/orders", "''", "`check` is empty"),
             ("instance: orders-1", "instance: ''", "`instance` is empty"),
             ("state: state", "state: ''", "`state` is empty"),

@@ -5,9 +5,6 @@ use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
 use crate::exit::CommandError;
 
-/// Collections for which no value plainly means that there are none.
-const MAY_BE_BLANK: [&str; 7] =
-    ["access", "breakGlassRoles", "files", "params", "stores", "tasksFrom", "workloads"];
 /// Top-level fields that hold no settings.
 const UNCHECKED: [&str; 2] = ["metadata", "status"];
 
@@ -70,7 +67,7 @@ fn end_value(open: &mut [Collection]) {
 
 fn needs_value(open: &[Collection], field: &Field) -> bool {
     let top = if let Some(Collection::Map(Some(top))) = open.first() { top } else { field };
-    !UNCHECKED.contains(&top.name.as_str()) && !MAY_BE_BLANK.contains(&field.name.as_str())
+    !UNCHECKED.contains(&top.name.as_str())
 }
 
 #[cfg(test)]
@@ -83,7 +80,7 @@ mod tests {
             ("spec:\n  identities: [a]\n  atOnce:\n  role: r\n", Some(("atOnce", 3))),
             ("spec: {silence: {suspendAfter: }}", Some(("suspendAfter", 1))),
             ("a: &a [b]\nc: *a\n---\nlist:\n- name: x\n  check: # later\n", Some(("check", 6))),
-            ("spec:\n  window: null\n  role: '~'\n  params:\n", None),
+            ("spec:\n  window: null\n  role: '~'\n", None),
             ("metadata:\n  labels:\nstatus:\n  next:\n---\nstatus:\n", None),
         ] {
             let found = first_blank_field(text);
