@@ -127,15 +127,18 @@ fn another_run_neither_uses_nor_ends_a_bound_task() {
 #[test]
 fn a_task_holds_only_while_its_author_may_declare() {
     let (mut machine, report, queue) = stage();
+    let grown =
+        |machine: &Machine| machine.state.finding(Kind::PrivilegeGrown, "identity/report").map(|it| it.count);
+    let before = grown(&machine);
     machine.ok_by(&queue, declare("nightly"));
     machine.ok_by("ann", declare("by-hand"));
     machine.ok(report_with(&[]));
     machine.refused_by(&report, Code::OutsideTask, enter("nightly", "read"));
     machine.ok_by(&report, enter("by-hand", "read"));
 
-    assert!(machine.state.finding(Kind::PrivilegeGrown, "identity/report").is_none());
+    assert_eq!(grown(&machine), before);
     machine.ok(report_with(&["queue"]));
-    assert!(machine.state.finding(Kind::PrivilegeGrown, "identity/report").is_some());
+    assert!(grown(&machine) > before);
     machine.ok_by(&report, enter("nightly", "read"));
     machine.ok(LockIdentity { name: name("queue"), reason: "stolen".into() });
     machine.refused_by(&report, Code::OutsideTask, issue("nightly"));
