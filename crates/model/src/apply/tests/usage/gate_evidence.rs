@@ -27,7 +27,11 @@ fn the_measurement_waits_briefly_for_the_last_calls_of_a_gate() {
     machine.wait(Span::seconds(3));
     assert!(!awaits(&machine, silent));
     assert!(evidence(&machine, silent).gap.unwrap().contains("has not committed"));
+}
 
+#[test]
+fn a_lease_that_no_gate_holds_has_no_gate_evidence() {
+    let mut machine = crate::apply::tests::lease::machine();
     let direct = ask(&mut machine, issue("direct"));
     assert_eq!(machine.state.gate_evidence(&lease(&machine, direct)), None);
 }
