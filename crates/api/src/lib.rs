@@ -40,8 +40,7 @@ mod redacted;
 #[cfg(feature = "documents")]
 pub use field_error::{FieldError, check_no_token, parse};
 #[cfg(feature = "documents")]
-pub use model::placeholder;
-pub use model::token_text::contains_token;
+pub use model::{placeholder, token_text::contains_token};
 
 #[cfg(feature = "documents")]
 use model::time::Time;
