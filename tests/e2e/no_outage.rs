@@ -76,7 +76,8 @@ fn run_seed(seed: u64, skipped: &[&str], java_classes: &Path) -> Result<(), Stri
     match outcome {
         Ok(summary) => {
             // Unlike `println!`, this is not captured, so a long run shows its progress.
-            writeln!(std::io::stdout(), "seed {seed} passed in {seconds} s with {summary}\n{steps}").unwrap();
+            writeln!(std::io::stdout().lock(), "seed {seed} passed in {seconds} s with {summary}\n{steps}")
+                .unwrap();
             Ok(())
         }
         Err(panic) => Err(format!(

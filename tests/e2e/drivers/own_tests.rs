@@ -87,7 +87,7 @@ async fn compare(driver: &Driver) {
     let counts =
         format!("{} passed directly, {} during {rotations} rotations", direct.len(), through_gate.len());
     // Unlike `println!`, this is not captured.
-    writeln!(std::io::stdout(), "{}: {counts}", driver.name).unwrap();
+    writeln!(std::io::stdout().lock(), "{}: {counts}", driver.name).unwrap();
     let differences = Vec::from_iter(direct.symmetric_difference(&through_gate));
     assert!(differences.is_empty(), "{output}\nthese tests pass only one way: {differences:#?}");
     assert!(rotations >= MIN_ROTATIONS, "only {rotations} rotations:\n{}", gate.log());
