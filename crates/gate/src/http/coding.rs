@@ -10,14 +10,14 @@ use flate2::{
 use http::{HeaderMap, HeaderValue, header};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Coding {
+pub(super) enum ContentCoding {
     Identity,
     Gzip,
     Deflate,
 }
 
 /// Compresses or decompresses a stream, without holding anything back.
-pub(super) enum Codec {
+pub(super) enum BodyCodec {
     Identity,
     GzipDecoder(Box<MultiGzDecoder<Vec<u8>>>),
     GzipEncoder(Box<GzEncoder<Vec<u8>>>),
@@ -25,7 +25,7 @@ pub(super) enum Codec {
     DeflateEncoder(Box<ZlibEncoder<Vec<u8>>>),
 }
 
-impl Coding {
+impl ContentCoding {
     /// Returns `None` for a response that the gate cannot decompress.
     pub(super) fn of_response(headers: &HeaderMap) -> Option<Self> {
         let mut values = headers.get_all(header::CONTENT_ENCODING).iter();
@@ -36,19 +36,21 @@ impl Coding {
         }
     }
 
-    pub(super) fn decoder(self) -> Codec {
+    pub(super) fn decoder(self) -> BodyCodec {
         match self {
-            Self::Identity => Codec::Identity,
-            Self::Gzip => Codec::GzipDecoder(MultiGzDecoder::new(Vec::new()).into()),
-            Self::Deflate => Codec::DeflateDecoder(ZlibDecoder::new(Vec::new()).into()),
+            Self::Identity => BodyCodec::Identity,
+            Self::Gzip => BodyCodec::GzipDecoder(MultiGzDecoder::new(Vec::new()).into()),
+            Self::Deflate => BodyCodec::DeflateDecoder(ZlibDecoder::new(Vec::new()).into()),
         }
     }
 
-    pub(super) fn encoder(self) -> Codec {
+    pub(super) fn encoder(self) -> BodyCodec {
         match self {
-            Self::Identity => Codec::Identity,
-            Self::Gzip => Codec::GzipEncoder(GzEncoder::new(Vec::new(), Compression::fast()).into()),
-            Self::Deflate => Codec::DeflateEncoder(ZlibEncoder::new(Vec::new(), Compression::fast()).into()),
+            Self::Identity => BodyCodec::Identity,
+            Self::Gzip => BodyCodec::GzipEncoder(GzEncoder::new(Vec::new(), Compression::fast()).into()),
+            Self::Deflate => {
+                BodyCodec::DeflateEncoder(ZlibEncoder::new(Vec::new(), Compression::fast()).into())
+            }
         }
     }
 
@@ -62,7 +64,7 @@ impl Coding {
     }
 }
 
-impl Codec {
+impl BodyCodec {
     pub(super) fn push(&mut self, chunk: Bytes, is_last: bool) -> io::Result<Bytes> {
         // The four types have the same methods, but no common trait for them.
         macro_rules! run {
@@ -92,7 +94,7 @@ pub(super) fn restrict_accepted(headers: &mut HeaderMap, must_be_masked: bool) {
     let values = headers.get_all(header::ACCEPT_ENCODING).iter();
     let accepted = values.flat_map(|value| value.to_str().unwrap_or("unknown").split(',')).map(str::trim);
     let (known, unknown): (Vec<&str>, Vec<&str>) =
-        accepted.partition(|item| item.split(';').next().and_then(Coding::named).is_some());
+        accepted.partition(|item| item.split(';').next().and_then(ContentCoding::named).is_some());
     if unknown.is_empty() || known.is_empty() && !must_be_masked {
         return;
     }

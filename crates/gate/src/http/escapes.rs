@@ -9,7 +9,7 @@ const ENTITIES: &str = "amp& lt< gt> quot\" apos' plus+ sol/ equals= excl! num# 
 const MAX_ENTITY_BYTES: usize = 12;
 
 /// A text, and what it becomes each time its escapes are decoded.
-pub(super) struct Layers<'a> {
+pub(super) struct EscapeLayers<'a> {
     original: &'a [u8],
     decoded: Vec<Layer>,
 }
@@ -20,7 +20,7 @@ struct Layer {
     escape_ends: Vec<(usize, usize)>,
 }
 
-impl<'a> Layers<'a> {
+impl<'a> EscapeLayers<'a> {
     pub(super) fn new(original: &'a [u8]) -> Self {
         let decoded = std::iter::successors(Layer::decode(original), |layer| Layer::decode(&layer.text));
         Self { original, decoded: decoded.take(MAX_DEPTH).collect() }

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::{
-    coding::{Codec, Coding},
+    coding::{BodyCodec, ContentCoding},
     links::JsonLinks,
     mask::{Mask, StreamMask},
-    range::Excerpt,
+    range::RangeExcerpt,
 };
 use crate::{Cause, Refusal};
 
@@ -16,9 +16,9 @@ use crate::{Cause, Refusal};
 const COMPRESSED_STEP_BYTES: usize = 4 << 10;
 
 pub(super) struct BodyFilter {
-    decoder: Codec,
+    decoder: BodyCodec,
     mask: StreamMask,
-    excerpt: Option<Excerpt>,
+    excerpt: Option<RangeExcerpt>,
     links: Option<JsonLinks>,
     output: Output,
     has_input: bool,
@@ -28,7 +28,7 @@ pub(super) struct BodyFilter {
 
 enum Output {
     /// The filtered text, in the coding of the response.
-    Encoded(Codec),
+    Encoded(BodyCodec),
     /// The compressed bytes as they came. Each piece waits until the mask has passed the text up to the given offset.
     Original(VecDeque<(Bytes, u64)>),
 }
@@ -44,13 +44,13 @@ pub(super) enum Next {
 impl BodyFilter {
     /// Unless it `may_recompress`, a compressed body passes byte for byte, and fails before it would reveal a secret.
     pub(super) fn new(
-        coding: Coding,
+        coding: ContentCoding,
         may_recompress: bool,
         mask: Mask,
-        excerpt: Option<Excerpt>,
+        excerpt: Option<RangeExcerpt>,
         links: Option<JsonLinks>,
     ) -> Self {
-        let output = if may_recompress || coding == Coding::Identity {
+        let output = if may_recompress || coding == ContentCoding::Identity {
             Output::Encoded(coding.encoder())
         } else {
             Output::Original(VecDeque::new())
@@ -67,7 +67,7 @@ impl BodyFilter {
             return Ok(chunk);
         }
         let mut output = Vec::new();
-        while !matches!(self.decoder, Codec::Identity) && chunk.len() > COMPRESSED_STEP_BYTES {
+        while !matches!(self.decoder, BodyCodec::Identity) && chunk.len() > COMPRESSED_STEP_BYTES {
             output.extend_from_slice(&self.step(chunk.split_to(COMPRESSED_STEP_BYTES), Next::More)?);
             tokio::task::yield_now().await;
         }
@@ -102,7 +102,7 @@ impl BodyFilter {
             Next::Pause => text = join(text, self.mask.flush()),
             Next::End => text = join(text, self.mask.finish()),
         }
-        if let Some(Excerpt { skip, length }) = &mut self.excerpt {
+        if let Some(RangeExcerpt { skip, length }) = &mut self.excerpt {
             take(&mut text, skip);
             text = take(&mut text, length);
         }
@@ -146,7 +146,7 @@ mod tests {
 
     const SECRET: &str = "the-key-of-the-api";
 
-    fn filter(coding: Coding, may_recompress: bool, excerpt: Option<Excerpt>) -> BodyFilter {
+    fn filter(coding: ContentCoding, may_recompress: bool, excerpt: Option<RangeExcerpt>) -> BodyFilter {
         let mut mask = Mask::default();
         mask.add(SECRET);
         BodyFilter::new(coding, may_recompress, mask, excerpt, None)
@@ -168,7 +168,9 @@ mod tests {
     #[tokio::test]
     async fn a_compressed_body_passes_unchanged_and_counts_as_its_text() {
         let text = (0..5000).map(|number: u32| number.to_string()).collect::<Vec<_>>().join(" ");
-        for (coding, size) in [(Coding::Gzip, 7), (Coding::Gzip, 9000), (Coding::Deflate, 100)] {
+        for (coding, size) in
+            [(ContentCoding::Gzip, 7), (ContentCoding::Gzip, 9000), (ContentCoding::Deflate, 100)]
+        {
             let body = coding.encoder().push(text.clone().into(), true).unwrap();
             let mut filter = filter(coding, false, None);
             assert_eq!(run(&mut filter, &body, size).await, (body, true));
@@ -178,7 +180,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_secret_in_a_compressed_body_is_masked_or_ends_it() {
-        for (coding, size) in [(Coding::Gzip, 1), (Coding::Gzip, 1000), (Coding::Deflate, 3)] {
+        for (coding, size) in
+            [(ContentCoding::Gzip, 1), (ContentCoding::Gzip, 1000), (ContentCoding::Deflate, 3)]
+        {
             let body = coding.encoder().push(format!("key: {SECRET}.").into(), true).unwrap();
             let (masked, _) = run(&mut filter(coding, true, None), &body, size).await;
             assert_eq!(coding.decoder().push(masked, true).unwrap(), "key: ******************.");
@@ -189,7 +193,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_range_within_a_secret_is_masked() {
-        let mut filter = filter(Coding::Identity, false, Some(Excerpt { skip: 3, length: 5 }));
+        let mut filter = filter(ContentCoding::Identity, false, Some(RangeExcerpt { skip: 3, length: 5 }));
         assert_eq!(run(&mut filter, &format!("key: {SECRET}.").into(), 2).await.0, ": ***");
         assert!(filter.is_complete() && filter.passed_bytes() == 5);
     }

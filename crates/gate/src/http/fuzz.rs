@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 
-use super::{Front, Headers, Mask, forwarded, links::Links, path, proof, range::ByteRange, template};
+use super::{Front, Headers, Mask, forwarded, links::LinkRewriter, path, proof, range::ByteRange, template};
 use crate::config::Callers;
 
 const SECRET: &str = "s3cr/et";
@@ -84,7 +84,7 @@ fn excerpt_is_within_the_range(mut headers: HeaderMap) {
 }
 
 fn links_do_not_depend_on_chunks(mut headers: HeaderMap, body: &[u8]) {
-    let links = Links { upstream: &["http://api".into()], gate: "http://gate" };
+    let links = LinkRewriter { upstream: &["http://api".into()], gate: "http://gate" };
     links.rewrite_headers(&mut headers);
     let mut json = links.for_json();
     let mut streamed: Vec<u8> =

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 
-pub(super) struct Links<'a> {
+pub(super) struct LinkRewriter<'a> {
     /// The spellings of the upstream's origin.
     pub upstream: &'a [String],
     /// The origin under which the caller has reached the gate.
@@ -20,7 +20,7 @@ pub(super) struct JsonLinks {
     has_rewritten: bool,
 }
 
-impl Links<'_> {
+impl LinkRewriter<'_> {
     pub(super) fn rewrite_headers(&self, headers: &mut HeaderMap) {
         for (name, value) in headers.iter_mut() {
             let Ok(text) = str::from_utf8(value.as_bytes()) else { continue };
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn headers_lead_back_to_the_gate() {
-        let links = Links { upstream: &["https://api.example".into()], gate: "http://gate:81" };
+        let links = LinkRewriter { upstream: &["https://api.example".into()], gate: "http://gate:81" };
         for (name, written, expected) in [
             (
                 "link",
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn only_strings_that_begin_with_the_upstream_are_rewritten_wherever_the_chunks_end() {
-        let links = Links { upstream: &["https://api.example".into()], gate: "http://gate:81" };
+        let links = LinkRewriter { upstream: &["https://api.example".into()], gate: "http://gate:81" };
         let others = r#""see https://api.example/a","<a href=\"https://api.example/a\">","https://api.example.org/","h"#;
         let text = format!(r#"["https://api.example/a?p=2","https:\/\/api.example\/b",{others}"#);
         let expected = format!(r#"["http://gate:81/a?p=2","http:\/\/gate:81\/b",{others}"#);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use memchr::memmem;
 use secrecy::{ExposeSecret as _, SecretSlice};
 
-use super::{escapes::Layers, template};
+use super::{escapes::EscapeLayers, template};
 use crate::{Refusal, session::Login};
 
 /// Shorter parts of a secret would be found in unrelated text.
@@ -70,7 +70,7 @@ impl Mask {
 
     /// A secret may itself contain what looks like an escape, which is then decoded along with the real ones.
     fn add_pattern(&mut self, pattern: &str) {
-        for text in Layers::new(pattern.as_bytes()).texts() {
+        for text in EscapeLayers::new(pattern.as_bytes()).texts() {
             if !text.is_empty() && self.patterns().all(|known| known != text) {
                 self.patterns.push(text.to_vec().into());
             }
@@ -101,7 +101,7 @@ impl Mask {
 
     /// Returns whether `text` contains a secret.
     fn overwrite(&self, text: &[u8], masked: &mut [u8]) -> bool {
-        let (layers, mut is_found) = (Layers::new(text), false);
+        let (layers, mut is_found) = (EscapeLayers::new(text), false);
         for (depth, text) in layers.texts().enumerate() {
             for pattern in self.patterns() {
                 let mut from = 0;
@@ -118,7 +118,7 @@ impl Mask {
 
     /// Where a secret begins whose end may still be to come.
     fn unfinished_start(&self, text: &[u8]) -> Option<usize> {
-        let layers = &Layers::new(text);
+        let layers = &EscapeLayers::new(text);
         let starts = layers.texts().enumerate().flat_map(|(depth, text)| {
             self.patterns().filter_map(move |pattern| {
                 let from = text.len().saturating_sub(pattern.len() + MAX_ESCAPE_BYTES);

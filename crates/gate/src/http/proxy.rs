@@ -14,7 +14,7 @@ use super::{
     connection::STALL,
     filter::{BodyFilter, Next},
     forwarded, full,
-    links::Links,
+    links::LinkRewriter,
     problem::bad_gateway,
     range::ByteRange,
     refused,
@@ -135,7 +135,7 @@ impl Proxy {
             must_be_masked: self.must_be_masked,
             has_byte_limit: session.left().bytes.is_some(),
             range: head.range,
-            links: Links { upstream: &self.upstream_origins, gate: &arrival.origin },
+            links: LinkRewriter { upstream: &self.upstream_origins, gate: &arrival.origin },
         };
         let (mut response, transfer) = rules.apply(response).map_err(Failure::Upstream)?.into_parts();
         let payload = match transfer {

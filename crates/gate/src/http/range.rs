@@ -17,7 +17,7 @@ pub(super) enum ByteRange {
 
 /// The part of a response's body that the caller has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Excerpt {
+pub(super) struct RangeExcerpt {
     pub skip: u64,
     pub length: u64,
 }
@@ -47,7 +47,7 @@ impl ByteRange {
     }
 
     /// Makes the headers of a partial response describe this range. Returns `None` if the range begins after the end.
-    pub(super) fn narrow(self, headers: &mut HeaderMap) -> Result<Option<Excerpt>, Refusal> {
+    pub(super) fn narrow(self, headers: &mut HeaderMap) -> Result<Option<RangeExcerpt>, Refusal> {
         let (start, end, total) = content_range(headers).ok_or_else(unmaskable)?;
         let (first, last) = match self {
             Self::From { first, last } => (first, last.unwrap_or(u64::MAX)),
@@ -71,7 +71,7 @@ impl ByteRange {
         let total = total.map_or_else(|| "*".to_owned(), |total| total.to_string());
         headers.insert(header::CONTENT_RANGE, header_value(format!("bytes {first}-{last}/{total}")));
         headers.insert(header::CONTENT_LENGTH, (last - first + 1).into());
-        Ok(Some(Excerpt { skip: first - start, length: last - first + 1 }))
+        Ok(Some(RangeExcerpt { skip: first - start, length: last - first + 1 }))
     }
 
     fn parse(range: &str) -> Option<Self> {
@@ -129,7 +129,10 @@ mod tests {
     use super::*;
 
     /// The range that the upstream gets, and what the caller gets of a response with this `Content-Range`.
-    fn exchange(range: &str, content_range: &str) -> (String, Result<(String, Option<Excerpt>), Refusal>) {
+    fn exchange(
+        range: &str,
+        content_range: &str,
+    ) -> (String, Result<(String, Option<RangeExcerpt>), Refusal>) {
         let mut headers = HeaderMap::new();
         headers.insert("range", format!("bytes={range}").parse().unwrap());
         headers.insert("content-range", format!("bytes {content_range}").parse().unwrap());
@@ -148,7 +151,7 @@ mod tests {
             ("0-", "0-", "0-9999/50000", "0-1807/50000", Some((0, 1808))),
             ("100-", "0-", "0-99/100", "*/100", None),
         ] {
-            let excerpt = excerpt.map(|(skip, length)| Excerpt { skip, length });
+            let excerpt = excerpt.map(|(skip, length)| RangeExcerpt { skip, length });
             assert_eq!(exchange(range, sent), (wider.to_owned(), Ok((passed.to_owned(), excerpt))));
         }
     }

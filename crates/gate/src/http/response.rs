@@ -6,10 +6,10 @@ use hyper::body::Incoming;
 
 use super::{
     Mask,
-    coding::Coding,
+    coding::ContentCoding,
     filter::BodyFilter,
     forwarded,
-    links::Links,
+    links::LinkRewriter,
     range::{self, ByteRange},
 };
 use crate::{Cause, Refusal};
@@ -26,7 +26,7 @@ pub(super) struct ResponseRules<'a> {
     pub has_byte_limit: bool,
     /// What the caller has requested, if the upstream was asked for more.
     pub range: Option<ByteRange>,
-    pub links: Links<'a>,
+    pub links: LinkRewriter<'a>,
 }
 
 pub(super) enum Transfer {
@@ -50,7 +50,8 @@ impl ResponseRules<'_> {
             }
         }
         // A part of a compressed body cannot be decompressed.
-        let coding = Coding::of_response(&head.headers).filter(|it| !is_partial || *it == Coding::Identity);
+        let coding = ContentCoding::of_response(&head.headers)
+            .filter(|it| !is_partial || *it == ContentCoding::Identity);
         let has_links = !is_partial && is_json(&headers) && !is_file(&headers);
         let is_inspected = has_links || self.has_byte_limit || !self.mask.is_empty();
         let transfer = match coding.filter(|_| is_inspected) {
@@ -62,10 +63,10 @@ impl ResponseRules<'_> {
             }
             None => Transfer::Streamed(
                 body,
-                BodyFilter::new(Coding::Identity, false, Mask::default(), None, None),
+                BodyFilter::new(ContentCoding::Identity, false, Mask::default(), None, None),
             ),
             Some(coding) => {
-                let is_buffered = (has_links || coding != Coding::Identity)
+                let is_buffered = (has_links || coding != ContentCoding::Identity)
                     && body.size_hint().exact().is_some_and(|length| length <= BUFFERED_BYTES);
                 let links = has_links.then(|| self.links.for_json());
                 let filter = BodyFilter::new(coding, is_buffered || has_links, self.mask, excerpt, links);

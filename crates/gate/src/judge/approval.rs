@@ -4,7 +4,7 @@ use api::v1::{ApprovalAnswer, AskApprovalRequest, AskApprovalResponse};
 use policy::APPROVAL_CALL_BYTES;
 use serde_json::Value;
 
-use super::hearing::called;
+use super::policy_check::called;
 use crate::{Cause, Refusal, Request, session::Session};
 
 /// Returns who has approved the call, and uses the approval up. `whole_call` is all that the upstream will act on; it must be

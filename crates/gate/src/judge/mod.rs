@@ -2,7 +2,7 @@
 
 pub mod approval;
 mod cache;
-mod hearing;
+mod policy_check;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +13,7 @@ use policy::Action;
 
 use self::{
     cache::{SessionCache, Verdicts},
-    hearing::Hearing,
+    policy_check::PolicyCheck,
 };
 use crate::{Caller, Cause, Refusal, Request, SqlDepth, Statement};
 
@@ -84,19 +84,19 @@ impl Rules {
         approved: bool,
         now_ms: u64,
     ) -> Result<(), Refusal> {
-        let hear = |approved| {
-            let hearing = self.hearing(caller, approved, now_ms)?;
+        let authorize = |approved| {
+            let policy_check = self.policy_check(caller, approved, now_ms)?;
             self.check_depth(session, caller, request)?;
-            hearing.hear(request)
+            policy_check.authorize(request)
         };
         match request {
             Request::Query(..) if self.sql_depth(session, caller) == SqlDepth::Stripped => Ok(()),
             // A statement belongs to one database, so that is no part of the key.
             Request::Query(statement, _) if !approved => {
                 let second = if self.policies.depend_on_time { now_ms / 1_000 } else { 0 };
-                self.verdicts.get_or_judge((session, statement.id), second, || hear(false))
+                self.verdicts.get_or_judge((session, statement.id), second, || authorize(false))
             }
-            Request::Mcp { .. } if !approved => hear(false).map_err(|refusal| match hear(true) {
+            Request::Mcp { .. } if !approved => authorize(false).map_err(|refusal| match authorize(true) {
                 Ok(()) => {
                     let message = format!("{} unless a person approves it", refusal.message);
                     Refusal { cause: Cause::NeedsApproval, message, ..refusal }
@@ -104,18 +104,18 @@ impl Rules {
                 // It names the rule that no approval gets past.
                 Err(refusal) => refusal,
             }),
-            Request::Query(..) | Request::Http { .. } | Request::Mcp { .. } => hear(approved),
+            Request::Query(..) | Request::Http { .. } | Request::Mcp { .. } => authorize(approved),
         }
     }
 
     /// How closely the caller's SQL has to be read for a verdict. `session` stands for `caller` in the cache.
     #[must_use]
     pub fn sql_depth(&self, session: u64, caller: &Caller) -> SqlDepth {
-        match self.hearing(caller, false, 0) {
+        match self.policy_check(caller, false, 0) {
             // Every request is refused.
             Err(_) => SqlDepth::Parsed,
-            Ok(hearing) if hearing.policies.governs(Action::Execute) => {
-                self.sql_depths.get_or_find(session, || hearing.sql_depth())
+            Ok(policy_check) if policy_check.policies.governs(Action::Execute) => {
+                self.sql_depths.get_or_find(session, || policy_check.sql_depth())
             }
             Ok(_) if caller.proof == policy::PASSWORD_PROOF => SqlDepth::Stripped,
             Ok(_) => SqlDepth::Parsed,
@@ -125,9 +125,9 @@ impl Rules {
     /// Whether a policy on `request` or `call` that can apply to the caller reads one of these attributes of the context.
     #[must_use]
     pub fn reads_any(&self, session: u64, caller: &Caller, action: Action, attributes: &[&str]) -> bool {
-        match self.hearing(caller, false, 0) {
-            Ok(hearing) if hearing.policies.governs(action) => {
-                let read = self.attributes_read.get_or_find(session, || hearing.attributes_read(action));
+        match self.policy_check(caller, false, 0) {
+            Ok(policy_check) if policy_check.policies.governs(action) => {
+                let read = self.attributes_read.get_or_find(session, || policy_check.attributes_read(action));
                 read.is_none_or(|read| read.iter().any(|attribute| attributes.contains(attribute)))
             }
             // Every request is allowed, or every request is refused.
@@ -139,7 +139,7 @@ impl Rules {
     #[must_use]
     pub fn may_list(&self, caller: &Caller, method: &str, name: &str, now_ms: u64) -> bool {
         let may_allow =
-            |approved| self.hearing(caller, approved, now_ms).is_ok_and(|it| it.may_allow(method, name));
+            |approved| self.policy_check(caller, approved, now_ms).is_ok_and(|it| it.may_allow(method, name));
         may_allow(false) || may_allow(true)
     }
 
@@ -157,12 +157,12 @@ impl Rules {
         Err(Refusal::new(Cause::Ended, message, "connect again, and repeat the statement"))
     }
 
-    fn hearing<'a>(
+    fn policy_check<'a>(
         &'a self,
         caller: &'a Caller,
         approved: bool,
         now_ms: u64,
-    ) -> Result<Hearing<'a>, Refusal> {
+    ) -> Result<PolicyCheck<'a>, Refusal> {
         let policies = self.policies.read.as_ref().map_err(Clone::clone)?;
         let name = &caller.identity;
         let identity = self.identities.get(name);
@@ -176,6 +176,6 @@ impl Rules {
             let message = format!("the gate has not heard of identity `{name}` from the cluster");
             return Err(Refusal::new(Cause::Unavailable, message, "try again"));
         }
-        Ok(Hearing { policies, caller, identity, approved, now_ms })
+        Ok(PolicyCheck { policies, caller, identity, approved, now_ms })
     }
 }

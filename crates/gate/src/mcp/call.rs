@@ -23,7 +23,7 @@ use super::{
     },
     permissions, sql_tools,
     subject::{self, MAX_SUBSCRIPTIONS, Subject},
-    tasks::Authorized,
+    tasks::AuthorizedCall,
     upstream::{Exchange, Interruption},
     wording,
 };
@@ -121,8 +121,11 @@ impl Call<'_> {
     async fn carry_out(&mut self) -> Result<Message, Stop> {
         let conversation = self.conversation;
         if self.request.method == CALL_TOOL && self.request.text("name") == Some(permissions::NAME) {
-            let told = permissions::tell(conversation, &self.request).await.map_err(Stop::Refused)?;
-            return Ok(Message::response(self.request.tool_result(told.to_string(), false), self.id.clone()));
+            let explanation = permissions::tell(conversation, &self.request).await.map_err(Stop::Refused)?;
+            return Ok(Message::response(
+                self.request.tool_result(explanation.to_string(), false),
+                self.id.clone(),
+            ));
         }
         let authorized = self.admit().await.map_err(Stop::Refused)?;
         // The handshake and lists work at any limit of bytes, or a caller could not even learn of it.
@@ -138,7 +141,7 @@ impl Call<'_> {
         Ok(answer)
     }
 
-    async fn admit(&mut self) -> Result<Authorized, Refusal> {
+    async fn admit(&mut self) -> Result<AuthorizedCall, Refusal> {
         let conversation = self.conversation;
         let session = &conversation.session;
         session.count_request()?;
@@ -182,7 +185,7 @@ impl Call<'_> {
             });
             approved::drop_unseen(&mut self.request);
         }
-        Ok(Authorized { subjects: subjects.into(), is_approved: self.approval.is_some() })
+        Ok(AuthorizedCall { subjects: subjects.into(), is_approved: self.approval.is_some() })
     }
 
     async fn read_sql(&mut self, subject: &mut Subject) -> Result<(), Refusal> {
@@ -239,10 +242,10 @@ impl Call<'_> {
                     continue;
                 }
             };
-            if let Message::Notification(told) = &mut message
-                && told.method == ACKNOWLEDGED
+            if let Message::Notification(notification) = &mut message
+                && notification.method == ACKNOWLEDGED
             {
-                listing::acknowledge(&self.request, told);
+                listing::acknowledge(&self.request, notification);
                 // A server with a newer login says so again.
                 if std::mem::replace(&mut is_acknowledged, true) {
                     continue;
@@ -278,13 +281,13 @@ impl Call<'_> {
         match &mut message {
             Message::Request(_) => {}
             Message::Error(error) => error.id = Some(self.id.clone()),
-            Message::Notification(told) => {
-                if let Some(subscription) = told.meta_mut(SUBSCRIPTION) {
+            Message::Notification(notification) => {
+                if let Some(subscription) = notification.meta_mut(SUBSCRIPTION) {
                     subscription.clone_from(&self.id.value);
                 }
-                if told.method == PROGRESS
+                if notification.method == PROGRESS
                     && let (Some(token), Some(own)) =
-                        (told.param_mut(PROGRESS_TOKEN), self.request.meta(PROGRESS_TOKEN))
+                        (notification.param_mut(PROGRESS_TOKEN), self.request.meta(PROGRESS_TOKEN))
                 {
                     token.clone_from(own);
                 }
@@ -375,7 +378,7 @@ impl Call<'_> {
 }
 
 /// Returns when the rules no longer allow a call that is open.
-async fn forbidden(conversation: &Conversation, call: &Authorized) -> Refusal {
+async fn forbidden(conversation: &Conversation, call: &AuthorizedCall) -> Refusal {
     let mut rules = conversation.session.rules();
     // From here on, so that no change is missed since the call was judged.
     rules.mark_changed();
@@ -388,7 +391,7 @@ async fn forbidden(conversation: &Conversation, call: &Authorized) -> Refusal {
 }
 
 /// Why the current rules refuse a call that was allowed before.
-fn refusal_of(conversation: &Conversation, call: &Authorized) -> Option<Refusal> {
+fn refusal_of(conversation: &Conversation, call: &AuthorizedCall) -> Option<Refusal> {
     let mut refusals = call.subjects.iter().filter_map(|subject| conversation.authorize(subject).err());
     refusals.find(|why| !(call.is_approved && why.cause == Cause::NeedsApproval))
 }

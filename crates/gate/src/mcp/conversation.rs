@@ -127,11 +127,11 @@ impl Conversation {
     pub async fn tell(&self, message: Message) -> Result<(), Refusal> {
         self.change(|_| {});
         match &message {
-            Message::Notification(told) if told.method == CANCELLED => {
-                self.cancel(told);
+            Message::Notification(notification) if notification.method == CANCELLED => {
+                self.cancel(notification);
                 return Ok(());
             }
-            Message::Notification(told) => self.check_notification(told)?,
+            Message::Notification(notification) => self.check_notification(notification)?,
             Message::Response(answer) => self.check_answer(Some(&answer.id))?,
             Message::Error(answer) => self.check_answer(answer.id.as_ref())?,
             Message::Request(_) => unreachable!("requests go to `request`"),
@@ -139,7 +139,7 @@ impl Conversation {
         tokio::select! {
             biased;
             why = self.router.ended() => Err(why),
-            told = self.upstream.tell(&message) => told,
+            sent = self.upstream.tell(&message) => sent,
         }
     }
 
@@ -153,14 +153,14 @@ impl Conversation {
     /// Lets a message of the server go to the caller, and gives the bytes that it counts as; nothing if it is left out.
     pub fn release(&self, message: &Message) -> Result<Option<u64>, Refusal> {
         match message {
-            Message::Notification(told) if told.method == RESOURCE_UPDATED => {
-                let subject = Subject::named(SUBSCRIBE, told.text("uri").unwrap_or_default());
+            Message::Notification(notification) if notification.method == RESOURCE_UPDATED => {
+                let subject = Subject::named(SUBSCRIBE, notification.text("uri").unwrap_or_default());
                 if self.session.judge(&subject.request()).is_err_and(|why| why.cause != Cause::NeedsApproval)
                 {
                     return Ok(None);
                 }
             }
-            Message::Notification(told) if told.is_about_lists() => return Ok(Some(0)),
+            Message::Notification(notification) if notification.is_about_lists() => return Ok(Some(0)),
             Message::Request(question) => remember(&self.questions, question.id.clone()),
             Message::Notification(_) | Message::Response(_) | Message::Error(_) => {}
         }
@@ -268,17 +268,17 @@ impl Conversation {
     }
 
     /// Some servers carry out a request that lacks its id, so only notifications pass; those that we do not know are judged.
-    fn check_notification(&self, told: &Invocation) -> Result<(), Refusal> {
-        if [INITIALIZED, PROGRESS, ROOTS_CHANGED].contains(&told.method.as_str()) {
+    fn check_notification(&self, notification: &Invocation) -> Result<(), Refusal> {
+        if [INITIALIZED, PROGRESS, ROOTS_CHANGED].contains(&notification.method.as_str()) {
             return self.session.count_request();
         }
         let verdict = self.session.count_request().and_then(|()| {
-            if !told.method.starts_with("notifications/") {
+            if !notification.method.starts_with("notifications/") {
                 return Err(Refusal::new(Cause::Malformed, "a request has no `id`", "give it one"));
             }
-            Subject::of(told).iter().try_for_each(|subject| self.authorize(subject))
+            Subject::of(notification).iter().try_for_each(|subject| self.authorize(subject))
         });
-        call::record(self, told, verdict.as_ref().copied());
+        call::record(self, notification, verdict.as_ref().copied());
         verdict
     }
 

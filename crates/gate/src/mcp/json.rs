@@ -26,7 +26,7 @@ pub enum WrittenJson<'a> {
 
 /// The text from which a value was read. It is empty for a value that the gate has created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Spelling(Arc<str>);
+pub struct OriginalJson(Arc<str>);
 
 impl<'a> WrittenJson<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Self, JsonError> {
@@ -46,10 +46,10 @@ impl<'a> WrittenJson<'a> {
         }
     }
 
-    pub fn spelling(&self) -> Spelling {
+    pub fn spelling(&self) -> OriginalJson {
         let mut text = String::new();
         self.write(&mut text);
-        Spelling(text.into())
+        OriginalJson(text.into())
     }
 
     /// Takes a member out of an object.
@@ -123,7 +123,7 @@ impl<'a> WrittenJson<'a> {
     }
 }
 
-impl Spelling {
+impl OriginalJson {
     pub fn write(&self, out: &mut String, value: &Value) {
         write_value(out, value, WrittenJson::from_valid(&self.0).as_ref());
     }

@@ -3,7 +3,7 @@
 use rmcp::model::{self, ConstString as _, ContentBlock, ErrorCode, ErrorData, JsonObject};
 use serde_json::{Value, json};
 
-use super::json::{Spelling, WrittenJson, find_member};
+use super::json::{OriginalJson, WrittenJson, find_member};
 use crate::{Cause, Refusal};
 
 pub const INITIALIZE: &str = model::InitializeResultMethod::VALUE;
@@ -52,7 +52,7 @@ pub struct Request {
 pub struct Response {
     pub id: RequestId,
     pub result: Value,
-    spelling: Spelling,
+    spelling: OriginalJson,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -61,14 +61,14 @@ pub struct ErrorResponse {
     pub id: Option<RequestId>,
     pub code: ErrorCode,
     error: Value,
-    spelling: Spelling,
+    spelling: OriginalJson,
 }
 
 /// A number or a string.
 #[derive(Clone, Debug)]
 pub struct RequestId {
     pub value: Value,
-    spelling: Spelling,
+    spelling: OriginalJson,
 }
 
 /// What requests and notifications have in common.
@@ -76,7 +76,7 @@ pub struct RequestId {
 pub struct Invocation {
     pub method: String,
     pub params: Option<JsonObject>,
-    pub spelling: Spelling,
+    pub spelling: OriginalJson,
 }
 
 /// What is known of bytes that are no message.
@@ -93,7 +93,7 @@ impl Message {
     }
 
     pub fn response(result: Value, id: RequestId) -> Self {
-        Self::Response(Response { id, result, spelling: Spelling::default() })
+        Self::Response(Response { id, result, spelling: OriginalJson::default() })
     }
 
     pub fn error(error: &ErrorData, id: Option<RequestId>) -> Self {
@@ -101,7 +101,7 @@ impl Message {
             id,
             code: error.code,
             error: json!(error),
-            spelling: Spelling::default(),
+            spelling: OriginalJson::default(),
         })
     }
 }
@@ -120,7 +120,7 @@ impl RequestId {
 
 impl From<i64> for RequestId {
     fn from(number: i64) -> Self {
-        Self { value: number.into(), spelling: Spelling::default() }
+        Self { value: number.into(), spelling: OriginalJson::default() }
     }
 }
 
@@ -140,7 +140,7 @@ impl UnreadableMessage {
 impl Invocation {
     pub fn new(method: &str, params: Value) -> Self {
         let params = if let Value::Object(params) = params { Some(params) } else { None };
-        Self { method: method.to_owned(), params, spelling: Spelling::default() }
+        Self { method: method.to_owned(), params, spelling: OriginalJson::default() }
     }
 
     pub fn param(&self, key: &str) -> Option<&Value> {

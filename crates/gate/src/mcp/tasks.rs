@@ -13,7 +13,7 @@ const METHODS: [&str; 4] = ["tasks/get", "tasks/result", "tasks/update", "tasks/
 
 /// What a call has asked for, and whether a person has approved it.
 #[derive(Clone)]
-pub struct Authorized {
+pub struct AuthorizedCall {
     pub subjects: Arc<[Subject]>,
     pub is_approved: bool,
 }
@@ -24,13 +24,13 @@ pub struct ServerTasks(VecDeque<ServerTask>);
 
 struct ServerTask {
     id: String,
-    call: Authorized,
+    call: AuthorizedCall,
     bytes: usize,
 }
 
 impl ServerTasks {
     /// Notes the task, if `result` says that the server has started one.
-    pub fn note_result(&mut self, request: &Invocation, call: &Authorized, result: &Value) {
+    pub fn note_result(&mut self, request: &Invocation, call: &AuthorizedCall, result: &Value) {
         // The protocol's versions have two forms.
         let task = if result["resultType"] == "task" { result } else { &result["task"] };
         let Some(id) = task["taskId"].as_str() else { return };
@@ -46,7 +46,7 @@ impl ServerTasks {
     }
 
     /// The call whose task the request is about.
-    pub fn call_of(&self, request: &Invocation) -> Option<Authorized> {
+    pub fn call_of(&self, request: &Invocation) -> Option<AuthorizedCall> {
         let id = request.text("taskId").filter(|_| METHODS.contains(&request.method.as_str()))?;
         self.0.iter().find(|task| task.id == id).map(|task| task.call.clone())
     }
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn only_a_task_that_a_call_has_started_stands_for_that_call() {
         let request = Invocation::new(CALL_TOOL, json!({"name": "research"}));
-        let call = Authorized { subjects: Subject::of(&request).into(), is_approved: false };
+        let call = AuthorizedCall { subjects: Subject::of(&request).into(), is_approved: false };
         let mut tasks = ServerTasks::default();
         tasks.note_result(&request, &call, &json!({"task": {"taskId": "nested"}}));
         tasks.note_result(&request, &call, &json!({"resultType": "task", "taskId": "flat"}));

@@ -9,7 +9,7 @@ use super::{
     buffer::Buffer,
     hints::{CustomSettings, Hints, prepare_of, query_of_prepare, resumes_another},
     relay::{Guard, Mode, Pause, Relay, Stop},
-    scram::{Binding, Client, Keys, Salt, Server},
+    scram::{Client, Keys, Salt, ScramBinding, Server},
     startup::Packet,
     wire::{self, CancelKey, Fields, HEADER_BYTES, RowShape, SqlError},
 };
@@ -28,13 +28,13 @@ pub fn postgres_startup(data: &[u8]) {
         drop(startup.negotiation());
         drop(startup.as_statements());
     }
-    for binding in [Binding::Unsupported, Binding::Unused, Binding::Certificate(b"hash")] {
+    for binding in [ScramBinding::Unsupported, ScramBinding::Unused, ScramBinding::Certificate(b"hash")] {
         let firsts = [data, b"n,,n=,r=x", b"p=tls-server-end-point,,n=,r=x"];
         for server in firsts.into_iter().flat_map(|first| Server::new(&KEYS, binding, first)) {
             assert_eq!(server.finish(&KEYS, data), None);
         }
     }
-    assert!(Client::new(Binding::Unsupported).challenge(data).is_err());
+    assert!(Client::new(ScramBinding::Unsupported).challenge(data).is_err());
     drop(SqlError::read(data));
     Hints::of(data, &mut CustomSettings::default());
     prepare_of(data, b"p");

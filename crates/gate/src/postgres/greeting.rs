@@ -17,7 +17,7 @@ use super::{
     databases::Destination,
     lock, login,
     relay::{Guard as _, call},
-    scram::{self, Binding, Keys},
+    scram::{self, Keys, ScramBinding},
     startup::{PACKET_BYTES, Packet, Startup},
     upstream::{Upstream, UpstreamError},
     wire::{Fields, SqlError, Violation},
@@ -193,7 +193,7 @@ async fn scram(peer: &mut Peer, keys: &Keys, certificate_hash: Option<&[u8]>) ->
     let initial = ask(peer, 10, &[&plus, scram::MECHANISM, &[0, 0]].concat()).await?;
     let mut fields = Fields(&initial);
     let chosen = fields.text()?;
-    let binding = Binding::new(certificate_hash, chosen == scram::MECHANISM_PLUS);
+    let binding = ScramBinding::new(certificate_hash, chosen == scram::MECHANISM_PLUS);
     if chosen != binding.mechanism() {
         return Ok(None);
     }

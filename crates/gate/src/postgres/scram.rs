@@ -19,7 +19,7 @@ const MALFORMED: Violation = Violation("a SCRAM message is malformed");
 
 /// Whether an exchange is bound to its TLS connection.
 #[derive(Clone, Copy)]
-pub(super) enum Binding<'a> {
+pub(super) enum ScramBinding<'a> {
     /// This side cannot bind.
     Unsupported,
     /// This side could, but the other has not offered or chosen it.
@@ -28,7 +28,7 @@ pub(super) enum Binding<'a> {
     Certificate(&'a [u8]),
 }
 
-impl<'a> Binding<'a> {
+impl<'a> ScramBinding<'a> {
     pub fn new(certificate_hash: Option<&'a [u8]>, is_wanted_by_peer: bool) -> Self {
         match certificate_hash {
             Some(hash) if is_wanted_by_peer => Self::Certificate(hash),
@@ -114,12 +114,12 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub fn new(keys: &Keys, binding: Binding<'_>, client_first: &[u8]) -> Result<Self, Violation> {
+    pub fn new(keys: &Keys, binding: ScramBinding<'_>, client_first: &[u8]) -> Result<Self, Violation> {
         // A client that could bind, and believes that the gate cannot, has had the offer removed on the way.
         let accepted = match binding {
-            Binding::Unsupported => [Binding::Unsupported, Binding::Unused],
-            Binding::Unused => [Binding::Unsupported; 2],
-            Binding::Certificate(_) => [binding; 2],
+            ScramBinding::Unsupported => [ScramBinding::Unsupported, ScramBinding::Unused],
+            ScramBinding::Unused => [ScramBinding::Unsupported; 2],
+            ScramBinding::Certificate(_) => [binding; 2],
         };
         let client_first = text(client_first)?;
         let (claimed, bare) = accepted
@@ -147,7 +147,7 @@ impl Server {
 
 /// The gate's side towards the upstream.
 pub(super) struct Client<'a> {
-    binding: Binding<'a>,
+    binding: ScramBinding<'a>,
     nonce: String,
 }
 
@@ -158,7 +158,7 @@ pub(super) struct Challenge {
 }
 
 impl<'a> Client<'a> {
-    pub fn new(binding: Binding<'a>) -> Self {
+    pub fn new(binding: ScramBinding<'a>) -> Self {
         Self { binding, nonce: nonce() }
     }
 
@@ -222,7 +222,7 @@ mod tests {
         for (password, is_right) in [("pencil", true), ("pen", false)] {
             let mut client = ScramSha256::new(password.as_bytes(), ChannelBinding::unrequested());
             let [server, other] =
-                [(); 2].map(|()| Server::new(&keys, Binding::Unsupported, client.message()).unwrap());
+                [(); 2].map(|()| Server::new(&keys, ScramBinding::Unsupported, client.message()).unwrap());
             client.update(server.first.as_bytes()).unwrap();
             assert_eq!(other.finish(&keys, client.message()), None);
             let last = server.finish(&keys, client.message());
@@ -233,24 +233,24 @@ mod tests {
     #[test]
     fn channel_binding_needs_the_same_certificate_and_cannot_be_stripped() {
         let keys = Keys::new(&"pencil".into(), Salt::random());
-        let gets_in = |theirs: ChannelBinding, ours: Binding<'_>| {
+        let gets_in = |theirs: ChannelBinding, ours: ScramBinding<'_>| {
             let mut client = ScramSha256::new(b"pencil", theirs);
             let Ok(server) = Server::new(&keys, ours, client.message()) else { return false };
             client.update(server.first.as_bytes()).unwrap();
             server.finish(&keys, client.message()).is_some()
         };
         let bound = |hash: &[u8]| ChannelBinding::tls_server_end_point(hash.to_vec());
-        assert!(gets_in(bound(b"gate"), Binding::Certificate(b"gate")));
-        assert!(gets_in(ChannelBinding::unsupported(), Binding::Unused));
-        assert!(!gets_in(bound(b"proxy"), Binding::Certificate(b"gate")));
-        assert!(!gets_in(bound(b"gate"), Binding::Unsupported));
-        assert!(!gets_in(ChannelBinding::unrequested(), Binding::Unused));
-        assert!(!gets_in(ChannelBinding::unsupported(), Binding::Certificate(b"gate")));
+        assert!(gets_in(bound(b"gate"), ScramBinding::Certificate(b"gate")));
+        assert!(gets_in(ChannelBinding::unsupported(), ScramBinding::Unused));
+        assert!(!gets_in(bound(b"proxy"), ScramBinding::Certificate(b"gate")));
+        assert!(!gets_in(bound(b"gate"), ScramBinding::Unsupported));
+        assert!(!gets_in(ChannelBinding::unrequested(), ScramBinding::Unused));
+        assert!(!gets_in(ChannelBinding::unsupported(), ScramBinding::Certificate(b"gate")));
     }
 
     #[test]
     fn an_upstream_can_neither_choose_the_nonce_nor_keep_the_gate_hashing() {
-        let client = Client::new(Binding::Unsupported);
+        let client = Client::new(ScramBinding::Unsupported);
         let challenge =
             |nonce: &str, count: u32| client.challenge(format!("r={nonce}x,s=AAAA,i={count}").as_bytes());
         assert!(challenge(&client.nonce, 4096).is_ok());

@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 
 use super::{
     buffer::{Buffer, Peer},
-    scram::{self, Binding, Keys, Salt},
+    scram::{self, Keys, Salt, ScramBinding},
     settings::Route,
     startup,
     wire::{self, Fields, HEADER_BYTES, SqlError, Violation},
@@ -250,7 +250,7 @@ async fn authenticate(
         }
         (10, offered) if offered.split(|byte| *byte == 0).any(|name| name == scram::MECHANISM) => {
             let offers_binding = offered.split(|byte| *byte == 0).any(|name| name == scram::MECHANISM_PLUS);
-            let binding = Binding::new(binding, offers_binding);
+            let binding = ScramBinding::new(binding, offers_binding);
             let client = scram::Client::new(binding);
             let first = client.first();
             let length = (first.len() as u32).to_be_bytes();

@@ -27,7 +27,7 @@ struct Key {
 }
 
 #[derive(Default)]
-pub(super) struct Sums {
+pub(super) struct SegmentSums {
     all: Vec<Sum>,
     /// By caller and day.
     places: HashMap<(usize, u64), usize>,
@@ -46,7 +46,7 @@ struct Sum {
 }
 
 pub(super) fn summaries(body: &[u8]) -> Result<Vec<v1::CallSummary>, Damage> {
-    let (mut entries, mut sums) = (Entries::of(body), Sums::default());
+    let (mut entries, mut sums) = (Entries::of(body), SegmentSums::default());
     while let Some(entry) = entries.next()? {
         match entry {
             Entry::Call(call) => sums.add_call(&entries.callers, &call),
@@ -56,7 +56,7 @@ pub(super) fn summaries(body: &[u8]) -> Result<Vec<v1::CallSummary>, Damage> {
     Ok(sums.finish())
 }
 
-impl Sums {
+impl SegmentSums {
     pub(super) fn add_call(&mut self, callers: &[RecordedCaller], call: &RecordedCall<'_>) {
         let at = self.place_of(callers, call.caller, call.at_ms);
         self.entries += 1;

@@ -18,7 +18,7 @@ use super::{
     clip, millis, now_ms,
     queue::{Finished, Queue},
     segment::{CallOutcome, End, Header, Line, RecordedCall, RecordedCaller, Segment},
-    summary::Sums,
+    summary::SegmentSums,
 };
 use crate::Caller;
 
@@ -67,7 +67,7 @@ struct Draft {
     due: Instant,
     callers: Vec<RecordedCaller>,
     callers_bytes: usize,
-    sums: Sums,
+    sums: SegmentSums,
 }
 
 impl Writer {
@@ -268,7 +268,7 @@ impl Writer {
                 due: now + SEALED_AFTER,
                 callers: Vec::new(),
                 callers_bytes: 0,
-                sums: Sums::default(),
+                sums: SegmentSums::default(),
             });
         }
         self.drafts.back_mut().expect("there is one now")

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use self::statements::{PLACEHOLDER, Source, Statements};
+use self::statements::{CarriedStatements, PLACEHOLDER, StatementSource};
 use super::{
     hints::{prepare_of, query_of_prepare},
     relay::{Guard, Prepared, Relay},
@@ -65,9 +65,9 @@ pub(super) struct State {
     settings: Vec<(Vec<u8>, Vec<u8>)>,
     /// Quoted.
     channels: Vec<Vec<u8>>,
-    statements: Statements,
+    statements: CarriedStatements,
     /// What cannot be carried.
-    pub obstacles: BTreeSet<String>,
+    pub blockers: BTreeSet<String>,
 }
 
 impl State {
@@ -80,7 +80,7 @@ impl State {
         let custom = Vec::from_iter(relay.custom_settings.names.iter().map(Vec::as_slice)).join(&b',');
         old.peer.output.own_statement(SURVEY.as_bytes(), &[&custom, PLACEHOLDER]);
         let mut state = Self::from_rows(old.sync().await?, username, relay);
-        if state.obstacles.is_empty() && !state.statements.describe(old).await? {
+        if state.blockers.is_empty() && !state.statements.describe(old).await? {
             state.stays("a PREPARE that no longer fits the database");
         }
         Ok(state)
@@ -141,7 +141,7 @@ impl State {
             };
             let types = if types.is_empty() { Vec::new() } else { [b"(", &types[..], b")"].concat() };
             let prepare = [b"PREPARE \"", &name[..], b"\"", &types, b" AS ", query].concat();
-            self.statements.add(Name::new(name), Source::Sql(prepare));
+            self.statements.add(Name::new(name), StatementSource::Sql(prepare));
         }
         for (name, prepared) in relay.prepared_statements() {
             let is_gone = listed.protocol.remove(name.as_bytes()).is_none() && relay.has_doubtful_names;
@@ -151,19 +151,19 @@ impl State {
             if !relay.can_repeat(prepared) {
                 self.stays("a prepared statement that cannot be repeated");
             }
-            self.statements.add(*name, Source::Parse(Arc::clone(prepared)));
+            self.statements.add(*name, StatementSource::Parse(Arc::clone(prepared)));
         }
         for (name, is_placeholder) in listed.protocol {
             if is_placeholder {
-                self.statements.add(Name::new(&name), Source::Outdated);
+                self.statements.add(Name::new(&name), StatementSource::Outdated);
             } else if relay.has_doubtful_names {
                 self.stays("more prepared statements than the gate keeps");
             }
         }
     }
 
-    fn stays(&mut self, obstacle: &str) {
-        self.obstacles.insert(obstacle.to_owned());
+    fn stays(&mut self, blocker: &str) {
+        self.blockers.insert(blocker.to_owned());
     }
 }
 

@@ -32,7 +32,7 @@ const ANSWER_BYTES: usize = 1 << 20;
 const TRANSIENT_ERRORS: [&str; 4] = [LOCK_NOT_AVAILABLE, "40", "53", "57"];
 const UNKNOWN_STATEMENT: &str = "26000";
 
-pub(super) enum Source {
+pub(super) enum StatementSource {
     /// A Parse of the caller's.
     Parse(Arc<Prepared>),
     /// A `PREPARE` that names the types of all parameters.
@@ -42,7 +42,7 @@ pub(super) enum Source {
 }
 
 #[derive(Default)]
-pub(super) struct Statements {
+pub(super) struct CarriedStatements {
     all: Vec<CarriedStatement>,
     /// The ids of the parameter types that are not built in, and their names. At another server the ids may mean other types.
     user_types: String,
@@ -51,7 +51,7 @@ pub(super) struct Statements {
 
 struct CarriedStatement {
     name: Name,
-    source: Source,
+    source: StatementSource,
     /// As in a ParameterDescription, and at the end of a Parse. `None` if the old session was not asked.
     types: Option<Vec<u8>>,
     /// What the caller expects; `None` if that is not known.
@@ -64,8 +64,8 @@ struct Description {
     shape: Result<RowShape, SqlError>,
 }
 
-impl Statements {
-    pub fn add(&mut self, name: Name, source: Source) {
+impl CarriedStatements {
+    pub fn add(&mut self, name: Name, source: StatementSource) {
         self.all.push(CarriedStatement { name, source, types: None, shape: None });
     }
 
@@ -78,12 +78,14 @@ impl Statements {
             statement.shape = match (&statement.source, shape) {
                 (_, Err(error)) if types.is_none() && error.code == UNKNOWN_STATEMENT => continue,
                 _ if types.is_none() => return Ok(false),
-                (Source::Parse(prepared), Ok(shape)) if !prepared.is_missing => Some(shape),
-                (Source::Parse(prepared), _) => prepared.shape.get().copied(),
-                (Source::Sql(_), Ok(shape)) => Some(shape),
-                (Source::Sql(_), Err(error)) if error.code != FEATURE_NOT_SUPPORTED => return Ok(false),
-                (Source::Sql(_) | Source::Outdated, _) => {
-                    statement.source = Source::Outdated;
+                (StatementSource::Parse(prepared), Ok(shape)) if !prepared.is_missing => Some(shape),
+                (StatementSource::Parse(prepared), _) => prepared.shape.get().copied(),
+                (StatementSource::Sql(_), Ok(shape)) => Some(shape),
+                (StatementSource::Sql(_), Err(error)) if error.code != FEATURE_NOT_SUPPORTED => {
+                    return Ok(false);
+                }
+                (StatementSource::Sql(_) | StatementSource::Outdated, _) => {
+                    statement.source = StatementSource::Outdated;
                     None
                 }
             };
@@ -108,7 +110,7 @@ impl Statements {
         for (statement, Description { types, shape }) in tried.into_iter().zip(descriptions) {
             if types == statement.types && shape.ok() == statement.shape {
                 restored.extend(statement.prepared(false).map(|prepared| (statement.name, prepared)));
-            } else if matches!(statement.source, Source::Parse(_)) {
+            } else if matches!(statement.source, StatementSource::Parse(_)) {
                 missing.push(statement);
             } else {
                 return Err(io::Error::other("a PREPARE has another meaning with the new login").into());
@@ -134,14 +136,14 @@ impl CarriedStatement {
     /// `FETCH` and `EXECUTE` are parsed at their next use, and never described: PostgreSQL takes for granted that the cursor of a
     /// described `FETCH` still exists. They infer no parameter types.
     fn is_deferred(&self) -> bool {
-        matches!(&self.source, Source::Parse(prepared) if resumes_another(prepared.text()))
+        matches!(&self.source, StatementSource::Parse(prepared) if resumes_another(prepared.text()))
     }
 
     fn prepare(&self, output: &mut Buffer) {
         match &self.source {
-            Source::Parse(prepared) => output.message(b'P', &[&self.parse_with_types(prepared)]),
-            Source::Sql(prepare) => output.own_statement(prepare, &[]),
-            Source::Outdated => self.prepare_placeholder(output),
+            StatementSource::Parse(prepared) => output.message(b'P', &[&self.parse_with_types(prepared)]),
+            StatementSource::Sql(prepare) => output.own_statement(prepare, &[]),
+            StatementSource::Outdated => self.prepare_placeholder(output),
         }
     }
 
@@ -157,7 +159,7 @@ impl CarriedStatement {
     }
 
     fn prepared(&self, is_missing: bool) -> Option<Prepared> {
-        let Source::Parse(old) = &self.source else { return None };
+        let StatementSource::Parse(old) = &self.source else { return None };
         let mut prepared = Prepared::clone(old);
         (prepared.parse, prepared.is_missing) = (self.parse_with_types(old), is_missing);
         prepared.shape = self.shape.map_or_else(OnceLock::new, OnceLock::from);

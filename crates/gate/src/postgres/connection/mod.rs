@@ -13,7 +13,7 @@ use std::{
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use tokio::time::sleep;
 
-use self::moving::Moves;
+use self::moving::MoveProgress;
 use super::{
     Visit,
     backend::Backend,
@@ -76,7 +76,7 @@ pub(super) struct Connection {
     /// Those that end with the present login.
     login_events: Events,
     is_summing: bool,
-    moves: Moves,
+    moves: MoveProgress,
 }
 
 impl Connection {
@@ -109,7 +109,7 @@ impl Connection {
             upstream,
             events,
             is_summing: false,
-            moves: Moves::default(),
+            moves: MoveProgress::default(),
         }
     }
 

@@ -32,7 +32,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 const SILENCES_BEFORE_LOG: u32 = 5;
 
 #[derive(Default)]
-pub(super) struct Moves {
+pub(super) struct MoveProgress {
     /// What the last move has taken along.
     carried: Option<State>,
     /// The connection has moved to a login of the same name.
@@ -129,9 +129,9 @@ impl Connection {
         };
         self.pass_aside()?;
         let error = match state {
-            Ok(state) if !state.obstacles.is_empty() => {
+            Ok(state) if !state.blockers.is_empty() => {
                 return Ok(Err((
-                    format!("it has {}", Vec::from_iter(state.obstacles).join(", ")),
+                    format!("it has {}", Vec::from_iter(state.blockers).join(", ")),
                     HELD_PAUSE,
                 )));
             }
@@ -189,7 +189,7 @@ impl Connection {
         (self.login_events, self.login) = (events_of(&login), login);
         // A listener would miss notifications between two connections, and must know.
         self.relay.standing = if state.listens() { Standing::Used } else { Standing::AsMoved };
-        self.moves = Moves { carried: Some(state), is_single_user, ..Moves::default() };
+        self.moves = MoveProgress { carried: Some(state), is_single_user, ..MoveProgress::default() };
         self.pass_parameters().map(Ok)
     }
 

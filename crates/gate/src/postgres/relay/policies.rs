@@ -8,7 +8,7 @@ use std::{
 use super::{Guard, Mode, Pending, Relay};
 use crate::{Cause, Refusal, SqlDepth, Statement, postgres::hints::Hints, sql::Lasting};
 
-/// What one [`History`] may keep, and what it counts for an entry beside its text.
+/// What one [`TransactionHistory`] may keep, and what it counts for an entry beside its text.
 const HISTORY_BYTES: usize = 8 << 20;
 const ENTRY_BYTES: usize = 512;
 /// A statement that is among this many last entries is not added again.
@@ -17,13 +17,13 @@ const RECENT_ENTRIES: usize = 8;
 #[derive(Default)]
 pub(super) struct PolicyState {
     /// What has been sent, and is not known to be committed or rolled back.
-    pub uncommitted: History,
+    pub uncommitted: TransactionHistory,
     /// The number of the last Sync or Query. What follows it may form an implicit transaction.
     pub last_sync: u64,
     /// What may have prepared a statement or declared a cursor, as far as it was resolved against the catalog.
     lasting: Lasting,
     /// The rest of that: in full, in case a new policy needs it read again, and as it is judged now.
-    unresolved: History,
+    unresolved: TransactionHistory,
     unresolved_lasting: Lasting,
     /// Statements that a new policy had read again, by their address. The first of each pair keeps that address taken.
     resolved: HashMap<usize, (Arc<Statement>, Arc<Statement>)>,
@@ -31,14 +31,14 @@ pub(super) struct PolicyState {
 
 /// Statements, each with the number of the last message that ran it.
 #[derive(Default)]
-pub(super) struct History {
+pub(super) struct TransactionHistory {
     entries: Vec<(Arc<Statement>, u64)>,
     bytes: usize,
     /// Entries up to this number were dropped for lack of room.
     dropped_until: Option<u64>,
 }
 
-impl History {
+impl TransactionHistory {
     fn add(&mut self, statement: &Arc<Statement>, number: u64) {
         let mut recent = self.entries.iter_mut().rev().take(RECENT_ENTRIES);
         if let Some((_, last)) = recent.find(|(known, _)| Arc::ptr_eq(known, statement)) {

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use super::{Batch, Guard, Pending, Relay, Signal, lexing::TextSettings, requests::Unsent};
+use super::{Batch, Guard, Pending, Relay, Signal, lexing::TextSettings, requests::UnsentMessage};
 use crate::{
     Cause, Refusal, Statement,
     postgres::{
@@ -160,7 +160,7 @@ impl<G: Guard> Relay<G> {
         &mut self,
         name: &Name,
         output: &mut Buffer,
-    ) -> Result<Option<Arc<Prepared>>, Unsent> {
+    ) -> Result<Option<Arc<Prepared>>, UnsentMessage> {
         let pending = self.newest(|pending| pending.statement(name))?;
         match pending.unwrap_or_else(|| self.statements.get(name)).cloned() {
             Some(prepared) if prepared.is_missing => self.prepare_again(name, &prepared, output).map(Some),
@@ -169,7 +169,7 @@ impl<G: Guard> Relay<G> {
     }
 
     /// The portal that the upstream will find under a name.
-    pub(super) fn use_portal(&self, name: &Name) -> Result<Option<Portal>, Unsent> {
+    pub(super) fn use_portal(&self, name: &Name) -> Result<Option<Portal>, UnsentMessage> {
         Ok(self.newest(|pending| pending.portal(name))?.unwrap_or_else(|| self.portals.get(name)).cloned())
     }
 
@@ -180,9 +180,9 @@ impl<G: Guard> Relay<G> {
         name: &Name,
         missing: &Prepared,
         output: &mut Buffer,
-    ) -> Result<Arc<Prepared>, Unsent> {
+    ) -> Result<Arc<Prepared>, UnsentMessage> {
         self.check_lexing(missing.text(), output)?;
-        let outdated = || Unsent::failed(SqlError::changed_result_type(), missing.statement.as_ref());
+        let outdated = || UnsentMessage::failed(SqlError::changed_result_type(), missing.statement.as_ref());
         if !self.can_repeat(missing) {
             return Err(outdated());
         }
@@ -193,7 +193,7 @@ impl<G: Guard> Relay<G> {
                 output.message(b'D', &[b"S", OWN, &[0]]);
                 self.expect(Pending::OwnDescribe, Batch::Preparing);
                 self.close_own(output);
-                return Err(Unsent::Later);
+                return Err(UnsentMessage::Later);
             };
             if missing.shape.get() != Some(shape) {
                 return Err(outdated());
@@ -225,12 +225,12 @@ impl<G: Guard> Relay<G> {
 
     /// The last unanswered message that `find` takes. One of the present batch can be relied on, because its failure would
     /// skip the rest. For one of an earlier batch the answer has to be waited for.
-    fn newest<'a, T>(&'a self, find: impl Fn(&'a Pending) -> Option<T>) -> Result<Option<T>, Unsent> {
+    fn newest<'a, T>(&'a self, find: impl Fn(&'a Pending) -> Option<T>) -> Result<Option<T>, UnsentMessage> {
         let mut is_earlier = false;
         for pending in self.pending.iter().rev() {
             is_earlier |= matches!(pending, Pending::Sync(_));
             if let Some(found) = find(pending) {
-                return if is_earlier { Err(Unsent::Later) } else { Ok(Some(found)) };
+                return if is_earlier { Err(UnsentMessage::Later) } else { Ok(Some(found)) };
             }
         }
         Ok(None)

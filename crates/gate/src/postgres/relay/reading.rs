@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     Batch, Guard, Mode, Pending, Reading, Relay,
     lexing::{Lexing, SETTINGS},
-    requests::Unsent,
+    requests::UnsentMessage,
 };
 use crate::{
     Cause, Refusal, SqlDepth, Statement,
@@ -90,7 +90,7 @@ impl<G: Guard> Relay<G> {
         text: &[u8],
         is_whole: bool,
         output: &mut Buffer,
-    ) -> Result<(Option<Arc<Statement>>, Hints), Unsent> {
+    ) -> Result<(Option<Arc<Statement>>, Hints), UnsentMessage> {
         let is_short = is_whole && self.mode == Mode::Recorded && text.len() <= RECENT_TEXT_BYTES;
         if is_short && let Some((statement, hints)) = self.recent.find(text) {
             return Ok((Some(statement), hints));
@@ -104,7 +104,7 @@ impl<G: Guard> Relay<G> {
                     format!("the gate judges no statement of more than {} MiB", MAX_TEXT_BYTES >> 20);
                 let refusal =
                     Refusal::new(Cause::Malformed, message, "send long values as parameters or by COPY");
-                return Err(Unsent::refused(refusal, None, None));
+                return Err(UnsentMessage::refused(refusal, None, None));
             }
         };
         let hints = if is_whole { Hints::of(text, &mut self.custom_settings) } else { Hints::UNREAD };
@@ -126,23 +126,29 @@ impl<G: Guard> Relay<G> {
         }
     }
 
-    fn read_for_verdict(&mut self, text: &[u8], output: &mut Buffer) -> Result<Arc<Statement>, Unsent> {
+    fn read_for_verdict(
+        &mut self,
+        text: &[u8],
+        output: &mut Buffer,
+    ) -> Result<Arc<Statement>, UnsentMessage> {
         self.check_lexing(text, output)?;
         let statement = match (&self.reading, str::from_utf8(text)) {
             (Reading::Done(Err(refusal)), _) => Err(refusal.clone()),
             (Reading::Done(Ok(statement)), _) if self.guard.can_judge(statement) => Ok(Arc::clone(statement)),
-            (_, Ok(text)) => Ok(self.guard.known(text).ok_or_else(|| Unsent::Unread(text.to_owned()))?),
+            (_, Ok(text)) => {
+                Ok(self.guard.known(text).ok_or_else(|| UnsentMessage::Unread(text.to_owned()))?)
+            }
             (_, Err(_)) => Err(Refusal::new(Cause::Malformed, "the statement is not UTF-8", "")),
         };
-        statement.map_err(|refusal| Unsent::refused(refusal, None, None))
+        statement.map_err(|refusal| UnsentMessage::refused(refusal, None, None))
     }
 
-    pub(super) fn check_lexing(&mut self, text: &[u8], output: &mut Buffer) -> Result<(), Unsent> {
+    pub(super) fn check_lexing(&mut self, text: &[u8], output: &mut Buffer) -> Result<(), UnsentMessage> {
         if !self.is_judged() || !Lexing::matters(text) {
             return Ok(());
         }
         if !self.lexing.is_stale {
-            return self.lexing.check(text).map_err(|refusal| Unsent::refused(refusal, None, None));
+            return self.lexing.check(text).map_err(|refusal| UnsentMessage::refused(refusal, None, None));
         }
         if self.batch != Batch::Closed || !self.is_running() {
             for setting in SETTINGS {
@@ -152,7 +158,7 @@ impl<G: Guard> Relay<G> {
             // Nothing is taken before the answers are here.
             (self.lexing.is_stale, self.lexing.may_change) = (false, false);
         }
-        Err(Unsent::Later)
+        Err(UnsentMessage::Later)
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
     Batch, Guard, Mode, Pause, Pending, Portal, Prepared, Reading, Relay, Rest, Run, Sequences, Signal,
     SignalKind, Standing, Stop, call,
     reading::unreadable,
-    signal::{Process, SignalCall, bound_process_id, terminated},
+    signal::{ProcessArgument, SignalCall, bound_process_id, terminated},
 };
 use crate::{
     Cause, Refusal, Statement,
@@ -34,7 +34,7 @@ const LITERAL_BYTES: usize = 16 << 10;
 const REFUSED: &[u8] = b"refused by revolve gate\0";
 
 /// Why a message is not forwarded.
-pub(super) enum Unsent {
+pub(super) enum UnsentMessage {
     Dropped,
     /// It is looked at again when everything before it is answered.
     Later,
@@ -45,7 +45,7 @@ pub(super) enum Unsent {
     Cut(Box<SqlError>),
 }
 
-impl Unsent {
+impl UnsentMessage {
     pub fn refused(refusal: Refusal, statement: Option<&Arc<Statement>>, literals: Option<String>) -> Self {
         let call = Call { literals, ..call(text_of(statement), Outcome::Refused(refusal.message.clone())) };
         Self::Refused(Box::new((SqlError { is_fatal: false, ..refusal.into() }, call)))
@@ -58,7 +58,7 @@ impl Unsent {
     }
 }
 
-impl From<Violation> for Unsent {
+impl From<Violation> for UnsentMessage {
     fn from(violation: Violation) -> Self {
         Self::Cut(Box::new(violation.into()))
     }
@@ -84,22 +84,22 @@ impl<G: Guard> Relay<G> {
             };
             let is_passed = match self.request(tag, Fields(body), is_whole, output) {
                 Ok(()) => true,
-                Err(Unsent::Dropped) => false,
-                Err(Unsent::Later) => {
+                Err(UnsentMessage::Dropped) => false,
+                Err(UnsentMessage::Later) => {
                     self.is_held = true;
                     continue;
                 }
-                Err(Unsent::Unread(text)) => {
+                Err(UnsentMessage::Unread(text)) => {
                     self.reading = Reading::Asked;
                     return Ok(Stop::Read(text));
                 }
-                Err(Unsent::Refused(refused)) => {
+                Err(UnsentMessage::Refused(refused)) => {
                     let (error, call) = *refused;
                     self.guard.record(call);
                     self.refuse(tag, body, error, output);
                     false
                 }
-                Err(Unsent::Cut(error)) => return Err(*error),
+                Err(UnsentMessage::Cut(error)) => return Err(*error),
             };
             (self.reading, self.current_shape) = (Reading::No, None);
             self.request = Rest { bytes: length, is_passed };
@@ -140,7 +140,7 @@ impl<G: Guard> Relay<G> {
         body: Fields<'_>,
         is_whole: bool,
         output: &mut Buffer,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), UnsentMessage> {
         if self.is_copying_in {
             return self.copy(tag);
         }
@@ -148,7 +148,7 @@ impl<G: Guard> Relay<G> {
         match tag {
             b'X' => {
                 self.has_left = true;
-                Err(Unsent::Dropped)
+                Err(UnsentMessage::Dropped)
             }
             b'S' if body.0.is_empty() => {
                 self.check_commit(None)?;
@@ -156,16 +156,16 @@ impl<G: Guard> Relay<G> {
                 Ok(())
             }
             // What a failed COPY has left.
-            b'd' | b'c' | b'f' => Err(Unsent::Dropped),
+            b'd' | b'c' | b'f' => Err(UnsentMessage::Dropped),
             b'H' if body.0.is_empty() => {
                 self.is_flushed = true;
                 Ok(())
             }
             b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'F' if self.batch == Batch::Failed => {
-                Err(Unsent::Dropped)
+                Err(UnsentMessage::Dropped)
             }
             b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'F' if is_cancelled => {
-                Err(Unsent::failed(SqlError::cancelled(), None))
+                Err(UnsentMessage::failed(SqlError::cancelled(), None))
             }
             b'Q' => self.query(body, is_whole, output),
             b'P' => self.parse(body, is_whole, output),
@@ -178,7 +178,7 @@ impl<G: Guard> Relay<G> {
         }
     }
 
-    fn copy(&mut self, tag: u8) -> Result<(), Unsent> {
+    fn copy(&mut self, tag: u8) -> Result<(), UnsentMessage> {
         match tag {
             b'd' => Ok(()),
             b'c' | b'f' => {
@@ -187,16 +187,16 @@ impl<G: Guard> Relay<G> {
                 Ok(())
             }
             // The server ignores them too, unless the COPY has failed by then; the gate could not tell which.
-            b'S' | b'H' => Err(Unsent::Dropped),
+            b'S' | b'H' => Err(UnsentMessage::Dropped),
             b'X' => {
                 self.has_left = true;
-                Err(Unsent::Dropped)
+                Err(UnsentMessage::Dropped)
             }
             _ => Err(Violation("the caller sent another message than data during a COPY").into()),
         }
     }
 
-    fn query(&mut self, body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), Unsent> {
+    fn query(&mut self, body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), UnsentMessage> {
         let text = text(body, is_whole)?;
         let (statement, hints) = self.read(text, is_whole, output)?;
         let literals = self.keeps_literals.then(|| literals(text));
@@ -208,10 +208,10 @@ impl<G: Guard> Relay<G> {
         self.expect(Pending::Query(run), Batch::Closed);
         let Some(call) = call.filter(|_| signal.is_some()) else { return Ok(()) };
         output.message(b'Q', &[&call.substitute(), &[0]]);
-        Err(Unsent::Dropped)
+        Err(UnsentMessage::Dropped)
     }
 
-    fn parse(&mut self, body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), Unsent> {
+    fn parse(&mut self, body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), UnsentMessage> {
         let mut fields = body;
         let name = self.name(&mut fields)?;
         let text = text(fields, is_whole)?;
@@ -219,7 +219,11 @@ impl<G: Guard> Relay<G> {
         if let Some(statement) = statement.as_ref().filter(|_| self.is_judged()) {
             self.guard.judge(statement).and_then(|()| self.check_room_for_statement(&name)).map_err(
                 |refusal| {
-                    Unsent::refused(refusal, Some(statement), self.keeps_literals.then(|| literals(text)))
+                    UnsentMessage::refused(
+                        refusal,
+                        Some(statement),
+                        self.keeps_literals.then(|| literals(text)),
+                    )
                 },
             )?;
         }
@@ -236,7 +240,12 @@ impl<G: Guard> Relay<G> {
         Ok(())
     }
 
-    fn bind(&mut self, mut body: Fields<'_>, is_whole: bool, output: &mut Buffer) -> Result<(), Unsent> {
+    fn bind(
+        &mut self,
+        mut body: Fields<'_>,
+        is_whole: bool,
+        output: &mut Buffer,
+    ) -> Result<(), UnsentMessage> {
         let (name, statement) = (self.name(&mut body)?, self.name(&mut body)?);
         let Some(prepared) = self.use_statement(&statement, output)? else {
             self.allow_unknown("prepared statement", &statement)?;
@@ -244,7 +253,8 @@ impl<G: Guard> Relay<G> {
             return Ok(());
         };
         if self.is_judged() {
-            self.check_room_for_portal(&name).map_err(|refusal| Unsent::refused(refusal, None, None))?;
+            self.check_room_for_portal(&name)
+                .map_err(|refusal| UnsentMessage::refused(refusal, None, None))?;
         }
         let named = prepared.hints.setting_parameters;
         if named != 0 {
@@ -262,13 +272,13 @@ impl<G: Guard> Relay<G> {
             output.message(b'B', &[name.as_bytes(), &[0], OWN, &[0; 5], result_formats]);
             self.expect(Pending::Bind(name, Some(Portal { prepared, literals, signal })), Batch::Open);
             self.close_own(output);
-            return Err(Unsent::Dropped);
+            return Err(UnsentMessage::Dropped);
         }
         self.expect(Pending::Bind(name, Some(Portal { prepared, literals, signal: None })), Batch::Open);
         Ok(())
     }
 
-    fn execute(&mut self, mut body: Fields<'_>) -> Result<(), Unsent> {
+    fn execute(&mut self, mut body: Fields<'_>) -> Result<(), UnsentMessage> {
         let name = self.name(&mut body)?;
         let run = if let Some(Portal { prepared, literals, signal }) = self.use_portal(&name)? {
             let literals = literals.as_deref().map(str::to_owned);
@@ -281,7 +291,7 @@ impl<G: Guard> Relay<G> {
         Ok(())
     }
 
-    fn describe(&mut self, mut body: Fields<'_>, output: &mut Buffer) -> Result<(), Unsent> {
+    fn describe(&mut self, mut body: Fields<'_>, output: &mut Buffer) -> Result<(), UnsentMessage> {
         let (kind, name) = (body.array()?, self.name(&mut body)?);
         let described = if kind == *b"S" {
             self.use_statement(&name, output)?
@@ -294,7 +304,7 @@ impl<G: Guard> Relay<G> {
         Ok(())
     }
 
-    fn close(&mut self, mut body: Fields<'_>) -> Result<(), Unsent> {
+    fn close(&mut self, mut body: Fields<'_>) -> Result<(), UnsentMessage> {
         let pending = match (body.array()?, self.name(&mut body)?) {
             ([b'S'], name) => Pending::CloseStatement { name, is_own: false },
             (_, name) => Pending::ClosePortal(name),
@@ -303,13 +313,13 @@ impl<G: Guard> Relay<G> {
         Ok(())
     }
 
-    fn function_call(&mut self, mut body: Fields<'_>) -> Result<(), Unsent> {
+    fn function_call(&mut self, mut body: Fields<'_>) -> Result<(), UnsentMessage> {
         if self.is_judged() {
             let message =
                 "a policy applies to this caller's SQL, and cannot judge a call by the fast-path interface";
             let remedy =
                 "call the function by SELECT, such as `lo_get` or `lo_from_bytea` for a large object";
-            return Err(Unsent::refused(Refusal::new(Cause::Forbidden, message, remedy), None, None));
+            return Err(UnsentMessage::refused(Refusal::new(Cause::Forbidden, message, remedy), None, None));
         }
         let run = self.start_unreadable(&format!("FunctionCall {}", u32::from_be_bytes(body.array()?)))?;
         self.expect(Pending::Function(run), Batch::Closed);
@@ -319,14 +329,14 @@ impl<G: Guard> Relay<G> {
     /// The signal that the gate delivers for a call, if that is about one of its connections.
     fn signal(&self, call: &SignalCall<'_>, parameter: Option<i32>) -> Option<Signal> {
         let connection = match call.process {
-            Process::Id(process_id) => self.guard.connection_of(process_id)?,
-            Process::FirstParameter => self.guard.connection_of(parameter?)?,
-            Process::Own => self.key,
+            ProcessArgument::Id(process_id) => self.guard.connection_of(process_id)?,
+            ProcessArgument::FirstParameter => self.guard.connection_of(parameter?)?,
+            ProcessArgument::Own => self.key,
         };
         Some(Signal { kind: call.kind, connection })
     }
 
-    fn start_unreadable(&mut self, message: &str) -> Result<Run, Unsent> {
+    fn start_unreadable(&mut self, message: &str) -> Result<Run, UnsentMessage> {
         let statement = (self.mode != Mode::Counted).then(|| unreadable(message));
         self.start(statement, &Hints::default(), None, None)
     }
@@ -338,10 +348,10 @@ impl<G: Guard> Relay<G> {
         hints: &Hints,
         literals: Option<String>,
         signal: Option<Signal>,
-    ) -> Result<Run, Unsent> {
+    ) -> Result<Run, UnsentMessage> {
         let own_signal = signal.filter(|signal| signal.connection == self.key);
         if own_signal.is_some() && self.is_running() {
-            return Err(Unsent::Later);
+            return Err(UnsentMessage::Later);
         }
         if let Some(statement) = statement.as_ref().filter(|_| self.is_judged()) {
             self.check_commit(Some((self.resolved(statement), hints)))?;
@@ -352,12 +362,12 @@ impl<G: Guard> Relay<G> {
             None => Ok(()),
         });
         if let Err(refusal) = verdict {
-            return Err(Unsent::refused(refusal, statement.as_ref(), literals));
+            return Err(UnsentMessage::refused(refusal, statement.as_ref(), literals));
         }
         self.requests += 1;
         match own_signal.map(|signal| signal.kind) {
             Some(SignalKind::Cancel) => {
-                return Err(Unsent::failed(SqlError::cancelled(), statement.as_ref()));
+                return Err(UnsentMessage::failed(SqlError::cancelled(), statement.as_ref()));
             }
             Some(SignalKind::Terminate) => return Err(self.cut(terminated(), statement.as_deref())),
             None => {}
@@ -372,24 +382,24 @@ impl<G: Guard> Relay<G> {
     }
 
     /// A driver takes a failed commit for the end of its transaction, so the connection is cut rather than the message refused.
-    fn check_commit(&self, request: Option<(&Statement, &Hints)>) -> Result<(), Unsent> {
+    fn check_commit(&self, request: Option<(&Statement, &Hints)>) -> Result<(), UnsentMessage> {
         self.judge_commit(request).map_err(|refusal| self.cut(refusal.into(), request.map(|(it, _)| it)))
     }
 
-    fn cut(&self, error: SqlError, statement: Option<&Statement>) -> Unsent {
+    fn cut(&self, error: SqlError, statement: Option<&Statement>) -> UnsentMessage {
         let what = statement.map(|statement| Arc::clone(&statement.text)).unwrap_or_default();
         self.guard.record(call(what, Outcome::Cut(error.message.clone())));
-        Unsent::Cut(Box::new(error))
+        UnsentMessage::Cut(Box::new(error))
     }
 
     /// SQL may have created a statement or portal of this name. Under a policy the gate would not know what it runs.
-    fn allow_unknown(&self, kind: &str, name: &Name) -> Result<(), Unsent> {
+    fn allow_unknown(&self, kind: &str, name: &Name) -> Result<(), UnsentMessage> {
         if !self.is_judged() {
             return Ok(());
         }
         let message = format!("{kind} \"{}\" does not exist", name.as_bytes().escape_ascii());
         let remedy = "the gate knows only those that were made by the extended protocol";
-        Err(Unsent::refused(Refusal::new(Cause::Malformed, message, remedy), None, None))
+        Err(UnsentMessage::refused(Refusal::new(Cause::Malformed, message, remedy), None, None))
     }
 
     fn name(&mut self, fields: &mut Fields<'_>) -> Result<Name, Violation> {

@@ -28,12 +28,12 @@ pub struct Signal {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SignalCall<'a> {
     pub kind: SignalKind,
-    pub process: Process,
+    pub process: ProcessArgument,
     column: &'a [u8],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Process {
+pub(super) enum ProcessArgument {
     Id(i32),
     FirstParameter,
     /// `pg_backend_pid()`.
@@ -76,9 +76,9 @@ impl<'a> SignalCall<'a> {
             _ => return None,
         };
         let process = match process {
-            b"$1" => Process::FirstParameter,
-            name if is(unqualified(name), "pg_backend_pid") => Process::Own,
-            digits => Process::Id(number(digits)?),
+            b"$1" => ProcessArgument::FirstParameter,
+            name if is(unqualified(name), "pg_backend_pid") => ProcessArgument::Own,
+            digits => ProcessArgument::Id(number(digits)?),
         };
         Some(Self { kind, process, column })
     }
@@ -128,14 +128,14 @@ mod tests {
     #[test]
     fn a_call_is_recognized_only_if_the_text_does_nothing_else() {
         for (text, process, substitute) in [
-            ("SELECT pg_cancel_backend($1);", Process::FirstParameter, "pg_cancel_backend"),
+            ("SELECT pg_cancel_backend($1);", ProcessArgument::FirstParameter, "pg_cancel_backend"),
             (
                 "/* job */ select pg_catalog.pg_terminate_backend( 42, 500 ) as \"Ok\"",
-                Process::Id(42),
+                ProcessArgument::Id(42),
                 "\"Ok\"",
             ),
-            ("SELECT pg_cancel_backend(('42'::int4)) -- jdbc", Process::Id(42), "pg_cancel_backend"),
-            ("select pg_terminate_backend(pg_backend_pid())", Process::Own, "pg_terminate_backend"),
+            ("SELECT pg_cancel_backend(('42'::int4)) -- jdbc", ProcessArgument::Id(42), "pg_cancel_backend"),
+            ("select pg_terminate_backend(pg_backend_pid())", ProcessArgument::Own, "pg_terminate_backend"),
         ] {
             let call = SignalCall::parse(text.as_bytes()).unwrap();
             assert_eq!(

@@ -8,7 +8,7 @@ use super::{
     catalog::query,
     counters::{
         self,
-        rollbacks::{RollbackCount, Rollbacks},
+        rollbacks::{RollbackCount, RollbackCounts},
     },
 };
 use crate::fault::Fault;
@@ -33,7 +33,7 @@ impl Label {
             tracing::warn!(%fault, "`pg_stat_statements_info` cannot be read");
             None
         });
-        let rollbacks = Rollbacks::read(client).await.map_or_else(
+        let rollbacks = RollbackCounts::read(client).await.map_or_else(
             |fault| {
                 tracing::warn!(%fault, "the database's rollbacks cannot be read");
                 None

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use super::{operation::json, problem::Problem, signals::AuthorizedRequest};
 use crate::{auth::permission::Action, service::context::ServiceContext};
 use error::ScimError;
-use search::Search;
+use search::UserSearch;
 
 /// What a directory is given as the address.
 pub(super) const BASE: &str = "/v1/scim";
@@ -66,12 +66,12 @@ pub(super) fn unknown_user() -> Problem {
 
 async fn list_users(State(context): Context, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::Read).await?;
-    respond_to_search(&request, &Search::from_query(&request.query)?).await
+    respond_to_search(&request, &UserSearch::from_query(&request.query)?).await
 }
 
 async fn search_users(State(context): Context, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::Read).await?;
-    respond_to_search(&request, &Search::from_body(&request.body)?).await
+    respond_to_search(&request, &UserSearch::from_body(&request.body)?).await
 }
 
 async fn get_user(State(context): Context, Path(id): Path<String>, request: Request) -> ScimResult {
@@ -128,7 +128,7 @@ async fn find_user(request: &AuthorizedRequest, id: &str) -> Result<DirectoryUse
     users::find(&state, id).ok_or_else(unknown_user)
 }
 
-async fn respond_to_search(request: &AuthorizedRequest, search: &Search) -> ScimResult {
+async fn respond_to_search(request: &AuthorizedRequest, search: &UserSearch) -> ScimResult {
     let filter = search.filter()?;
     let state = request.checked(request.call.current_state().await)?;
     let found = users::list(&state, |user| filter.as_ref().is_none_or(|it| it.matches(&state, user)));
@@ -140,7 +140,7 @@ async fn respond_to_search(request: &AuthorizedRequest, search: &Search) -> Scim
 
 fn respond_with_user(request: &AuthorizedRequest, status: StatusCode, user: &DirectoryUser) -> ScimResult {
     let resource = users::to_resource(&request.call.local_state(), &request.issuer, user);
-    Ok(respond(status, &Search::from_query(&request.query)?.project(resource)))
+    Ok(respond(status, &UserSearch::from_query(&request.query)?.project(resource)))
 }
 
 fn respond_with_list(page: &[Value], start_index: usize, total: usize) -> Response {

@@ -7,7 +7,7 @@ use super::{PAGE, attribute_name, error::ScimError, filter::Filter};
 
 #[derive(Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Search {
+pub(super) struct UserSearch {
     filter: String,
     start_index: i64,
     count: i64,
@@ -23,7 +23,7 @@ enum AttributeList {
     Array(Vec<String>),
 }
 
-impl Default for Search {
+impl Default for UserSearch {
     fn default() -> Self {
         Self {
             filter: String::new(),
@@ -35,7 +35,7 @@ impl Default for Search {
     }
 }
 
-impl Search {
+impl UserSearch {
     pub(super) fn from_query(query: &str) -> Result<Self, ScimError> {
         serde_urlencoded::from_str(query)
             .map_err(|error| ScimError::bad_request("invalidValue", format!("invalid query: {error}")))

@@ -17,13 +17,13 @@ pub struct RollbackCount {
     count: i64,
 }
 
-pub struct Rollbacks {
+pub struct RollbackCounts {
     /// `None` with `track_counts = off`, and before PostgreSQL 15, whose collector may delay or drop counts.
     pub counted: Option<RollbackCount>,
     reset_ms: Option<i64>,
 }
 
-impl Rollbacks {
+impl RollbackCounts {
     pub async fn read(client: &AdminSession) -> Result<Self, Fault> {
         const QUERY: &str = "SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint, \
                 CASE WHEN is_counted THEN pg_stat_get_db_xact_rollback(oid) END, \
@@ -69,7 +69,7 @@ pub async fn possible_loss(
             return Ok(Some("a transaction of the login is still open"));
         }
     }
-    Ok(Rollbacks::read(client).await?.reason_for_doubt(label))
+    Ok(RollbackCounts::read(client).await?.reason_for_doubt(label))
 }
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
             (count(1, 0), None, None, true),
             (count(1, 0), Some(1), None, false),
         ] {
-            let doubt = Rollbacks { counted, reset_ms }.reason_for_doubt(label);
+            let doubt = RollbackCounts { counted, reset_ms }.reason_for_doubt(label);
             assert_eq!(doubt.is_none(), is_trusted, "{counted:?}, {reset_ms:?}, {label:?}: {doubt:?}");
         }
     }

@@ -13,7 +13,7 @@ const NAMES_TRIED: usize = 16;
 const NAME_BYTES: usize = 200;
 const REMEDY_BYTES: usize = 500;
 
-pub(super) struct Hearing<'a> {
+pub(super) struct PolicyCheck<'a> {
     pub(super) policies: &'a policy::Policies,
     pub(super) caller: &'a Caller,
     /// May be absent where no policy applies to gates.
@@ -22,10 +22,10 @@ pub(super) struct Hearing<'a> {
     pub(super) now_ms: u64,
 }
 
-impl Hearing<'_> {
-    pub(super) fn hear(&self, request: &Request<'_>) -> Result<(), Refusal> {
+impl PolicyCheck<'_> {
+    pub(super) fn authorize(&self, request: &Request<'_>) -> Result<(), Refusal> {
         match *request {
-            Request::Query(statement, database) => self.hear_sql(statement, database),
+            Request::Query(statement, database) => self.authorize_sql(statement, database),
             Request::Http { method, path } => {
                 let denial =
                     self.denial(Action::Request, |it| (it.method, it.path) = (method.into(), path.into()))?;
@@ -41,7 +41,7 @@ impl Hearing<'_> {
                     return Err(refusal(Action::Call, &denial, &format!("this `{}`", called(method, name))));
                 }
                 let database = Database { name: database, is_default: true };
-                sql.iter().try_for_each(|statement| self.hear_sql(statement, database))
+                sql.iter().try_for_each(|statement| self.authorize_sql(statement, database))
             }
         }
     }
@@ -73,7 +73,7 @@ impl Hearing<'_> {
     }
 
     /// Opaque SQL needs no `permit` of `query`, whose sets would tell only a part. A `forbid` applies to that part.
-    fn hear_sql(&self, statement: &Statement, database: Database<'_>) -> Result<(), Refusal> {
+    fn authorize_sql(&self, statement: &Statement, database: Database<'_>) -> Result<(), Refusal> {
         if let Some(why) = &statement.opaque
             && let Some(denial) =
                 self.denial(Action::Execute, |it| database.name.clone_into(&mut it.database))?
@@ -89,7 +89,7 @@ impl Hearing<'_> {
                 let names = if statement.may_be_unparsed() {
                     String::new()
                 } else {
-                    self.minded(statement, database).join(", ")
+                    self.matching_names(statement, database).join(", ")
                 };
                 let mut what = if names.is_empty() {
                     what
@@ -106,7 +106,7 @@ impl Hearing<'_> {
     }
 
     /// The functions, columns or tables without which a refused statement would pass; failing that, all its tables.
-    fn minded<'s>(&self, statement: &'s Statement, database: Database<'_>) -> Vec<&'s str> {
+    fn matching_names<'s>(&self, statement: &'s Statement, database: Database<'_>) -> Vec<&'s str> {
         type Narrow = fn(&mut PolicyContext, Option<&str>);
         let ways: [(&BTreeSet<String>, Narrow); 3] = [
             (&statement.functions, |it, only| it.functions.retain(|name| Some(name.as_str()) == only)),
@@ -127,9 +127,9 @@ impl Hearing<'_> {
             };
             if !names.is_empty() && passes(None) {
                 let tried = names.iter().take(NAMES_TRIED).map(String::as_str);
-                let minded: Vec<&str> = tried.filter(|name| !passes(Some(name))).collect();
-                if !minded.is_empty() {
-                    return minded;
+                let matching_names: Vec<&str> = tried.filter(|name| !passes(Some(name))).collect();
+                if !matching_names.is_empty() {
+                    return matching_names;
                 }
             }
         }
