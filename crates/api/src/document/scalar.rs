@@ -67,11 +67,7 @@ pub(crate) fn nonzero<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default +
 pub(crate) fn nonzero_option<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + PartialEq>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
-    let given = Option::<T>::deserialize(deserializer)?;
-    if given == Some(T::default()) {
-        return Err(de::Error::custom("0 has no meaning here: leave the field out, or use a larger value"));
-    }
-    Ok(given)
+    refuse_default(deserializer, "0 has no meaning here: leave the field out, or use a larger value")
 }
 
 /// Refuses an empty text, list or map where the wire reads that as "not set", which would lift a restriction or select a default.
@@ -85,11 +81,19 @@ pub(crate) fn nonempty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default 
 pub(crate) fn nonempty_option<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + PartialEq>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
+    refuse_default(
+        deserializer,
+        "an empty value would select the default: give a value, or leave the field out",
+    )
+}
+
+fn refuse_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + PartialEq>(
+    deserializer: D,
+    message: &str,
+) -> Result<Option<T>, D::Error> {
     let given = Option::<T>::deserialize(deserializer)?;
     if given == Some(T::default()) {
-        return Err(de::Error::custom(
-            "an empty value would select the default: give a value, or leave the field out",
-        ));
+        return Err(de::Error::custom(message));
     }
     Ok(given)
 }
