@@ -1,0 +1,203 @@
+//! The moves about grants, keys, tokens, workers and members.
+
+use super::*;
+
+impl Move {
+    pub(super) fn break_glass(&self, state: &State) -> Command {
+        let (id, reason) = (grant(state, self.b), "why".to_owned());
+        let tried = state.sealed_envelope(id).map(|(_, envelope)| envelope.tried);
+        match self.a % 12 {
+            0 if self.c.is_multiple_of(3) && state.level() >= Level::THIRD => {
+                crate::apply::tests::envelope::seal().into()
+            }
+            1 | 2 | 7 if tried.is_ok() => crate::command::PrintEnvelope { id }.into(),
+            3 if tried.is_ok() => {
+                crate::command::DrillEnvelope { id, has_passed: self.c.is_multiple_of(2) }.into()
+            }
+            8 if tried.is_ok() && state.level() >= Level::FOURTH && self.c.is_multiple_of(2) => {
+                let key =
+                    crate::process::envelope::ExpiringKey { holder: "dan".into(), expires: state.now() };
+                crate::command::RecordExpiringKey { id, key }.into()
+            }
+            4 | 8 if tried.is_ok() => {
+                crate::command::RecordOpening { id, tried: tried.unwrap(), evidence: reason }.into()
+            }
+            0 => RequestGrant {
+                target: chosen(&["db", "cache"], self.b),
+                role: pick(&["reader", "reader", "reader", "owner"], self.b).into(),
+                duration: Span::minutes(u64::from(self.b)),
+                ticket: "INC-7".into(),
+                reason,
+            }
+            .into(),
+            1..=4 => ApproveGrant { id }.into(),
+            5 => DenyGrant { id, reason }.into(),
+            6 => EndGrant { id, reason }.into(),
+            7..=9 => RevealGrant { id }.into(),
+            _ => ReviewGrant { id, note: "as told".into() }.into(),
+        }
+    }
+
+    /// Replaces keys, now and then in a way that must be refused.
+    pub(super) fn keys(&self, state: &State) -> Command {
+        let last = state.data_keys().values().next_back().map_or(1, |key| key.id);
+        let retiring = state.retiring_data_key().map_or(last, |key| key.id);
+        let root = state.active_root_key().map_or(OLD, |key| key.id);
+        match self.a % 8 {
+            0 => AddDataKey { root, ..added(last + u32::from(!self.b.is_multiple_of(8))) }.into(),
+            1..=3 => {
+                let to = state.data_key().map_or(last, |key| key.id);
+                let mut reseal = resealed(state, retiring, to);
+                reseal.values.truncate(usize::from(self.b % 16));
+                if let Some(value) = reseal.values.first_mut().filter(|_| self.c.is_multiple_of(8)) {
+                    value.was[0] ^= 1;
+                }
+                reseal.into()
+            }
+            4 | 5 => DestroyDataKey { id: if self.b.is_multiple_of(4) { last } else { retiring } }.into(),
+            6 => {
+                let (from, to) = (root, RootKeyId([self.b % 3 + 1; 8]));
+                RewrapDataKeys { from, to, ..rewrapped(state, &[1]) }.into()
+            }
+            _ => {
+                let id = state.leaving_root_key().map_or(OLD, |key| key.id);
+                FinishRootKey {
+                    id,
+                    nodes: [NodeId(1 + u64::from(self.b.is_multiple_of(8)))].into(),
+                    reason: "done".into(),
+                }
+                .into()
+            }
+        }
+    }
+
+    pub(super) fn access(&self, state: &State) -> Command {
+        let token = || chosen(&["root", "t1", "t2"], self.b);
+        match self.a % 16 {
+            0 => self.token(state, token()),
+            14 if state.level() >= Level::THIRD && self.c < 192 => self.remote_worker(state, token()),
+            1 => RevokeToken { name: token(), reason: "gone".into() }.into(),
+            2 => AnnounceNode {
+                id: NodeId(u64::from(self.b % 3)),
+                client_address: format!("n:{}", self.c % 2),
+                version: "0.1.0".into(),
+            }
+            .into(),
+            3 => ReportReachable { nodes: (0..u64::from(self.b % 4)).map(NodeId).collect() }.into(),
+            4 if self.c.is_multiple_of(2) => {
+                let held = [OLD, NEW, RootKeyId([3; 8])];
+                announced(u64::from(self.b % 3), &held[usize::from(self.c / 2 % 3)..]).into()
+            }
+            4 => AddDataKey { wrapped: vec![1; usize::from(self.c % 3)], ..added(1) }.into(),
+            5 => {
+                let (action, object) = ("/x".to_owned(), "y".to_owned());
+                let (actor, code) = ("mallory".to_owned(), "unauthenticated".to_owned());
+                RecordRefusals { refusals: vec![EdgeRefusal { actor, action, object, code, count: 2 }] }
+                    .into()
+            }
+            6 if self.c.is_multiple_of(2) => {
+                let at = Time(state.now().0.saturating_sub(u64::from(self.c)));
+                let reason = pick(&["nightly", ""], self.b).into();
+                BackupTaken { at, applied: 7, revision: state.revision(), ledger: 3, reason }.into()
+            }
+            6 => RecordBackup { reason: pick(&["nightly", ""], self.b).into() }.into(),
+            7 => ConfirmRestore { reason: "looked at".into() }.into(),
+            8..=10 => self.come_and_go(),
+            11 => RecordCertificate {
+                serial: chosen(&SERIALS, self.b),
+                name: chosen(&["ci", "gate"], self.c),
+                expires: Time(state.now().0.saturating_add(u64::from(self.c) << 22)),
+            }
+            .into(),
+            12 => {
+                let party = match self.b % 4 {
+                    0 => Party::Node(NodeId(u64::from(self.c % 3))),
+                    _ => Party::Certificate(chosen(&SERIALS, self.b)),
+                };
+                RevokeCertificate { party, code: pick(&ReasonCode::ALL, self.c), reason: "lost".into() }
+                    .into()
+            }
+            15 => RaiseLevel { to: Level::NEWEST }.into(),
+            13 => RecordCollection {
+                node: NodeId(u64::from(self.b % 4)),
+                reason: "r".repeat(usize::from(self.c % 2)),
+            }
+            .into(),
+            _ => RecordRead {
+                credential: chosen(&CREDENTIALS, self.b),
+                version: u32::from(self.c % 3),
+                reader: (state.level() >= Level::THIRD).then(|| chosen(&CONSUMERS, self.c / 3)),
+                address: if state.level() >= Level::THIRD {
+                    format!("10.0.0.{}", self.b % 3)
+                } else {
+                    String::new()
+                },
+            }
+            .into(),
+        }
+    }
+
+    fn token(&self, state: &State, name: TokenName) -> Command {
+        let reason = if state.level() > Level::FIRST { pick(&["", "a job"], self.c) } else { "" };
+        IssueToken {
+            name,
+            principal: "bob".into(),
+            role: pick(&Role::ALL, self.c),
+            consumer: (self.c % 5 == 4).then(|| chosen(&CONSUMERS, self.b)),
+            hash: [1; 32],
+            expires: None,
+            reason: reason.into(),
+            environments: Vec::new(),
+            owners: Vec::new(),
+            identity: None,
+            terms: Default::default(),
+        }
+        .into()
+    }
+
+    fn remote_worker(&self, state: &State, name: TokenName) -> Command {
+        use crate::{
+            access::token::Terms,
+            command::{EnrollWorker, ReportWorkers},
+        };
+        let network = chosen(&["dmz", "office"], self.c / 4);
+        match self.c % 4 {
+            0 => IssueToken {
+                role: Role::Worker,
+                expires: Some(state.now().plus(Span::hours(20))),
+                terms: Terms::Invitation { network },
+                ..IssueToken::admin(name, "one".into(), [3; 32])
+            }
+            .into(),
+            1 => EnrollWorker { name, hash: [4; 32] }.into(),
+            2 => PutTarget { admin: None, network: Some(network), ..target("db") }.into(),
+            _ => ReportWorkers {
+                node: NodeId(u64::from(self.b % 3)),
+                workers: [(network, [name].into())].into(),
+            }
+            .into(),
+        }
+    }
+
+    fn come_and_go(&self) -> Command {
+        let (token, reason) = (chosen(&["j1", "j2"], self.b), "why".to_owned());
+        let (node, highest) = (NodeId(u64::from(self.b % 6)), NodeId(u64::from(self.c % 4)));
+        match self.c % 6 {
+            0 => {
+                CreateJoinToken { name: token, hash: [2; 32], ttl: Span::minutes(u64::from(self.b)), reason }
+                    .into()
+            }
+            1 => RevokeJoinToken { name: token, reason }.into(),
+            2 => RemoveNode { node, reason, highest }.into(),
+            3 => ChangeCluster { node, change: ClusterChange::Promote, reason }.into(),
+            _ => AdmitNode {
+                invitation: (!self.b.is_multiple_of(4)).then_some(Invitation { token, hash: [2; 32] }),
+                storage: [self.b % 8; 16],
+                peer_address: format!("n:{}", self.b % 2),
+                learner: self.b.is_multiple_of(3),
+                highest,
+            }
+            .into(),
+        }
+    }
+}
