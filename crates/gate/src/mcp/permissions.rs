@@ -33,7 +33,7 @@ pub async fn tell(conversation: &Conversation, request: &Invocation) -> Result<V
     let session = &conversation.session;
     session.count_request()?;
     let (caller, left) = (session.caller(), session.left());
-    let mut notification = json!({
+    let mut summary = json!({
         "identity": caller.identity,
         "task": caller.task,
         "server": caller.listener,
@@ -63,9 +63,9 @@ pub async fn tell(conversation: &Conversation, request: &Invocation) -> Result<V
         if conversation.server.settings.sql.contains_key(&name) && group != "refused" {
             entry["note"] = "the tables, columns and kind of each statement are judged too".into();
         }
-        notification[group].as_array_mut().expect("each group is a list").push(entry);
+        summary[group].as_array_mut().expect("each group is a list").push(entry);
     }
-    Ok(notification)
+    Ok(summary)
 }
 
 /// All that the server has.

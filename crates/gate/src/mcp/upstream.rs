@@ -103,7 +103,7 @@ impl Upstream {
 
     /// For a message that gets no answer.
     pub async fn tell(&self, message: &Message) -> Result<(), Refusal> {
-        let notification = async {
+        let send = async {
             if let Some(remote) = &self.remote {
                 return remote.tell(message).await;
             }
@@ -111,9 +111,7 @@ impl Upstream {
             process.send(message).await;
             Ok(())
         };
-        timeout(TIMEOUT, notification)
-            .await
-            .unwrap_or_else(|_| Err(unavailable("the server takes no messages")))?;
+        timeout(TIMEOUT, send).await.unwrap_or_else(|_| Err(unavailable("the server takes no messages")))?;
         if matches!(message, Message::Notification(sent) if sent.method == INITIALIZED) {
             self.initialized.notify_one();
         }
