@@ -82,6 +82,14 @@ async fn stage() -> Stage {
     let request = v1::ApplyRequest { resources: vec![template.into()], ..Default::default() };
     stage.client.apply_resources(request).await.unwrap();
     stage.rotate().await;
+    // A session reports its rollbacks with a delay. One from this setup would make the first task's measurement partial.
+    drop(admin);
+    eventually("the rollbacks of the setup to be counted", WITHIN, async || {
+        let query = "SELECT xact_rollback FROM pg_stat_database WHERE datname = current_database()";
+        let counted: i64 = stage.postgres.admin().await.query_one(query, &[]).await.unwrap().get(0);
+        usize::try_from(counted).unwrap() >= stage.postgres.logged("ROLLBACK")
+    })
+    .await;
     stage
 }
 

@@ -37,6 +37,13 @@ async fn every_step_uses_the_new_primary_while_the_old_one_is_down_and_when_it_i
     let standby = stage.postgres.follow().await;
     stage.declare("port", stage.postgres.port());
     stage.declare("standbys", standby.address());
+    // Only a connected standby receives the last WAL at shutdown. Without it, the old primary could not rejoin.
+    eventually("the standby to stream", SOON, async || {
+        let query =
+            "SELECT FROM pg_stat_replication WHERE state = 'streaming' AND application_name = 'walreceiver'";
+        stage.postgres.admin().await.query(query, &[]).await.unwrap().len() == 1
+    })
+    .await;
     stage.postgres.stop().await;
     let candidate = Some(stage.prepared(&run, Some(&first), 2).await);
     let install = Rotation { candidate, current: Some(first.clone()), ..run.clone() };
