@@ -42,7 +42,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("upgrade", &["upgrade"],
         &[&[Tool::Releases], tools::XZ, tools::FAKETIME, tools::POSTGRES, tools::AGE, tools::PYTHON, tools::GENERATORS],
         "Data, rolling upgrades, scripts and APIs of every earlier release").core(),
-    Suite::new("scale", &[], &[], "The unit tests that take long: more simulated worlds, and 100,000 credentials").core(),
+    Suite::new("scale", &[], &[], "The unit tests that take long: more simulated worlds, and 100,000 credentials"),
     Suite::new("cluster", E2E, &[], "Agents, membership, restarts, TLS, backup and restore").core(),
     Suite::new("generic-targets", CONFORMANCE, &[], "The `demo`, `exec` and `http` kinds").core(),
     Suite::new("operations", E2E, &[tools::POSTGRES, tools::PROMTOOL, tools::AGE, tools::GNUPG, tools::IPROUTE],
