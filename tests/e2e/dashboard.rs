@@ -13,7 +13,8 @@ use harness::{Cluster, Setup, surroundings};
 
 use harness::dev::Dev;
 
-const WITHIN: Duration = Duration::from_secs(240);
+/// Ends a browser that hangs. The scripts give each step its own, much shorter, time limit.
+const SCRIPT_TIMEOUT: Duration = Duration::from_mins(10);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn people_find_out_why_a_rotation_waits_and_let_it_go_on_while_the_leader_dies() {
@@ -34,7 +35,7 @@ async fn people_find_out_why_a_rotation_waits_and_let_it_go_on_while_the_leader_
         .arg(follower)
         .arg(word_after("kill -9 "))
         .arg(&pictures);
-    let seen = ended(browsing).await;
+    let seen = run_to_end(browsing).await;
     let (said, wrong) = (String::from_utf8_lossy(&seen.stdout), String::from_utf8_lossy(&seen.stderr));
     assert!(seen.status.success(), "{said}\n{wrong}\n{}", dev.output());
     assert!(said.contains("read without scripts"), "{said}");
@@ -47,7 +48,7 @@ async fn everybody_can_read_the_pages_of_a_cluster_in_which_nothing_is_declared(
     browsing
         .arg(format!("http://{}", cluster.client_address(1)))
         .stdin(File::open(cluster.token_file()).unwrap());
-    let seen = ended(browsing).await;
+    let seen = run_to_end(browsing).await;
     let (said, wrong) = (String::from_utf8_lossy(&seen.stdout), String::from_utf8_lossy(&seen.stderr));
     assert!(seen.status.success() && said.contains("15 pages examined"), "{said}\n{wrong}");
 }
@@ -60,7 +61,7 @@ fn browser(script: &str) -> Command {
     browsing
 }
 
-async fn ended(mut browsing: Command) -> Output {
-    let browsing = tokio::task::spawn_blocking(move || browsing.output());
-    tokio::time::timeout(WITHIN, browsing).await.expect("it ends in time").unwrap().unwrap()
+async fn run_to_end(script: Command) -> Output {
+    let output = tokio::process::Command::from(script).kill_on_drop(true).output();
+    tokio::time::timeout(SCRIPT_TIMEOUT, output).await.expect("the browser script hangs").unwrap()
 }

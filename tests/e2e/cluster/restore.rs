@@ -1,5 +1,4 @@
-//! A backup never brings back what has died since: 1,000 versions revoked, 1,000 rotated away and 100 grants ended
-//! after it was taken; every node destroyed; and 0 of the 2,100 live again.
+//! A restore never brings back what was revoked, rotated away or ended after the backup was taken, even when every node was destroyed.
 
 use std::{
     collections::BTreeMap,
@@ -21,10 +20,6 @@ use workers::{Login, demo::Service};
 
 use harness::stage::WITHIN;
 
-/// How many versions are revoked, and how many are rotated away, after the backup.
-const EACH: usize = 1_000;
-/// How many grants end after it.
-const GRANTS: usize = 100;
 /// Calls under way at one time.
 const AT_ONCE: usize = 48;
 /// Longest time for all of them to be carried out at the target.
@@ -35,8 +30,21 @@ const ADMIN_PASSWORD: &str = "the-administrator-of-the-demo";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_that_died_after_the_backup_comes_back_from_it() {
-    let mut scene = Scene::begin(3, EACH).await;
-    let grants = scene.open_grants(GRANTS).await;
+    restore_after_changes(50, 10).await;
+}
+
+mod suite_operations {
+    /// Keeps two cores busy for minutes, which would starve the tests that CI runs beside it.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn none_of_2100_logins_that_died_after_the_backup_comes_back_from_it() {
+        super::restore_after_changes(1_000, 100).await;
+    }
+}
+
+/// After a backup, revokes `versions` versions, rotates as many away, and ends `grant_count` grants. Then restores the backup.
+async fn restore_after_changes(versions: usize, grant_count: usize) {
+    let mut scene = Scene::begin(3, versions).await;
+    let grants = scene.open_grants(grant_count).await;
     let backup = scene.backup();
 
     let before = scene.end_everything(&grants).await;
@@ -51,7 +59,7 @@ async fn nothing_that_died_after_the_backup_comes_back_from_it() {
     scene.check_that_nothing_lives(&before, &grants).await;
     scene.check_that_nothing_fires_until_confirmed().await;
     scene.check_that_nothing_lives(&before, &grants).await;
-    assert_eq!(scene.logins(&grants).await, 0, "of {} old logins are honoured", 2 * EACH + GRANTS);
+    assert_eq!(scene.logins(&grants).await, 0, "of {} old logins are honoured", 2 * versions + grant_count);
 }
 
 #[tokio::test]
