@@ -2,14 +2,13 @@
 
 use api::v1::{ApprovalAnswer, AskApprovalRequest, AskApprovalResponse};
 use policy::APPROVAL_CALL_BYTES;
-use serde_json::Value;
 
 use super::policy_check::called;
 use crate::{Cause, Refusal, Request, session::Session};
 
 /// Returns who has approved the call, and uses the approval up. `whole_call` is all that the upstream will act on; it must be
 /// equal when the call is repeated, so it holds no request id or progress token.
-pub async fn ask(session: &Session, request: &Request<'_>, whole_call: Value) -> Result<String, Refusal> {
+pub async fn ask(session: &Session, request: &Request<'_>, whole_call: &str) -> Result<String, Refusal> {
     let Request::Mcp { method, name, .. } = *request else {
         return Err(Refusal::new(Cause::Forbidden, "only an MCP call can be approved", ""));
     };
@@ -25,7 +24,7 @@ pub async fn ask(session: &Session, request: &Request<'_>, whole_call: Value) ->
         listener: caller.listener.clone(),
         target: caller.target.clone(),
         what: called(method, name),
-        call: shown(&at_gate(whole_call, &caller.gate), &rule)?,
+        call: shown(whole_call, &rule)?,
     };
     match session.client()?.ask_approval(asked).await {
         Ok(response) => settle(response, &rule),
@@ -33,18 +32,10 @@ pub async fn ask(session: &Session, request: &Request<'_>, whole_call: Value) ->
     }
 }
 
-/// The cluster tells calls apart by their texts, and another consumer may have a listener of the same name.
-fn at_gate(mut call: Value, gate: &str) -> Value {
-    call["gate"] = gate.into();
-    call
-}
-
-/// JSON with sorted keys, in printable ASCII: nothing in it is invisible or looks like something else.
-fn shown(call: &Value, rule: &str) -> Result<String, Refusal> {
-    let mut sorted = call.clone();
-    sorted.sort_all_objects();
+/// The JSON in printable ASCII, so that nothing in it is invisible or looks like something else.
+fn shown(call: &str, rule: &str) -> Result<String, Refusal> {
     let mut text = String::new();
-    for unit in format!("{sorted:#}").encode_utf16() {
+    for unit in call.encode_utf16() {
         match u8::try_from(unit) {
             Ok(byte @ (b' '..=b'~' | b'\n')) => text.push(byte.into()),
             Ok(_) | Err(_) => text.push_str(&format!("\\u{unit:04x}")),
@@ -98,38 +89,22 @@ fn not_asked(error: &client::Error, rule: &str) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
     #[test]
     fn a_call_is_shown_in_ascii_and_reads_back_as_itself() {
         let call = json!({ "to": "\u{430}dmin\u{202e}\u{7f}\u{1b}[2J\n😀", "n\u{200b}": [1, 2.5, null], "x": "\\u0041" });
-        let text = shown(&call, "").unwrap();
+        let text = shown(&call.to_string(), "").unwrap();
         assert!(text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n')), "{text}");
         assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), call);
     }
 
     #[test]
-    fn the_order_of_keys_makes_no_other_call_and_a_type_does() {
-        let text = |json: &str| shown(&serde_json::from_str(json).unwrap(), "").unwrap();
-        assert_eq!(
-            text(r#"{"a": 1, "b": [{"c": 2, "d": 3}]}"#),
-            text(r#"{"b": [{"d": 3, "c": 2}], "a": 1}"#)
-        );
-        assert_ne!(text(r#"{"a": 1}"#), text(r#"{"a": "1"}"#));
-    }
-
-    #[test]
-    fn the_same_call_at_another_gate_is_another_call() {
-        let text = |gate| shown(&at_gate(json!({"method": "tools/call"}), gate), "").unwrap();
-        assert_ne!(text("staging"), text("production"));
-    }
-
-    #[test]
     fn a_call_that_cannot_be_shown_whole_is_not_asked_for() {
-        assert!(shown(&json!("x".repeat(APPROVAL_CALL_BYTES - 2)), "").is_ok());
-        let refusal = shown(&json!("x".repeat(APPROVAL_CALL_BYTES - 1)), "").unwrap_err();
+        assert!(shown(&"x".repeat(APPROVAL_CALL_BYTES), "").is_ok());
+        let refusal = shown(&"x".repeat(APPROVAL_CALL_BYTES + 1), "").unwrap_err();
         assert_eq!(refusal.cause, Cause::Forbidden);
     }
 

@@ -3,7 +3,10 @@
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::message::{Invocation, PROGRESS_TOKEN};
+use super::{
+    json::WrittenJson,
+    message::{Invocation, PROGRESS_TOKEN},
+};
 
 /// How often a server may ask for input during one approved call.
 const MAX_ROUNDS: u8 = 4;
@@ -27,11 +30,25 @@ impl Approval {
     }
 }
 
-/// What a person approves: all but `_meta`, which differs from one attempt to the next.
-pub fn whole(request: &Invocation, without: &[&str]) -> Value {
-    let mut params = request.params.clone().unwrap_or_default();
+/// The parameters as the caller wrote them, except for `without` and for `_meta`, which differs from one attempt to the next.
+pub fn params_text(request: &Invocation, without: &[&str]) -> String {
+    let (mut params, mut text) = (request.params.clone().unwrap_or_default(), String::new());
     params.retain(|key, _| key != "_meta" && !without.contains(&key.as_str()));
-    json!({"method": request.method, "params": params})
+    request.spelling.write_object(&mut text, &params);
+    text
+}
+
+/// What a person approves. The cluster tells calls apart by this text, so it has the values as the server will receive them. It names
+/// the gate because another gate may have a listener of the same name.
+pub fn call_text(request: &Invocation, gate: &str) -> String {
+    describe_call(request, ("gate", &json!(gate)), &[])
+}
+
+/// Indented JSON with the request's method and parameters, and one more member.
+fn describe_call(request: &Invocation, (key, value): (&str, &Value), without: &[&str]) -> String {
+    let (method, params) = (json!(request.method), params_text(request, without));
+    let text = format!(r#"{{"{key}":{value},"method":{method},"params":{params}}}"#);
+    WrittenJson::parse(text.as_bytes()).map_or_else(|_| text.clone(), |json| json.indented())
 }
 
 /// Nobody has seen `_meta`, so only what the protocol needs of it stays.
@@ -47,9 +64,8 @@ pub fn drop_unseen(request: &mut Invocation) {
 
 /// A server that needs input has the call sent again, with that input and its state. That is the same call.
 pub fn continuation(request: &Invocation, state: Option<&Value>) -> Vec<u8> {
-    let mut call = json!([whole(request, &["inputResponses", "requestState"]), state]);
-    call.sort_all_objects();
-    Sha256::digest(call.to_string()).to_vec()
+    let call = describe_call(request, ("state", &json!(state)), &["inputResponses", "requestState"]);
+    Sha256::digest(call).to_vec()
 }
 
 #[cfg(test)]
@@ -73,6 +89,25 @@ mod tests {
         assert_eq!(passes(|_| None), Some(2));
         assert_eq!(passes(|_| Some("same".into())), Some(2));
         assert_eq!(passes(|round| Some(round.into())), Some(5));
+    }
+
+    #[test]
+    fn an_approval_covers_only_the_values_that_the_approver_saw() {
+        let request = |arguments: &str| {
+            let params = format!(r#"{{"arguments":{arguments}}}"#);
+            let written = WrittenJson::parse(params.as_bytes()).unwrap();
+            Invocation { spelling: written.spelling(), ..Invocation::new("m", written.value()) }
+        };
+        let values = r#"1 "1" 123456789012345678901234567890 "123456789012345678901234567890" "\ud83d" "\ud83e" "\ufffd""#;
+        let mut digests = std::collections::BTreeSet::new();
+        for value in values.split(' ') {
+            let request = request(&format!(r#"{{"a":{value}}}"#));
+            assert!(call_text(&request, "g").contains(&format!("\"a\": {value}\n")), "{value}");
+            assert!(digests.insert(continuation(&request, None)), "{value}");
+        }
+        let [first, reordered] = [r#"[{"a":1,"b":2}]"#, r#"[{"b":2,"a":1}]"#].map(request);
+        assert_eq!(call_text(&first, "g"), call_text(&reordered, "g"));
+        assert_ne!(call_text(&first, "staging"), call_text(&first, "production"));
     }
 
     #[test]

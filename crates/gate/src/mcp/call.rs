@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    approved::{self, Approval, whole},
+    approved::{self, Approval},
     conversation::{Conversation, lock},
     listing::{self, Changes},
     message::{
@@ -179,9 +179,10 @@ impl Call<'_> {
             let digest = approved::continuation(&self.request, self.request.param("requestState"));
             self.approval = Some(match conversation.take_continuation(&digest) {
                 Some(approval) => approval,
-                None => Approval::new(
-                    judge::approval::ask(session, &subject.request(), whole(&self.request, &[])).await?,
-                ),
+                None => {
+                    let call = approved::call_text(&self.request, &session.caller().gate);
+                    Approval::new(judge::approval::ask(session, &subject.request(), &call).await?)
+                }
             });
             approved::drop_unseen(&mut self.request);
         }
@@ -408,7 +409,7 @@ fn describe(
         protocol: "mcp",
         what: wording::what(request, statements).into(),
         literals: has_literals
-            .then(|| wording::clipped(&whole(request, &[])["params"].to_string(), wording::MAX_BYTES)),
+            .then(|| wording::clipped(&approved::params_text(request, &[]), wording::MAX_BYTES)),
         outcome,
         rows: 0,
         bytes: 0,

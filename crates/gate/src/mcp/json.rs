@@ -79,6 +79,33 @@ impl<'a> WrittenJson<'a> {
         }
     }
 
+    /// Indented JSON with sorted keys, in which every number and string keeps its spelling.
+    pub fn indented(&self) -> String {
+        let mut text = String::new();
+        self.write_indented(&mut text, "\n");
+        text
+    }
+
+    fn write_indented(&self, out: &mut String, line_start: &str) {
+        let ([open, close], mut members): (_, Vec<(Option<&str>, &Self)>) = match self {
+            Self::Scalar(token) => return out.push_str(token),
+            Self::Array(items) => (['[', ']'], items.iter().map(|item| (None, item)).collect()),
+            Self::Object(members) => {
+                (['{', '}'], members.iter().map(|(key, value)| (Some(key.as_ref()), value)).collect())
+            }
+        };
+        members.sort_by_key(|(key, _)| *key);
+        let inner_start = format!("{line_start}  ");
+        write_list(out, [open, close], &members, |out, (key, value)| {
+            out.push_str(&inner_start);
+            out.extend(key.iter().flat_map(|key| [*key, ": "]));
+            value.write_indented(out, &inner_start);
+        });
+        if !members.is_empty() {
+            out.insert_str(out.len() - 1, line_start);
+        }
+    }
+
     fn from_valid(text: &'a str) -> Option<Self> {
         let mut tokens = tokens(text);
         Self::from_tokens(tokens.next()?, &mut tokens, 0)
@@ -315,10 +342,17 @@ mod tests {
     }
 
     #[test]
-    fn policies_and_approvers_never_see_a_rounded_number() {
+    fn policies_never_see_a_rounded_number() {
         let text = br#"[25000000000000000001, 1e999, 1e-999, 100.00000000000000000000, 0.1, "a\n\ud83d\ud83d\ude80"]"#;
         let expected = json!(["25000000000000000001", "1e999", "1e-999", 100.0, 0.1, "a\n\u{fffd}🚀"]);
         assert_eq!(WrittenJson::parse(text).unwrap().value(), expected);
+    }
+
+    #[test]
+    fn indented_text_has_sorted_keys_and_the_usual_layout() {
+        let indented = |text: &str| WrittenJson::parse(text.as_bytes()).unwrap().indented();
+        let sorted = json!({"a": {}, "b": [2, {"c": [], "d": "x"}, 1]});
+        assert_eq!(indented(r#"{"b":[2,{"d":"x","c":[]},1],"a":{}}"#), format!("{sorted:#}"));
     }
 
     #[test]
