@@ -65,6 +65,31 @@ async fn an_agent_reads_schema_catalogs_stays_in_its_database_and_leaves_no_valu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_of_the_credentials_database_reaches_open_connections() {
+    let scene = Scene::start().await;
+    scene.postgres.admin().await.batch_execute("CREATE DATABASE globex").await.unwrap();
+    scene.policy("only-orders", &ONLY_ORDERS.replace(AGENT, "orders-service"));
+    let gate = scene.gate(LISTENERS).await;
+    let application = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap();
+    // The lock keeps the connection from moving to a new login.
+    application.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
+    let statement = application.prepare("TABLE shop.orders").await.unwrap();
+    let declare = |database: &str| {
+        scene.apply(&format!(
+            "apiVersion: revolve/v1\nkind: Credential\nmetadata: {{name: orders-db}}\nspec: {{identity: orders-service, \
+             target: pg-main, strategy: alternating-users, usernames: [app_a, app_b], database: {database}}}"
+        ));
+    };
+
+    declare("globex");
+    let refusal =
+        eventually("a refusal", WITHIN, async || application.query(&statement, &[]).await.err()).await;
+    assert!(said(&refusal).contains("in database `postgres`"), "{refusal:?}");
+    declare("postgres");
+    eventually("the query to pass", WITHIN, async || application.query(&statement, &[]).await.is_ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_tables_share_a_catalog_connection_and_a_full_pool_is_explained() {
     let scene = Scene::start().await;
     let admin = scene.postgres.admin().await;

@@ -12,8 +12,8 @@ const SHARDS: usize = 16;
 /// A full shard is emptied.
 const VERDICTS_OF_SHARD: usize = 2_048;
 
-/// The session and the statement.
-type Key = (u64, u64);
+/// The session, the statement, and whether the statement's database is the default one, which can change.
+type Key = (u64, u64, bool);
 
 struct Verdict {
     second: u64,
@@ -73,13 +73,13 @@ mod tests {
     #[test]
     fn a_verdict_is_kept_for_its_session_statement_and_second_and_few_are_kept() {
         let verdicts = Verdicts::default();
-        let is_judged = |key, second| {
+        let is_judged = |(session, statement), second| {
             let mut is_judged = false;
             let judge = || {
                 is_judged = true;
                 Ok(())
             };
-            verdicts.get_or_judge(key, second, judge).unwrap();
+            verdicts.get_or_judge((session, statement, true), second, judge).unwrap();
             is_judged
         };
         let asked = [((1, 2), 0), ((1, 2), 0), ((2, 1), 0), ((1, 3), 0), ((1, 2), 1)];

@@ -91,10 +91,11 @@ impl Rules {
         };
         match request {
             Request::Query(..) if self.sql_depth(session, caller) == SqlDepth::Stripped => Ok(()),
-            // A statement belongs to one database, so that is no part of the key.
-            Request::Query(statement, _) if !approved => {
+            // A statement belongs to one database, so the key does not need its name.
+            Request::Query(statement, database) if !approved => {
                 let second = if self.policies.depend_on_time { now_ms / 1_000 } else { 0 };
-                self.verdicts.get_or_judge((session, statement.id), second, || authorize(false))
+                let key = (session, statement.id, database.is_default);
+                self.verdicts.get_or_judge(key, second, || authorize(false))
             }
             Request::Mcp { .. } if !approved => authorize(false).map_err(|refusal| match authorize(true) {
                 Ok(()) => {

@@ -20,6 +20,7 @@ pub(super) struct Visit {
     pub shared: Arc<Shared>,
     pub session: Session,
     pub database: Arc<str>,
+    /// As it was when the caller connected.
     is_default_database: bool,
     /// Whether rows and bytes have to be counted as they pass. The task of a fixed password has no other listener than this.
     counts_answers: bool,
@@ -60,7 +61,8 @@ impl Visit {
     }
 
     fn request<'a>(&'a self, statement: &'a Arc<Statement>) -> Request<'a> {
-        Request::Query(statement, Database { name: &self.database, is_default: self.is_default_database })
+        let is_default = self.session.is_default_database(&self.database).unwrap_or(self.is_default_database);
+        Request::Query(statement, Database { name: &self.database, is_default })
     }
 }
 

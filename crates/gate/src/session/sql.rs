@@ -26,6 +26,14 @@ impl Session {
         statement.depth >= self.sql_depth()
     }
 
+    /// Whether the listener's credential names this database now. None for a lease, and if the cluster does not say.
+    #[must_use]
+    pub fn is_default_database(&self, database: &str) -> Option<bool> {
+        let (name, standing) = (self.0.admitted.listener.credential()?, self.0.gate.standing.borrow());
+        let credential = standing.as_ref()?.credentials.iter().find(|it| it.name == name)?;
+        credential.connection.get("dbname").map(|default| default == database)
+    }
+
     /// Records a call of the PostgreSQL protocol, whose `what` is the text of a [`Statement`].
     pub fn record_sql(&self, database: &Arc<str>, mut call: Call) {
         // With a verdict the gate's own parser has seen the text, and has truncated it if necessary.
