@@ -94,8 +94,22 @@ async fn a_compromise_ends_a_fixed_password_until_the_listener_has_another() {
     assert!(response.starts_with("HTTP/1.1 401") && response.contains("rev-1"), "{response}");
     assert!(!gate.log().contains(OLD_PASSWORD));
 
+    let check = |gate: &harness::gate::Gate| {
+        harness::cluster::revolve(["gate", "check", "--config"]).arg(gate.config()).output().unwrap()
+    };
+    let checked = check(&gate);
+    assert!(!checked.status.success(), "{checked:?}");
+    assert!(
+        String::from_utf8_lossy(&checked.stderr).contains("revoked as compromised (rev-1)"),
+        "{checked:?}"
+    );
+
     gate.kill();
     gate.write("old.password", "a-new-password");
+    let reports = || scene.run("audit list -o json").matches("accepts its password").count();
+    let (reports_before, checked) = (reports(), check(&gate));
+    assert!(checked.status.success(), "{checked:?}");
+    assert_eq!(reports(), reports_before, "a check records nothing");
     gate.start().await;
     read_rows(&connect(legacy, "app", "a-new-password", "postgres").await.unwrap(), 1).await.unwrap();
 }

@@ -7,7 +7,7 @@ use client::Client;
 use gate::{
     config::{Callers, Config, Limits, Listener, LoginSource, Protocol},
     postgres::LoginVerifier,
-    session::Login,
+    session::{FixedPasswords, Login, UNTRACKED_PASSWORDS},
 };
 use serde_json::json;
 
@@ -22,22 +22,7 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
     let listeners = || config.listeners.iter().map(|(listener, _)| listener);
     let (mut consumer, mut verified) = (None, BTreeMap::new());
     if !offline {
-        let credentials: Vec<String> =
-            listeners().filter_map(Listener::credential).map(str::to_owned).collect();
-        let request = v1::ReviewRequest { credentials: credentials.clone(), ..Default::default() };
-        let review = client.review(request).await.map_err(super::of_cluster)?;
-        if let Some(name) =
-            credentials.iter().find(|name| review.credentials.iter().all(|it| it.name != **name))
-        {
-            return Err(CommandError::refused(
-                format!(
-                    "credential `{name}` does not exist, or consumer `{}` does not subscribe to it",
-                    review.gate
-                ),
-                "add it to the consumer's `subscription`",
-            ));
-        }
-        consumer = Some(review.gate);
+        consumer = Some(check_with_cluster(app, &client, config).await?);
         verified = verify_logins(&client, config).await?;
     }
     let (mut text, mut rows) = (String::new(), Vec::new());
@@ -62,7 +47,7 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
         }));
     }
     text.push_str(&match &consumer {
-        Some(name) => format!("The cluster takes the gate as consumer `{name}`.\n"),
+        Some(name) => format!("The gate is authenticated as consumer `{name}`.\n"),
         None => "The cluster was not asked.\n".to_owned(),
     });
     if consumer.is_some() && listeners().any(|it| matches!(it.callers, Callers::Proven { .. })) {
@@ -72,6 +57,43 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
     }
     app.output.text(&json!({ "consumer": consumer, "listeners": rows }), &text)?;
     Ok(Exit::Done)
+}
+
+/// Checks that the gate may read its credentials and that no fixed password is revoked. Returns the name of its consumer.
+async fn check_with_cluster(app: &App, client: &Client, config: &Config) -> Result<String, CommandError> {
+    let (mut credentials, passwords) = (Vec::new(), FixedPasswords::default());
+    for (listener, _) in &config.listeners {
+        credentials.extend(listener.credential().map(str::to_owned));
+        passwords.register(listener);
+    }
+    let report = v1::FixedPasswordReport { passwords: passwords.report(), complete: false, dry_run: true };
+    let has_passwords = !report.passwords.is_empty();
+    let request = v1::ReviewRequest {
+        credentials: credentials.clone(),
+        fixed_passwords: Some(report),
+        ..Default::default()
+    };
+    let review = client.review(request).await.map_err(super::of_cluster)?;
+    if let Some(name) = credentials.iter().find(|name| review.credentials.iter().all(|it| it.name != **name))
+    {
+        return Err(CommandError::refused(
+            format!(
+                "credential `{name}` does not exist, or consumer `{}` does not subscribe to it",
+                review.gate
+            ),
+            "add it to the consumer's `subscription`",
+        ));
+    }
+    if let Some((listener, revocation)) = review.ended_passwords.first_key_value() {
+        return Err(CommandError::refused(
+            format!("the fixed password of listener `{listener}` was revoked as compromised ({revocation})"),
+            "give the application and the listener's `password.file` a new password",
+        ));
+    }
+    if has_passwords && !review.tracks_passwords {
+        app.output.note(&format!("warning: {UNTRACKED_PASSWORDS}"));
+    }
+    Ok(review.gate)
 }
 
 /// By listener, the databases at which the current login works; none if there is no such login.

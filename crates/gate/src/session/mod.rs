@@ -38,6 +38,7 @@ pub use entrance::Entrance;
 pub(crate) use feed::follow;
 pub(crate) use link::Link;
 pub use login::{Login, LoginFailure};
+pub use password::{FixedPasswords, UNTRACKED_PASSWORDS};
 pub use proof::Proof;
 pub(crate) use review::review;
 pub(crate) use shared::Shared;

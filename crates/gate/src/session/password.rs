@@ -18,9 +18,12 @@ use crate::{
 const FINGERPRINT_SALT: &[u8] = b"revolve gate fixed password";
 const FINGERPRINT_ROUNDS: NonZeroU32 = NonZeroU32::new(50_000).expect("it is not zero");
 
-/// By listener.
+/// The warning for a cluster that is too old to remember fingerprints.
+pub const UNTRACKED_PASSWORDS: &str = "a revocation cannot end a fixed password until the cluster is at feature level 4; finish upgrading the nodes";
+
+/// The fixed passwords of a gate, by listener.
 #[derive(Default)]
-pub(super) struct FixedPasswords(Mutex<BTreeMap<String, FixedPassword>>);
+pub struct FixedPasswords(Mutex<BTreeMap<String, FixedPassword>>);
 
 struct FixedPassword {
     credential: String,
@@ -49,10 +52,12 @@ impl FixedPasswords {
     }
 
     /// Refuses if the listener's password was ended.
-    pub fn check(&self, listener: &Listener) -> Result<(), Refusal> {
+    pub(super) fn check(&self, listener: &Listener) -> Result<(), Refusal> {
         lock(&self.0).get(&listener.name).and_then(|it| it.refusal.clone()).map_or(Ok(()), Err)
     }
 
+    /// The fingerprints, as the cluster gets them.
+    #[must_use]
     pub fn report(&self) -> Vec<v1::FixedPassword> {
         let describe = |(listener, password): (&String, &FixedPassword)| v1::FixedPassword {
             listener: listener.clone(),
@@ -64,7 +69,7 @@ impl FixedPasswords {
     }
 
     /// Refuses the listener's password for as long as the process runs, even if the cluster is restored from a backup.
-    pub fn end(&self, listener: &str, revocation: &str) {
+    pub(super) fn end(&self, listener: &str, revocation: &str) {
         let mut passwords = lock(&self.0);
         let Some(password) = passwords.get_mut(listener).filter(|it| it.refusal.is_none()) else { return };
         let refusal = Refusal::new(

@@ -8,7 +8,7 @@ use client::Error;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::{Shared, credential::not_covered, lock, shared::Standing};
+use super::{Shared, UNTRACKED_PASSWORDS, credential::not_covered, lock, shared::Standing};
 use crate::{Cause, GateError, Refusal, config::Callers, judge::Policies};
 
 const EVERY: Duration = Duration::from_millis(250);
@@ -113,6 +113,7 @@ impl<'a> Reviewer<'a> {
             fixed_passwords: Some(v1::FixedPasswordReport {
                 passwords: self.gate.passwords.report(),
                 complete: self.gate.instance.is_some(),
+                dry_run: false,
             }),
             uses: lock(&self.gate.tasks).report(&sessions, Instant::now()),
         };
@@ -130,6 +131,9 @@ impl<'a> Reviewer<'a> {
         }
         for (id, why) in answer.ended {
             gate.cut(id, Refusal::new(Cause::Ended, why, ""));
+        }
+        if self.policy_version.is_none() && !answer.tracks_passwords && !gate.passwords.report().is_empty() {
+            tracing::warn!("{UNTRACKED_PASSWORDS}");
         }
         if !answer.ended_passwords.is_empty() {
             for (listener, revocation) in &answer.ended_passwords {
@@ -241,7 +245,7 @@ impl<'a> Reviewer<'a> {
             standing.as_mut().is_some_and(|standing| standing.dismissed.replace(why.clone()).is_none())
         });
         if is_news {
-            tracing::error!(%error, "{why}: it cuts every session; mend its consumer, or replace its token file");
+            tracing::error!(%error, "{why}: it cuts every session; fix its consumer, or replace its token file");
             self.gate.cut_all(&why);
             self.gate.credentials.values().for_each(|credential| credential.withdraw(&why));
         }

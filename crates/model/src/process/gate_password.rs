@@ -126,6 +126,10 @@ impl Apply for ReportPasswords {
                 state.note_open_gate(&self.gate, &format!("listener/{}", new.listener), text);
             }
         }
+        if self.is_complete {
+            // The findings about its listeners replace this one.
+            state.forget_finding(Kind::EndOutstanding, &format!("consumer/{}/passwords", self.gate));
+        }
         let reported = if self.is_complete { Some(state.now()) } else { before.reported };
         state.gate_passwords.put(self.gate.clone(), GatePasswords { reported, passwords });
         Ok(CommandEffect::Changed)

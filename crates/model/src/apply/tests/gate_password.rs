@@ -78,6 +78,7 @@ fn a_gate_that_had_not_reported_is_named_until_its_password_changes() {
     machine.ok(gate("later"));
     machine.ok(report(1, false));
     assert_eq!(evidence(&machine), [(Some("legacy"), CannotBeAsked)]);
+    assert_eq!(findings(&machine), [Kind::EndOutstanding], "the listener's finding replaces the gate's");
     machine.ok(report(2, false));
     assert_eq!(evidence(&machine), []);
 }

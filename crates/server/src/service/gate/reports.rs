@@ -28,6 +28,7 @@ pub(super) struct Reports {
     /// None from a gate of 0.3.
     passwords: Option<ReportPasswords>,
     uses: ReportLimitUse,
+    is_dry_run: bool,
 }
 
 impl Reports {
@@ -40,12 +41,16 @@ impl Reports {
         check_count("uses", request.uses.len(), caps::LIST)?;
         let counters = request.uses.iter().filter_map(|wire| read_use(state, gate, wire)).collect();
         let passwords = request.fixed_passwords.as_ref().map(|wire| read_passwords(state, gate, wire));
-        Ok(Self { passwords: passwords.transpose()?, uses: ReportLimitUse { gate: gate.clone(), counters } })
+        Ok(Self {
+            passwords: passwords.transpose()?,
+            uses: ReportLimitUse { gate: gate.clone(), counters },
+            is_dry_run: request.fixed_passwords.as_ref().is_some_and(|wire| wire.dry_run),
+        })
     }
 
     /// Commits what is new, and returns the state after that. The next review repeats whatever fails.
     pub(super) async fn commit(&self, call: &Call, state: Arc<State>) -> Arc<State> {
-        if state.level() < Level::FOURTH {
+        if self.is_dry_run || state.level() < Level::FOURTH {
             return state;
         }
         let now = call.now().max(state.now());

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::{FieldError, document::grant::end_reason, v1};
 use model::{
     State, caps,
+    level::Level,
     name::{ConsumerName, GrantId, IdentityName},
     process::grant::GrantEnd,
     resource::credential::Credential,
@@ -64,6 +65,7 @@ pub(super) async fn review(call: &Call, request: v1::ReviewRequest) -> Result<v1
         ended,
         now_ms: review.now.0,
         ended_passwords: reports.ended_passwords(&state),
+        tracks_passwords: state.level() >= Level::FOURTH,
         used_elsewhere: reports.used_elsewhere(&state, review.now),
     })
 }
