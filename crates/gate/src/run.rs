@@ -146,7 +146,8 @@ impl Gate {
     pub async fn drain(&self) {
         let Drain { min, max } = self.0.drain;
         self.0.draining.cancel();
-        tracing::info!("draining: serving for {min:?}, and for up to {max:?} while callers are connected");
+        let (min_s, max_s) = (min.as_secs_f32(), max.as_secs_f32());
+        tracing::info!("draining: serving for {min_s}s, and for up to {max_s}s while callers are connected");
         let unused = async {
             sleep(min).await;
             while self.0.listeners.iter().any(|(entrance, _)| entrance.stats().open > 0) {

@@ -43,7 +43,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         Verb::List => {
             let all = open(app).await?;
             let shown: Vec<String> = all.iter().map(|it| shown(it, now)).collect();
-            app.output.text(&all, &shown.join("\n"))?;
+            app.output.text_or_names(&all, |approval| &approval.id, &shown.join("\n"))?;
             if all.is_empty() {
                 app.output.note("no call waits for approval");
             }

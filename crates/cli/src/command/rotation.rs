@@ -34,7 +34,7 @@ pub enum Verb {
         /// Rotation id, such as rot-42
         #[arg(value_parser = text())]
         id: String,
-        /// Wait until it has ended
+        /// Wait until all consumers have switched to the new version, or the rotation has failed
         #[arg(long)]
         wait: bool,
         /// Maximum time to wait

@@ -151,6 +151,19 @@ impl Output {
         })
     }
 
+    /// Like [`Self::text`], for a list whose items have names.
+    pub fn text_or_names<T: Serialize>(
+        &self,
+        items: &[T],
+        name: fn(&T) -> &str,
+        text: &str,
+    ) -> io::Result<()> {
+        if self.format == Format::Name {
+            return write(&items.iter().flat_map(|item| [name(item), "\n"]).collect::<String>());
+        }
+        self.text(items, text)
+    }
+
     /// A table as text, for use inside a screen.
     pub fn table<T: Show>(&self, items: &[T]) -> String {
         let wide = self.format == Format::Wide;

@@ -90,7 +90,7 @@ impl Front {
         };
         if !(self.is_own(host.host()) || over_tls && self.hosts.is_empty()) {
             let remedy = "add the name to the listener's `callers.hosts`";
-            return Err(Refusal::new(Cause::Forbidden, "the gate does not go by the name in `Host`", remedy));
+            return Err(Refusal::new(Cause::Forbidden, "`Host` is not an allowed host", remedy));
         }
         let Some(origin) = only(request.headers(), "origin")? else { return Ok(()) };
         let is_same =

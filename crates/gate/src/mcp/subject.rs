@@ -256,7 +256,7 @@ fn fold(key: &str) -> String {
 }
 
 fn malformed(why: impl Into<String>) -> Refusal {
-    Refusal::new(Cause::Malformed, why, "mend the request and send it again")
+    Refusal::new(Cause::Malformed, why, "correct the request and send it again")
 }
 
 #[cfg(test)]

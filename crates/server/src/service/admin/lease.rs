@@ -33,7 +33,7 @@ pub(super) async fn issue(
     own_identity(call, &mut request.identity)?;
     if request.identity.is_empty() {
         return Err(
-            FieldError::new("identity", "say whose it is (`--identity`): your token is for none").into()
+            FieldError::new("identity", "your token has no identity; name one with `--identity`").into()
         );
     }
     call.note_object("identity", &request.identity);

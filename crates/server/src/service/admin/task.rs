@@ -43,7 +43,7 @@ pub(super) async fn start(
     }
     if request.identity.is_empty() {
         return Err(
-            FieldError::new("identity", "say whose it is (`--identity`): your token is for none").into()
+            FieldError::new("identity", "your token has no identity; name one with `--identity`").into()
         );
     }
     call.propose(StartTask::try_from(request)?).await?;
