@@ -18,7 +18,7 @@ use super::{
     problem::bad_gateway,
     range::ByteRange,
     refused,
-    relay::{Exchange, SILENCE},
+    relay::{Exchange, SILENCE, unless_silent},
     response::{ResponseRules, Transfer, remove_checksums},
     upstream::Upstream,
 };
@@ -248,9 +248,10 @@ impl Proxy {
         let failed = |message: &str| {
             Failure::Upstream(Refusal::new(Cause::Unavailable, message, "check the upstream"))
         };
-        let sent = exchange.unless_cut(login, timeout(SILENCE, self.upstream.send(request))).await;
+        let sending = unless_silent(SILENCE, &exchange.upload_progress, self.upstream.send(request));
+        let sent = exchange.unless_cut(login, sending).await;
         let response =
-            sent.map_err(Failure::Cut)?.map_err(|_| failed("the upstream did not answer in time"))?;
+            sent.map_err(Failure::Cut)?.ok_or_else(|| failed("the upstream did not answer in time"))?;
         let response = response.map_err(Failure::Upstream)?;
         if response.status().is_informational() {
             return Err(failed("the upstream changed to another protocol"));

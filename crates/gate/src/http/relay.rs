@@ -14,7 +14,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Incoming;
 use policy::Action;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     time::{sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -41,6 +41,8 @@ const RECORDED_BYTES: usize = 4200;
 
 pub(super) struct Exchange {
     pub session: Session,
+    /// Notified for each chunk of the request's body that the upstream takes.
+    pub upload_progress: Arc<Notify>,
     method: String,
     /// As the upstream gets it.
     path: String,
@@ -75,6 +77,7 @@ impl Exchange {
             rules: session.rules(),
             bytes: 0,
             over: CancellationToken::new(),
+            upload_progress: Arc::default(),
             session,
         }
     }
@@ -141,11 +144,13 @@ impl Exchange {
 
     /// The caller's body for the upstream. It fails when the exchange is over, so that a part never looks like the whole.
     pub(super) fn upload(&self, body: Incoming) -> Body {
-        let chunks = stream::try_unfold((body, self.over.clone()), |(mut body, over)| async move {
+        let state = (body, self.over.clone(), Arc::clone(&self.upload_progress));
+        let chunks = stream::try_unfold(state, |(mut body, over, progress)| async move {
             let chunk = over.run_until_cancelled(timeout(STALL, next_chunk(&mut body))).await;
             let chunk =
                 chunk.ok_or("the request was cut")?.map_err(|_| "the caller's body has stalled")??;
-            Ok::<_, BodyError>(chunk.map(|chunk| (Frame::data(chunk), (body, over))))
+            progress.notify_one();
+            Ok::<_, BodyError>(chunk.map(|chunk| (Frame::data(chunk), (body, over, progress))))
         });
         StreamBody::new(chunks).boxed_unsync()
     }
@@ -189,6 +194,20 @@ impl Drop for Exchange {
             bytes: self.bytes,
             approved_by: None,
         });
+    }
+}
+
+/// Does `work`, unless `limit` passes without any `progress`.
+pub(super) async fn unless_silent<T>(
+    limit: Duration,
+    progress: &Notify,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let silence = async { while timeout(limit, progress.notified()).await.is_ok() {} };
+    tokio::select! {
+        biased;
+        done = work => Some(done),
+        () = silence => None,
     }
 }
 
@@ -243,4 +262,22 @@ async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, hyper::Error> 
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_upload_may_outlast_the_limit_while_it_makes_progress() {
+        let (limit, progress) = (Duration::from_millis(100), Notify::new());
+        let upload = async {
+            for _ in 0..10 {
+                tokio::time::sleep(limit / 5).await;
+                progress.notify_one();
+            }
+        };
+        assert_eq!(unless_silent(limit, &progress, upload).await, Some(()));
+        assert_eq!(unless_silent(limit, &progress, pending::<()>()).await, None);
+    }
 }
