@@ -181,6 +181,14 @@ async fn lost_statements(shop: &Shop) {
         let usage = shop.provider().used_through_gate(&name, &evidence).await.unwrap();
         assert_eq!((usage.coverage, listed(&usage).as_str()), expected, "{evidence:?}: {usage:?}");
     }
+
+    let tool_call = ForwardedRequest { protocol: "mcp".into(), text: Some("query".into()), runs: 1 };
+    for (requests, gap) in [(vec![tool_call], "MCP or HTTP server"), (Vec::new(), "MCP or HTTP server")] {
+        let evidence = GateEvidence { requests, gap: None };
+        let usage = shop.provider().used_through_gate(&name, &evidence).await.unwrap();
+        assert!(usage.coverage == Coverage::Partial && usage.gap.contains(gap), "{evidence:?}: {usage:?}");
+        assert_eq!(listed(&usage), unknown);
+    }
 }
 
 async fn assert_partial(shop: &Shop, login: &str, gap: &str) {

@@ -123,7 +123,14 @@ fn recorded_statements(gate: &GateEvidence) -> Vec<(Statement, u64)> {
 
 /// Why the gate's records are no substitute for the statements that a server has lost.
 fn gap_at_gate(gate: &GateEvidence) -> Option<&str> {
-    let has_unknown_text = gate.requests.iter().any(|it| it.protocol == GATE_PROTOCOL && it.text.is_none());
+    // An MCP or HTTP server is given the login, and connects to the database by itself.
+    let is_relayed = !gate.requests.is_empty() && gate.requests.iter().all(|it| it.protocol == GATE_PROTOCOL);
+    if gate.gap.is_none() && !is_relayed {
+        return Some(
+            "the gate may have passed the login to an MCP or HTTP server, whose statements it does not see",
+        );
+    }
+    let has_unknown_text = gate.requests.iter().any(|it| it.text.is_none());
     gate.gap.as_deref().or(has_unknown_text.then_some(
         "the gate's summary lacks a statement's text, which it has only for short statements under a policy on queries",
     ))
