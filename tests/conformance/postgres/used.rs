@@ -174,6 +174,7 @@ async fn lost_statements(shop: &Shop) {
     ] {
         let requests = [(Some("table shop.orders"), 1), (text, runs)].map(|(text, runs)| ForwardedRequest {
             protocol: "postgres".into(),
+            database: String::new(),
             text: text.map(Into::into),
             runs,
         });
@@ -182,8 +183,17 @@ async fn lost_statements(shop: &Shop) {
         assert_eq!((usage.coverage, listed(&usage).as_str()), expected, "{evidence:?}: {usage:?}");
     }
 
-    let tool_call = ForwardedRequest { protocol: "mcp".into(), text: Some("query".into()), runs: 1 };
-    for (requests, gap) in [(vec![tool_call], "MCP or HTTP server"), (Vec::new(), "MCP or HTTP server")] {
+    let request = |protocol: &str, database: &str| ForwardedRequest {
+        protocol: protocol.into(),
+        database: database.into(),
+        text: Some("table shop.items".into()),
+        runs: 1,
+    };
+    for (requests, gap) in [
+        (vec![request("mcp", "")], "MCP or HTTP server"),
+        (Vec::new(), "MCP or HTTP server"),
+        (vec![request("postgres", "archive")], "another database"),
+    ] {
         let evidence = GateEvidence { requests, gap: None };
         let usage = shop.provider().used_through_gate(&name, &evidence).await.unwrap();
         assert!(usage.coverage == Coverage::Partial && usage.gap.contains(gap), "{evidence:?}: {usage:?}");

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    calls::{CallGroup, CallOutcome, TaskCalls},
+    calls::{CallGroup, CallOutcome, TaskCalls, with_databases},
     caps,
     process::{Job, grant::Grant},
     time::{Span, Time},
@@ -24,6 +24,8 @@ pub struct GateEvidence {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardedRequest {
     pub protocol: String,
+    /// Where its SQL ran; empty if the gate did not say.
+    pub database: String,
     /// Without literals; `None` if the gate did not read it, or its summary has only a part of it.
     pub text: Option<String>,
     /// How often it certainly ran with this login. With 0 it may have: it failed, or another login of the task may have sent it.
@@ -50,9 +52,11 @@ impl State {
                 && self.gate_of(other.id).is_some()
         };
         let is_shared = calls.closed.len() > 1 || self.grants.values().any(is_sibling);
-        let forwarded =
-            || calls.requests.iter().filter(|it| it.outcome != CallOutcome::Refused && it.count > 0);
-        let listed = forwarded().map(|it| it.count).fold(calls.totals.refused, u64::saturating_add);
+        let forwarded = || {
+            with_databases(&calls.requests, &calls.databases)
+                .filter(|(it, _)| it.outcome != CallOutcome::Refused && it.count > 0)
+        };
+        let listed = forwarded().map(|(it, _)| it.count).fold(calls.totals.refused, u64::saturating_add);
         let forgotten = self.calls_forgotten_until(&lease.identity);
         let gap = if listed < calls.totals.calls() {
             Some(format!("the gate's summary lists only {} distinct requests", caps::CALL_GROUPS))
@@ -61,7 +65,8 @@ impl State {
         } else {
             None
         };
-        let requests = forwarded().map(|group| ForwardedRequest::new(group, is_shared)).collect();
+        let requests =
+            forwarded().map(|(group, database)| ForwardedRequest::new(group, database, is_shared)).collect();
         Some(GateEvidence { requests, gap })
     }
 
@@ -86,7 +91,7 @@ impl State {
 }
 
 impl ForwardedRequest {
-    fn new(group: &CallGroup, is_shared: bool) -> Self {
+    fn new(group: &CallGroup, database: &str, is_shared: bool) -> Self {
         // The gate marks a text that it has shortened. The summary does not, and cuts at a character boundary.
         let is_clipped =
             group.what.ends_with('…') || group.what.len() + char::MAX.len_utf8() > caps::CALL_TEXT_BYTES;
@@ -99,6 +104,6 @@ impl ForwardedRequest {
             CallOutcome::Refused | CallOutcome::Passed => 0,
         };
         let text = (was_read && !is_clipped).then(|| group.what.clone());
-        Self { protocol: group.protocol.clone(), text, runs }
+        Self { protocol: group.protocol.clone(), database: database.to_owned(), text, runs }
     }
 }

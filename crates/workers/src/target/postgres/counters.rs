@@ -7,6 +7,7 @@ use postgres_protocol::escape::escape_identifier;
 use super::{admin_session::AdminSession, answer, catalog::query, label::Label, statement::Statement};
 use crate::fault::Fault;
 
+pub const OTHER_DATABASE_GAP: &str = "it ran statements in another database";
 /// Most statements of one login that are read, and most characters of each.
 const MOST_STATEMENTS: usize = 2000;
 const LONGEST_STATEMENT: usize = 16_384;
@@ -124,7 +125,7 @@ pub async fn read(client: &AdminSession, login: &str, label: Option<Label>) -> R
             (Some(statement), true) => counters.statements.push((statement, calls)),
             (Some(_), false) => {
                 counters.has_used_other_database = true;
-                counters.gaps.push("it ran statements in another database".into());
+                counters.gaps.push(OTHER_DATABASE_GAP.into());
             }
             (None, _) => counters.gaps.push("the text of a statement is lost or too long".into()),
         }

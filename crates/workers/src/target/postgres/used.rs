@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::usage::{Action, Coverage, GateEvidence, Right, Usage, counted};
+use model::usage::{Action, Coverage, ForwardedRequest, GateEvidence, Right, Usage, counted};
 
 use super::{
     Server,
@@ -86,9 +86,16 @@ impl Server {
             let unasked = unasked.filter(|it| it.kind == PlaceKind::Server && !places.contains(&it.name));
             gaps.extend(unasked.map(|it| format!("{} was not asked: name it in `standbys`", it.name)));
         }
+        let database = self.connector.settings().database.as_str();
+        // The rollbacks of another database are not read, so only the gate may know that the login was there.
+        if gate.is_some_and(|gate| gate.requests.iter().any(|it| ran_elsewhere(it, database))) {
+            gaps.insert(counters::OTHER_DATABASE_GAP.to_owned());
+        }
         let (mut source, mut recorded) = (WITH_ROLLBACKS, Vec::new());
         if let Some(reason) = possible_loss {
-            recorded = gate.map(recorded_statements).unwrap_or_default();
+            recorded = gate
+                .map(|gate| recorded_statements(gate, database, has_used_other_database))
+                .unwrap_or_default();
             source = if recorded.is_empty() { COUNTERS_ALONE } else { WITH_GATE };
             match gate.map_or(Some("no gate recorded its statements"), gap_at_gate) {
                 Some(missing) => drop(gaps.insert(format!(
@@ -104,18 +111,29 @@ impl Server {
             tally.add_counted(statement, *calls);
         }
         for (statement, runs) in &recorded {
-            // A gate's summary does not say in which database a statement ran.
-            tally.add_recorded(statement, if has_used_other_database { 0 } else { *runs });
+            tally.add_recorded(statement, *runs);
         }
         tally.look_behind(&client, &all).await?;
         Ok(tally.into_usage(source))
     }
 }
 
-/// The statements that a gate has forwarded, with how often each certainly ran.
-fn recorded_statements(gate: &GateEvidence) -> Vec<(Statement, u64)> {
-    let requests = gate.requests.iter().filter(|it| it.protocol == GATE_PROTOCOL);
-    let texts = requests.filter_map(|it| Some((it.text.as_deref()?, it.runs)));
+fn ran_elsewhere(request: &ForwardedRequest, database: &str) -> bool {
+    !request.database.is_empty() && request.database != database
+}
+
+/// The statements that a gate may have forwarded to `database`, with how often each certainly ran there.
+fn recorded_statements(
+    gate: &GateEvidence,
+    database: &str,
+    has_used_other_database: bool,
+) -> Vec<(Statement, u64)> {
+    let requests =
+        gate.requests.iter().filter(|it| it.protocol == GATE_PROTOCOL && !ran_elsewhere(it, database));
+    let texts = requests.filter_map(|it| {
+        let is_uncertain = it.database.is_empty() && has_used_other_database;
+        Some((it.text.as_deref()?, if is_uncertain { 0 } else { it.runs }))
+    });
     texts
         .flat_map(|(text, runs)| Statement::read_recorded(text).into_iter().map(move |it| (it, runs)))
         .collect()
