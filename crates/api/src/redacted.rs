@@ -23,7 +23,7 @@ macro_rules! redacted {
 }
 
 redacted! {
-    IssueTokenResponse { expires_ms; token }
+    IssueTokenResponse { expires_ms, warnings; token }
     InviteWorkerResponse { expires_ms; token }
     EnrollWorkerResponse { certificate_pem; token }
     AdmitRequest { identities, task, target, role, address, listener; token }

@@ -76,12 +76,13 @@ impl Service<http::Request<Body>> for Admin {
                 };
                 Grpc::new(ProstCodec::default()).unary(service_fn(answer), request).await
             } else {
-                let answer = |_: Request<wire::IssueTokenRequest>| {
-                    let issued = admin.issued.clone();
-                    ready(
-                        issued.map(|token| Response::new(wire::IssueTokenResponse { token, expires_ms: 0 })),
-                    )
-                };
+                let answer =
+                    |_: Request<wire::IssueTokenRequest>| {
+                        let issued = admin.issued.clone();
+                        ready(issued.map(|token| {
+                            Response::new(wire::IssueTokenResponse { token, ..Default::default() })
+                        }))
+                    };
                 let mut server = Grpc::new(ProstCodec::default()).max_encoding_message_size(1_000);
                 server.unary(service_fn(answer), request).await
             })

@@ -134,6 +134,9 @@ async fn issue(app: &App, it: Issue) -> Outcome {
             return Err(error.into());
         }
     };
+    for warning in &answer.warnings {
+        app.output.note(&format!("warning: {warning}"));
+    }
     if acts_by_its_name {
         app.output.note(&format!(
             "this token acts as `{name}`: give all tokens of one person the same --principal, or they could approve \

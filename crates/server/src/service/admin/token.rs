@@ -39,6 +39,12 @@ pub(super) async fn issue(
     };
     let (lasts, terms) = lifetime(call.local_state().level(), Span(request.ttl_ms), &request.reason);
     let expires = lasts.map(|lasts| call.now().plus(lasts));
+    let departure_warning = call.local_state().has_left(&principal).then(|| {
+        format!(
+            "`{principal}` has left, but this token works; if that is a mistake, run `revolve token revoke {}`",
+            bearer.name()
+        )
+    });
     let command = IssueToken {
         name: bearer.name().clone(),
         principal,
@@ -54,7 +60,8 @@ pub(super) async fn issue(
     };
     call.propose(command).await?;
     let token = bearer.to_text().expose_secret().to_owned();
-    Ok(v1::IssueTokenResponse { token, expires_ms: expires.map_or(0, |at| at.0) })
+    let warnings = departure_warning.into_iter().collect();
+    Ok(v1::IssueTokenResponse { token, expires_ms: expires.map_or(0, |at| at.0), warnings })
 }
 
 /// For how long a new token works. A lifetime beyond the longest is shortened, not refused: scripts that ask for it go on working.

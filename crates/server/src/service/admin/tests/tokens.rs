@@ -24,6 +24,16 @@ async fn no_token_is_issued_without_an_end() {
 }
 
 #[tokio::test]
+async fn a_token_for_a_principal_who_has_left_comes_with_a_warning() {
+    let node = Node::start_upgraded();
+    let leave =
+        model::command::RecordDeparture { owner: "Ada".into(), has_left: true, reason: "left".into() };
+    node.cluster.apply("test", leave.into()).unwrap();
+    assert!(issue(&node, "ada", Span(0), "").await.warnings[0].starts_with("`ada` has left"));
+    assert!(issue(&node, "bob", Span(0), "").await.warnings.is_empty());
+}
+
+#[tokio::test]
 async fn any_call_renews_a_token_that_has_no_lifetime_of_its_own() {
     let node = Node::start_upgraded();
     let issued = issue(&node, "old-script", Span(0), "").await;
