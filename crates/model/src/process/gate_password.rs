@@ -156,8 +156,8 @@ impl ReportPasswords {
     /// The gate's passwords after this report. A status changes only in one direction, so that instances with different
     /// configurations do not undo each other's reports.
     fn merged(&self, state: &State) -> Vec<FixedPassword> {
-        let mut all =
-            state.gate_passwords.get(&self.gate).map(|row| row.passwords.clone()).unwrap_or_default();
+        let GatePasswords { reported: last_complete, passwords: mut all } =
+            state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
         for reported in &self.passwords {
             if !all.iter().any(|it| it.is(reported)) {
                 let ReportedPassword { listener, credential, fingerprint, .. } = reported.clone();
@@ -165,11 +165,16 @@ impl ReportPasswords {
                 all.push(FixedPassword { listener, credential, fingerprint, status });
             }
         }
-        if !self.is_complete {
-            return all;
-        }
+        // A gate that runs only on standard input never sends a complete report, so it speaks for its own listener.
+        let speaks_for = |listener: &str| {
+            self.is_complete
+                || last_complete.is_none() && self.passwords.iter().any(|it| it.listener == listener)
+        };
         let mut surplus = all.len().saturating_sub(REMEMBERED_PASSWORDS);
         all.retain_mut(|password| {
+            if !speaks_for(&password.listener) {
+                return true;
+            }
             let reported = self.passwords.iter().find(|it| password.is(it));
             match &mut password.status {
                 PasswordStatus::Unverified(_) if reported.is_none() => {
@@ -340,9 +345,15 @@ impl State {
         let last_report = self.gate_passwords.get(gate).and_then(|row| row.reported);
         // The ledger brings revocations back after a restore, but not the reports between them.
         let restore = self.restoration.get(&0).filter(|it| last_report.is_some_and(|at| at < it.at));
+        // A gate on standard input has reported the listener's password of that time, unless a restore has lost that.
+        let has_ended_earlier = |id: RevocationId| {
+            let mut own = self.gate_passwords.get(gate).into_iter().flat_map(|row| &row.passwords);
+            self.restoration.is_empty()
+                && own.any(|it| it.listener == reported.listener && it.status.ended_by() == Some(id))
+        };
         let is_missed = |row: &&Revocation| {
             row.code == ReasonCode::KeyCompromise
-                && (last_report.is_none()
+                && (last_report.is_none() && !has_ended_earlier(row.id)
                     || restore.is_some_and(|it| (it.backup_at..=it.at).contains(&row.at)))
                 && self.consumers.get(gate).is_some_and(|consumer| existed_at(consumer, row))
                 && self.names_credential(&row.subject, &reported.credential)

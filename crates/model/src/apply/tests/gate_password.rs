@@ -84,6 +84,20 @@ fn a_gate_that_had_not_reported_is_named_until_its_password_changes() {
 }
 
 #[test]
+fn a_gate_that_runs_only_on_standard_input_settles_a_compromise_with_a_new_password() {
+    let mut machine = with_gate();
+    machine.ok(PutConsumer { gate: true, ..consumer("edge", false) });
+    let on_stdio = |fingerprint| ReportPasswords { is_complete: false, ..report(fingerprint, false) };
+    machine.ok(on_stdio(1));
+    compromise(&mut machine);
+    machine.wait(Span::seconds(5));
+    assert_eq!(findings(&machine), [Kind::EndOutstanding]);
+    machine.ok(on_stdio(2));
+    assert_eq!((evidence(&machine), findings(&machine)), (vec![(Some("legacy"), Refused)], vec![]));
+    assert_eq!(on_stdio(1).ended(&machine.state), [("legacy", FIRST)]);
+}
+
+#[test]
 fn a_restore_ends_the_passwords_of_the_backup_and_names_a_listener_with_another() {
     let mut machine = with_gate();
     machine.ok(report(1, false));
