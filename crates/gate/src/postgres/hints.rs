@@ -78,8 +78,8 @@ impl Hints {
                 if set.contains(&b'.') {
                     custom.note(&set.iter().copied().filter(|byte| *byte != b'"').collect::<Vec<_>>());
                 }
-            } else if is("set_config") {
-                hints.set_config(rest, custom);
+            } else if is("set_config") || is("current_setting") {
+                hints.note_setting_argument(rest, custom);
             } else if is("copy") || is("discard") || is("deallocate") {
                 hints.is_barrier = true;
             } else if is("declare") || is("prepare") || is("execute") {
@@ -105,8 +105,8 @@ impl Hints {
         hints
     }
 
-    fn set_config(&mut self, rest: &[u8], custom: &mut CustomSettings) {
-        let start = rest.iter().take(16).take_while(|byte| b"\"(' \t\r\n".contains(byte)).count();
+    fn note_setting_argument(&mut self, rest: &[u8], custom: &mut CustomSettings) {
+        let start = rest.iter().take_while(|byte| b"\"(' \t\r\n".contains(byte)).count();
         match name(&rest[start..]).0 {
             [b'$', number @ ..] => {
                 let number = str::from_utf8(number).ok().and_then(|number| number.parse::<u32>().ok());
@@ -259,9 +259,10 @@ mod tests {
     fn custom_settings_are_found_and_data_is_not() {
         let mut custom = CustomSettings::default();
         let text = r#"SET a.b = 1; set SESSION /* x */ "c"."d" TO 2; SELECT set_config( 'e.f', 'g.h', false),
-            set_config($3, $1, false); UPDATE t SET mail = 'i.j'; SET LOCAL k.l = 1"#;
+            set_config($3, $1, false); UPDATE t SET mail = 'i.j'; SET LOCAL k.l = 1; SELECT set_config(
+                        'm.n', current_setting('o.p'), false)"#;
         assert_eq!(Hints::of(text.as_bytes(), &mut custom).setting_parameters, 0b100);
-        assert_eq!(Vec::from_iter(custom.names), [b"a.b", b"c.d", b"e.f"]);
+        assert_eq!(Vec::from_iter(custom.names), [b"a.b", b"c.d", b"e.f", b"m.n", b"o.p"]);
     }
 
     #[test]
