@@ -142,6 +142,23 @@ async fn a_session_takes_its_state_to_the_new_login_and_stays_while_it_cannot() 
 }
 
 #[tokio::test]
+async fn a_move_does_not_wait_for_a_locked_table_with_a_row_policy() {
+    let scene = Scene::start().await;
+    let gate = scene.gate(&format!("listeners:\n{}", fixed("direct", ""))).await;
+    let (caller, admin) = (program(gate.address("direct")).await, scene.postgres.admin().await);
+    admin.batch_execute("CREATE POLICY own ON shop.customers USING (id = 1)").await.unwrap();
+    admin.batch_execute("BEGIN; LOCK shop.customers").await.unwrap();
+
+    let rotation = scene.trigger(CREDENTIAL).await;
+    gate.logged("keeps its old login: a locked table").await;
+    let before = value(&caller, "SELECT session_user").await;
+    admin.batch_execute("COMMIT").await.unwrap();
+    scene.reached(&rotation, "settled").await;
+    assert_ne!(value(&caller, "SELECT session_user").await, before);
+    assert_eq!(value(&caller, "SHOW lock_timeout").await, "0");
+}
+
+#[tokio::test]
 async fn a_silent_connection_outlives_the_cut_that_ends_the_rotation_of_a_single_user() {
     let scene = Scene::start().await;
     scene.apply(SINGLE_USER);

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use self::statements::{CarriedStatements, PLACEHOLDER, StatementSource};
+use self::statements::{CarriedStatements, LOCK_TIMEOUT, PLACEHOLDER, StatementSource};
 use super::{
     hints::{prepare_of, query_of_prepare},
     relay::{Guard, Prepared, Relay},
@@ -18,35 +18,20 @@ use super::{
 /// Statements that are run in one round trip. Their answers must fit into the socket's buffer.
 const BATCH: usize = 100;
 
-/// Rows of a kind, a name and a value. PostgreSQL lists no custom settings, so their names come from the caller's statements
-/// (`$1`) and from the database's functions and row policies. Defaults of the role and the database may
-/// have changed since the session began, so they count as its own. It has no backslash, whose meaning a session can change.
+/// Rows of a kind, a name and a value. Defaults of the role and the database may have changed since the session began, so they
+/// count as its own. It has no backslash, whose meaning a session can change.
 const SURVEY: &str = "
-    WITH code(text) AS (
-        SELECT prosrc FROM pg_catalog.pg_proc WHERE oid >= 16384
-        UNION ALL SELECT pg_catalog.pg_get_expr(polqual, polrelid) FROM pg_catalog.pg_policy
-        UNION ALL SELECT pg_catalog.pg_get_expr(polwithcheck, polrelid) FROM pg_catalog.pg_policy
-    ), listed AS (
-        SELECT name, context, source FROM pg_catalog.pg_settings
-    ), custom(name) AS (
-        SELECT pg_catalog.unnest(pg_catalog.string_to_array($1, ','))
-        UNION SELECT (pg_catalog.regexp_matches(text,
-            '(?:(?:current_setting|set_config)[[:space:]]*[(][[:space:]]*''|set[[:space:]]+)([[:alnum:]_]+[.][[:alnum:]_.]+)',
-            'gi'))[1] FROM code
-        EXCEPT SELECT name FROM listed
-    )
-    SELECT 'setting', name, pg_catalog.current_setting(name) FROM listed WHERE (source = 'session'
+    SELECT 'setting', name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings WHERE (source = 'session'
             OR context = 'user' AND source IN ('global', 'database', 'user', 'database user')
             OR name IN ('search_path', 'client_encoding', 'standard_conforming_strings', 'TimeZone', 'DateStyle',
                 'IntervalStyle', 'bytea_output', 'default_transaction_isolation'))
         AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
-    UNION ALL SELECT 'setting', name, value FROM custom, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL
     UNION ALL SELECT 'role', name, pg_catalog.current_setting(name) FROM (VALUES ('session_authorization'), ('role')) roles(name)
     UNION ALL SELECT 'listen', pg_catalog.quote_ident(name), '' FROM pg_catalog.pg_listening_channels() name
     UNION ALL SELECT 'sql', name, statement FROM pg_catalog.pg_prepared_statements WHERE from_sql
     UNION ALL SELECT 'types', name, pg_catalog.array_to_string(parameter_types, ', ')
         FROM pg_catalog.pg_prepared_statements WHERE from_sql
-    UNION ALL SELECT CASE WHEN statement = $2 THEN 'placeholder' ELSE 'protocol' END, name, ''
+    UNION ALL SELECT CASE WHEN statement = $1 THEN 'placeholder' ELSE 'protocol' END, name, ''
         FROM pg_catalog.pg_prepared_statements WHERE NOT from_sql
     UNION ALL SELECT 'stays', 'a held cursor', '' FROM pg_catalog.pg_cursors WHERE is_holdable
     UNION ALL SELECT 'stays', 'an advisory lock', '' FROM pg_catalog.pg_locks
@@ -54,6 +39,22 @@ const SURVEY: &str = "
     UNION ALL SELECT 'stays', 'a temporary table or other temporary object', '' WHERE pg_catalog.pg_my_temp_schema() <> 0
         AND EXISTS (SELECT FROM pg_catalog.pg_depend
             WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass AND refobjid = pg_catalog.pg_my_temp_schema())";
+
+/// More rows of the same form. PostgreSQL lists no custom settings, so their names come from the caller's statements (`$1`) and
+/// from the database's functions and row policies. Reading a row policy waits for a lock on its table.
+const CUSTOM_SETTINGS: &str = "
+    WITH code(text) AS (
+        SELECT prosrc FROM pg_catalog.pg_proc WHERE oid >= 16384
+        UNION ALL SELECT pg_catalog.pg_get_expr(polqual, polrelid) FROM pg_catalog.pg_policy
+        UNION ALL SELECT pg_catalog.pg_get_expr(polwithcheck, polrelid) FROM pg_catalog.pg_policy
+    ), custom(name) AS (
+        SELECT pg_catalog.unnest(pg_catalog.string_to_array($1, ','))
+        UNION SELECT (pg_catalog.regexp_matches(text,
+            '(?:(?:current_setting|set_config)[[:space:]]*[(][[:space:]]*''|set[[:space:]]+)([[:alnum:]_]+[.][[:alnum:]_.]+)',
+            'gi'))[1] FROM code
+        EXCEPT SELECT name FROM pg_catalog.pg_settings
+    )
+    SELECT 'setting', name, value FROM custom, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL";
 
 const SET: &[u8] =
     b"SELECT pg_catalog.set_config($1, $2, false) WHERE pg_catalog.current_setting($1, true) IS DISTINCT FROM $2";
@@ -78,7 +79,10 @@ impl State {
         relay: &Relay<G>,
     ) -> Result<Self, UpstreamError> {
         let custom = Vec::from_iter(relay.custom_settings.names.iter().map(Vec::as_slice)).join(&b',');
-        old.peer.output.own_statement(SURVEY.as_bytes(), &[&custom, PLACEHOLDER]);
+        old.peer.output.own_statement(SURVEY.as_bytes(), &[PLACEHOLDER]);
+        // After the survey, which would otherwise take the timeout for the caller's own.
+        old.peer.output.own_statement(LOCK_TIMEOUT, &[]);
+        old.peer.output.own_statement(CUSTOM_SETTINGS.as_bytes(), &[&custom]);
         let mut state = Self::from_rows(old.sync().await?, username, relay);
         if state.blockers.is_empty() && !state.statements.describe(old).await? {
             state.stays("a PREPARE that no longer fits the database");

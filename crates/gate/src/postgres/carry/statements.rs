@@ -20,7 +20,7 @@ use crate::postgres::{
 pub(super) const PLACEHOLDER: &[u8] =
     b"DO 'BEGIN RAISE feature_not_supported USING MESSAGE = ''cached plan must not change result type''; END'";
 /// The caller waits during a move, and the holder of a lock may be waiting for that caller.
-const LOCK_TIMEOUT: &[u8] = b"SELECT pg_catalog.set_config('lock_timeout', '200ms', true)";
+pub(super) const LOCK_TIMEOUT: &[u8] = b"SELECT pg_catalog.set_config('lock_timeout', '200ms', true)";
 const TYPE_NAMES: &[u8] = b"SELECT pg_catalog.format_type(id::pg_catalog.oid, NULL)
     FROM pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) id";
 /// Types with a smaller id are built in.

@@ -143,7 +143,8 @@ impl Connection {
             Err(error) => return Err(End::Lost(error)),
         };
         if matches!(&error, UpstreamError::Sql(error) if error.code == LOCK_NOT_AVAILABLE) {
-            return Ok(Err(("it has prepared a statement on a locked table".to_owned(), HELD_PAUSE)));
+            let why = "a locked table has a row policy, or is used by one of its prepared statements";
+            return Ok(Err((why.to_owned(), HELD_PAUSE)));
         }
         let pause = FAILED_PAUSES[self.moves.failures.min(FAILED_PAUSES.len() - 1)];
         self.moves.failures += 1;
