@@ -86,6 +86,8 @@ async fn a_session_takes_its_state_to_the_new_login_and_stays_while_it_cannot() 
         statements.push((caller.prepare(state).await.unwrap(), caller.prepare("TABLE cart").await.unwrap()));
     }
     let before = value(&callers[0], "SELECT session_user").await;
+    let new_default = "ALTER DATABASE postgres SET statement_timeout = '77min'";
+    scene.postgres.admin().await.batch_execute(new_default).await.unwrap();
 
     let rotation = scene.trigger(CREDENTIAL).await;
     gate.logged("keeps its old login: it has a temporary table").await;
@@ -101,6 +103,7 @@ async fn a_session_takes_its_state_to_the_new_login_and_stays_while_it_cannot() 
             caller.query_one(&state, &[]).await.unwrap().get::<_, &str>(0),
             "orders 7 ann north 5MB New Orders"
         );
+        assert_eq!(value(caller, "SHOW statement_timeout").await, "0");
         assert_eq!(value(caller, "EXECUTE twice(21)").await, "42");
         assert_eq!(value(caller, "SELECT count(*) FROM shop.orders WHERE item = 'once'").await, "2");
         caller.batch_execute("CREATE TEMP TABLE cart ()").await.unwrap();

@@ -21,10 +21,10 @@ const BATCH: usize = 100;
 /// Rows of a kind, a name and a value. Defaults of the role and the database may have changed since the session began, so they
 /// count as its own. It has no backslash, whose meaning a session can change.
 const SURVEY: &str = "
-    SELECT 'setting', name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings WHERE (source = 'session'
-            OR context = 'user' AND source IN ('global', 'database', 'user', 'database user')
+    SELECT CASE WHEN source IN ('session', 'global', 'database', 'user', 'database user')
             OR name IN ('search_path', 'client_encoding', 'standard_conforming_strings', 'TimeZone', 'DateStyle',
-                'IntervalStyle', 'bytea_output', 'default_transaction_isolation'))
+                'IntervalStyle', 'bytea_output', 'default_transaction_isolation') THEN 'setting' ELSE 'inherited' END,
+        name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings WHERE (source = 'session' OR context = 'user')
         AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable')
     UNION ALL SELECT 'role', name, pg_catalog.current_setting(name) FROM (VALUES ('session_authorization'), ('role')) roles(name)
     UNION ALL SELECT 'listen', pg_catalog.quote_ident(name), '' FROM pg_catalog.pg_listening_channels() name
@@ -56,6 +56,10 @@ const CUSTOM_SETTINGS: &str = "
     )
     SELECT 'setting', name, value FROM custom, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL";
 
+/// The settings that have a default of the role or the database.
+const DEFAULTS: &[u8] =
+    b"SELECT name FROM pg_catalog.pg_settings WHERE source IN ('global', 'database', 'user', 'database user')";
+
 const SET: &[u8] =
     b"SELECT pg_catalog.set_config($1, $2, false) WHERE pg_catalog.current_setting($1, true) IS DISTINCT FROM $2";
 
@@ -64,6 +68,8 @@ const SET: &[u8] =
 pub(super) struct State {
     /// In the order in which they are set.
     settings: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The other settings that a caller may change. They are set only where the role or the database has gained a default.
+    inherited: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Quoted.
     channels: Vec<Vec<u8>>,
     statements: CarriedStatements,
@@ -96,8 +102,15 @@ impl State {
 
     /// Returns the caller's prepared statements as the new upstream has them.
     pub async fn restore(&self, new: &mut Upstream) -> Result<Vec<(Name, Prepared)>, UpstreamError> {
-        for settings in self.settings.chunks(BATCH) {
-            settings.iter().for_each(|(name, value)| new.peer.output.own_statement(SET, &[name, value]));
+        new.peer.output.own_statement(DEFAULTS, &[]);
+        let defaults = new.sync().await?;
+        let mut all: Vec<[&[u8]; 2]> = Vec::new();
+        all.extend(self.settings.iter().map(|(name, value)| [name.as_slice(), value.as_slice()]));
+        for name in defaults.iter().flatten() {
+            all.extend(self.inherited.get(name).map(|value| [name.as_slice(), value.as_slice()]));
+        }
+        for settings in all.chunks(BATCH) {
+            settings.iter().for_each(|setting| new.peer.output.own_statement(SET, setting));
             new.sync().await?;
         }
         for channels in self.channels.chunks(BATCH) {
@@ -116,6 +129,7 @@ impl State {
                 // The other values are in this encoding.
                 b"setting" if name == b"client_encoding" => state.settings.insert(0, (name, value)),
                 b"setting" => state.settings.push((name, value)),
+                b"inherited" => drop(state.inherited.insert(name, value)),
                 b"role" if value == b"none" || value == username.as_bytes() => {}
                 b"role" => roles.push((name, value)),
                 b"listen" => state.channels.push(name),
