@@ -206,9 +206,12 @@ impl<G: Guard> Relay<G> {
 
     /// Follows what a command's tag says about transactions, prepared statements, portals and sequences.
     fn completed(&mut self, tag: &[u8], number: u64, subject: Option<&Name>) {
-        self.sequences.is_after_insert = tag.starts_with(b"INSERT");
-        self.sequences.patience =
-            self.sequences.patience.saturating_sub(self.sequences.is_after_insert.into());
+        let is_insert = tag.starts_with(b"INSERT");
+        // PDO and psycopg may deallocate a statement between an INSERT and the request for its id.
+        if !tag.starts_with(b"DEALLOCATE") {
+            self.sequences.is_after_insert = is_insert;
+        }
+        self.sequences.patience = self.sequences.patience.saturating_sub(is_insert.into());
         match (tag, subject) {
             (b"DEALLOCATE\0", Some(name)) => self.set_statement(name, None),
             (b"DEALLOCATE\0", None) => self.has_doubtful_names = true,

@@ -164,6 +164,8 @@ fn no_move_comes_between_an_insert_and_the_question_for_its_id() {
     play.caller("Qinsert|");
     play.upstream("CINSERT 0 1|, ZI");
     play.relay.pause = Pause::ToMove;
+    assert_eq!(play.caller("Qdeallocate s|"), "Q");
+    play.upstream("CDEALLOCATE|, ZI");
     assert_eq!(play.caller("Qselect lastval()|"), "Q");
     play.upstream("CSELECT 1|, ZI");
     assert_eq!((play.caller("").as_str(), &play.stop), ("", &Stop::Paused));
