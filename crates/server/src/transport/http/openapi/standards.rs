@@ -241,7 +241,7 @@ fn directory() -> Vec<Route> {
             .answers(StatusCode::CREATED, form, user()),
         of_user("GET", "get_scim_user", "Get a user", read()).answers(OK, form, user()),
         of_user("PUT", "replace_scim_user", "Rename, deactivate or reactivate a user", write())
-            .body(form, true, user())
+            .body(form, true, reference("ScimUserReplacement"))
             .answers(OK, form, user()),
         of_user("PATCH", "update_scim_user", "Do the same by a patch", write())
             .body(form, true, reference("ScimPatch"))

@@ -7,6 +7,7 @@ use super::{attribute_name, error::ScimError};
 
 /// Reads a whole user, which replaces the stored attributes. Only an explicit `active` changes a departure.
 pub(super) fn from_resource(body: &Map<String, Value>) -> Result<UserChanges, ScimError> {
+    check_schemas(body)?;
     let mut changes = UserChanges { external_id: Some(String::new()), ..UserChanges::default() };
     body.iter().try_for_each(|(name, value)| set(&mut changes, name, value))?;
     Ok(changes)
@@ -17,7 +18,9 @@ pub(super) fn from_replacement(body: &Map<String, Value>) -> Result<UserChanges,
     let changes = from_resource(body)?;
     if changes.name.is_some() {
         Ok(changes)
-    } else if changes.active == ActiveChange::Deactivate || field(body, "schemas").is_none() {
+    } else if changes.active == ActiveChange::Deactivate
+        || !body.is_empty() && field(body, "schemas").is_none()
+    {
         Ok(UserChanges { active: changes.active, ..UserChanges::default() })
     } else {
         Err(missing_user_name())
@@ -26,14 +29,18 @@ pub(super) fn from_replacement(body: &Map<String, Value>) -> Result<UserChanges,
 
 /// Reads the operations of a patch in order (RFC 7644 section 3.5.2).
 pub(super) fn from_patch(body: &Map<String, Value>) -> Result<UserChanges, ScimError> {
-    let malformed = |detail: &str| ScimError::bad_request("invalidSyntax", detail);
+    check_schemas(body)?;
     let operations = field(body, "Operations").and_then(Value::as_array);
     let mut changes = UserChanges::default();
     for operation in operations.ok_or_else(|| malformed("`Operations` is missing"))? {
         let operation = operation.as_object().ok_or_else(|| malformed("an operation must be an object"))?;
-        let text = |name| field(operation, name).and_then(Value::as_str);
-        let path = text("path").unwrap_or_default();
-        match text("op").unwrap_or("replace").to_ascii_lowercase().as_str() {
+        let text = |name| match field(operation, name) {
+            None | Some(Value::Null) => Ok(None),
+            Some(Value::String(text)) => Ok(Some(text.as_str())),
+            Some(_) => Err(malformed(&format!("`{name}` must be a string"))),
+        };
+        let path = text("path")?.unwrap_or_default();
+        match text("op")?.unwrap_or("replace").to_ascii_lowercase().as_str() {
             "add" | "replace" => set(&mut changes, path, field(operation, "value").unwrap_or(&Value::Null))?,
             "remove" => remove(&mut changes, path)?,
             _ => return Err(malformed("`op` must be `add`, `replace` or `remove`")),
@@ -44,6 +51,14 @@ pub(super) fn from_patch(body: &Map<String, Value>) -> Result<UserChanges, ScimE
 
 pub(super) fn missing_user_name() -> ScimError {
     invalid_value("`userName` is missing")
+}
+
+fn check_schemas(body: &Map<String, Value>) -> Result<(), ScimError> {
+    match field(body, "schemas") {
+        None => Ok(()),
+        Some(Value::Array(schemas)) if schemas.iter().all(Value::is_string) => Ok(()),
+        Some(_) => Err(malformed("`schemas` must be a list of strings")),
+    }
 }
 
 fn set(changes: &mut UserChanges, path: &str, value: &Value) -> Result<(), ScimError> {
@@ -84,6 +99,10 @@ fn remove(changes: &mut UserChanges, path: &str) -> Result<(), ScimError> {
 /// SCIM ignores the case of names.
 fn field<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     object.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+fn malformed(detail: &str) -> ScimError {
+    ScimError::bad_request("invalidSyntax", detail)
 }
 
 fn invalid_value(detail: &str) -> ScimError {

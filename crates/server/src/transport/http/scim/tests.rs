@@ -60,6 +60,21 @@ async fn ids_of_earlier_releases_report_departures_and_returns_at_every_level() 
 }
 
 #[tokio::test]
+async fn a_body_that_is_empty_or_has_wrong_types_is_refused() {
+    let api = api_at(Level::FOURTH);
+    send(&api, "POST", "Users", json!({ "userName": "ada@corp" })).await;
+    for (method, body) in [
+        ("PUT", Value::Null),
+        ("PUT", json!({ "schemas": USER_SCHEMA, "userName": "ada@corp" })),
+        ("PATCH", json!({ "schemas": [{}], "Operations": [] })),
+        ("PATCH", json!({ "Operations": [{ "op": 1, "path": "active", "value": false }] })),
+    ] {
+        assert_eq!(send(&api, method, ADA, body.clone()).await.0, StatusCode::BAD_REQUEST, "{method} {body}");
+    }
+    assert!(!has_left(&api, "ada@corp"));
+}
+
+#[tokio::test]
 async fn a_departure_that_a_person_recorded_stays_at_every_level() {
     for level in [Level::THIRD, Level::FOURTH] {
         let api = api_at(level);
