@@ -450,7 +450,7 @@ impl Scene {
     async fn check_that_nothing_fires_until_confirmed(&self) {
         let status = self.status().await;
         assert!(status.observing.is_some(), "{status:?}");
-        assert!(status.lost_secrets.len() >= 100, "the status names what is lost, up to a bound");
+        assert_eq!(status.lost_secrets.len(), self.each.min(100), "the status names what is lost, up to 100");
         for number in [0, self.each - 1, self.each, 2 * self.each - 1] {
             assert_eq!(self.code_of_secret(number).await, "no_secret");
         }
