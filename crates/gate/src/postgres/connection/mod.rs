@@ -180,6 +180,7 @@ impl Connection {
         self.relay.key = key;
         lock(&self.relay.guard.shared.cancellers).insert(key.into(), Arc::clone(&self.backend));
         self.pass_parameters()?;
+        self.relay.report_parameters(&mut self.caller.output);
         self.caller.output.message(b'K', &[&key]);
         self.caller.output.message(b'Z', &[b"I"]);
         Ok(())

@@ -43,13 +43,17 @@ impl<G: Guard> Relay<G> {
             if is_data {
                 self.spend(u64::from(matches!(tag, b'D' | b'd')), length as u64)?;
             }
+            if matches!(tag, b'S' | b'Z') && !self.unreported_parameters.is_empty() {
+                self.report_parameters(output);
+            }
             let is_passed = self.answer(tag, body, output)?;
             self.answer = Rest { bytes: length, is_passed };
         }
         Ok(())
     }
 
-    /// Takes what a new upstream has said so far. Of its parameters the caller gets those that differ in the end.
+    /// Takes what a new upstream has said so far. Of its parameters the caller gets those that differ in the end,
+    /// with its next response or from [`Self::report_parameters`].
     pub fn moved(&mut self, said: &mut Buffer, output: &mut Buffer) -> Result<(), SqlError> {
         let (mut parameters, mut news) = (BTreeMap::new(), Buffer::default());
         while let Some((tag, length)) = wire::header(said.bytes())? {
@@ -61,12 +65,20 @@ impl<G: Guard> Relay<G> {
             }
             said.consume(length);
         }
+        self.answers(&mut news, output)?;
         for (name, value) in
             parameters.iter().filter(|(name, value)| self.parameters.get(*name) != Some(value))
         {
             news.message(b'S', &[name, &[0], value, &[0]]);
         }
-        self.answers(&mut news, output)
+        let mut unreported = std::mem::take(&mut self.unreported_parameters);
+        self.answers(&mut news, &mut unreported)?;
+        self.unreported_parameters = unreported;
+        Ok(())
+    }
+
+    pub fn report_parameters(&mut self, output: &mut Buffer) {
+        output.put(std::mem::take(&mut self.unreported_parameters).bytes());
     }
 
     /// Whether the caller gets the message.

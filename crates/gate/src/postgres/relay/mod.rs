@@ -225,6 +225,9 @@ pub(super) struct Relay<G> {
     pub has_doubtful_names: bool,
     policy: PolicyState,
     parameters: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// ParameterStatus messages that a move has caused. They wait for the next response, because an idle caller takes any byte
+    /// for a notification or for the end of its connection.
+    unreported_parameters: Buffer,
     lexing: Lexing,
     recent: RecentTexts,
     pub custom_settings: CustomSettings,
@@ -281,6 +284,7 @@ impl<G: Guard> Relay<G> {
             has_doubtful_names: false,
             policy: PolicyState::default(),
             parameters: BTreeMap::new(),
+            unreported_parameters: Buffer::default(),
             lexing: Lexing::default(),
             recent: RecentTexts::default(),
             custom_settings: CustomSettings::default(),

@@ -96,6 +96,21 @@ fn a_statement_that_failed_to_replace_another_does_not_stand_in_for_it() {
 }
 
 #[test]
+fn an_idle_caller_gets_the_parameters_of_a_move_with_its_next_response() {
+    let mut play = Play::new(Mode::Recorded);
+    for user in ["app_a", "app_b"] {
+        let [mut said, mut received] = <[Buffer; 2]>::default();
+        said.put(&messages(&format!("Sclient_encoding|UTF8|, Ssession_authorization|{user}|")));
+        play.relay.moved(&mut said, &mut received).unwrap();
+        assert_eq!(tags(received), "");
+    }
+    play.caller("Qa|");
+    assert_eq!(play.upstream("CSET|, ZI"), "CSSZ");
+    play.caller("Qa|");
+    assert_eq!(play.upstream("CSET|, ZI"), "CZ");
+}
+
+#[test]
 fn new_rules_are_held_against_what_runs() {
     let mut play = Play::new(Mode::Judged);
     play.caller("Qlong|");
