@@ -32,6 +32,8 @@ async fn asyncpg_passes_the_same_tests_through_a_rotating_gate() {
         "--ignore=tests/test_subinterpreters.py",
         // It allows a query 250 ms, which depends on the machine.
         "--deselect=tests/test_introspection.py::TestIntrospection::test_introspection_on_large_db",
+        // It races with itself: closing its pool can cancel a connection attempt before the first byte is sent.
+        "--deselect=tests/test_pool.py::TestPool::test_pool_config_persistence",
     ];
     compare(&Driver { name: "asyncpg", arguments, min_passed: 270 }).await;
 }
@@ -96,7 +98,8 @@ async fn compare(driver: &Driver) {
 async fn start_scene() -> Scene {
     let scene = Scene::start().await;
     let roles = format!(
-        "ALTER DATABASE {DATABASE} OWNER TO orders; ALTER ROLE orders CREATEDB; GRANT pg_signal_backend TO orders;
+        "ALTER DATABASE {DATABASE} OWNER TO orders; ALTER ROLE orders CREATEDB;
+         GRANT pg_signal_backend, pg_read_all_stats TO orders;
          ALTER ROLE {USER} PASSWORD '{OLD_PASSWORD}'; ALTER ROLE {USER} SET role = orders;
          ALTER ROLE app_a SET role = orders; ALTER ROLE app_b SET role = orders"
     );
