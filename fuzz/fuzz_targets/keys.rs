@@ -1,3 +1,5 @@
 #![no_main]
 
+use providers as _;
+
 libfuzzer_sys::fuzz_target!(|input: &str| workers::fuzz::keys(input));

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &str| workers::fuzz::postgres_statement(input));
+libfuzzer_sys::fuzz_target!(|input: &str| provider_postgres::fuzz::statement(input));

@@ -10,12 +10,10 @@ use model::{
     time::{Span, Time},
     usage::{Action, Coverage, Right},
 };
+use provider_sdk::{Login, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest, Use};
 use secrecy::SecretString;
 use serde_json::json;
-use workers::{
-    Login, Material, RealTools, Tools as _,
-    target::{NodeSettings, Probe, Provider, Requirements, RetireRequest, Use},
-};
+use workers::{RealTools, Tools as _};
 
 use super::exam::{Examined, assert_covered};
 

@@ -3,11 +3,10 @@
 use std::path::Path;
 
 use harness::certificates::Client;
-use secrecy::SecretString;
-use workers::{
-    Login, Material,
-    target::{self, NodeSettings, Probe, Provider, Requirements, RetireRequest, Weight},
+use provider_sdk::{
+    Login, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest, Weight, target,
 };
+use secrecy::SecretString;
 
 use crate::exam::Examined;
 

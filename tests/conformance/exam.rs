@@ -7,12 +7,10 @@ use model::resource::{
     credential::Strategy,
     target::{SecretPolicy, Target},
 };
+use provider_conformance::{Application, Exam, Finding, Outage, Verdict};
+use provider_sdk::{InstallRequest, Login, Material, NodeSettings, Probe, Rights};
 use secrecy::SecretString;
-use workers::{
-    Login, Material, RealTools,
-    exam::{Application, Exam, Finding, Outage, Verdict},
-    target::{InstallRequest, NodeSettings, Probe, Rights},
-};
+use workers::RealTools;
 
 const README: &str = include_str!("../../README.md");
 
@@ -108,7 +106,7 @@ impl Examined<'_> {
 
     /// The same for a kind that is opened by more than a password.
     pub async fn pass_with(&self, access: Option<Material>) -> Vec<Finding> {
-        let kind = workers::target::kind(self.kind).unwrap();
+        let kind = provider_sdk::target::kind(self.kind).unwrap();
         let target = self.target();
         assert_eq!(kind.check(&target), Ok(()));
         assert_eq!(kind.supports(&target, &self.strategy), Ok(()));

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use harness::{DirectoryServer, Samba, Slapd};
 use model::{resource::credential::Strategy, time::Span};
+use provider_conformance::Outage;
+use provider_sdk::{
+    InstallRequest, Login, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest, Use, Weight,
+    target,
+};
 use secrecy::SecretString;
 use tokio::sync::Mutex;
-use workers::{
-    Login, Material,
-    exam::Outage,
-    target::{self, InstallRequest, NodeSettings, Probe, Provider, Requirements, RetireRequest, Use, Weight},
-};
 
 use super::{
     checks,

@@ -17,3 +17,5 @@ mod rabbitmq;
 mod redis;
 mod stores;
 mod topologies;
+
+use providers as _;

@@ -8,15 +8,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use harness::{MySql, eventually, mysql::Client};
 use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
-use secrecy::SecretString;
-use workers::{
-    Login, Material,
-    exam::{Application, Session},
-    target::{
-        self, ClosedSessions, InstallRequest, NodeSettings, Obstacle, Probe, Provider, Requirements,
-        RetireRequest, Temporary, Use, Weight,
-    },
+use provider_conformance::{Application, Session};
+use provider_sdk::{
+    ClosedSessions, InstallRequest, Login, Material, NodeSettings, Obstacle, Probe, Provider, Requirements,
+    RetireRequest, Temporary, Use, Weight, target,
 };
+use secrecy::SecretString;
 
 use super::{
     checks,

@@ -2,10 +2,7 @@
 
 use harness::MySql;
 use model::{resource::credential::Strategy, time::Time};
-use workers::{
-    Login,
-    target::{InstallRequest, Obstacle, Probe, Provider, Requirements, RetireRequest, Weight},
-};
+use provider_sdk::{InstallRequest, Login, Obstacle, Probe, Provider, Requirements, RetireRequest, Weight};
 
 use crate::mariadb::{App, connect, examined, in_turn, login, may, overlapping, second_user};
 

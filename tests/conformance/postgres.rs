@@ -9,13 +9,10 @@ use std::net::SocketAddr;
 use async_trait::async_trait;
 use harness::{PgBouncer, Postgres, port, postgres::connect};
 use model::resource::credential::Strategy;
+use provider_conformance::{Application, Outage, Session};
+use provider_sdk::{Login, NodeSettings};
 use tokio::sync::Mutex;
 use tokio_postgres::Client;
-use workers::{
-    Login,
-    exam::{Application, Outage, Session},
-    target::NodeSettings,
-};
 
 use super::exam::{Examined, assert_covered};
 

@@ -13,17 +13,14 @@ use model::{
     time::Time,
     usage::{Action, Coverage, Right},
 };
+use provider_conformance::{Application, Session};
+use provider_sdk::{InstallRequest, Login, NodeSettings, Probe, Provider, Requirements, Use, Weight, target};
 use secrecy::SecretString;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
     task::JoinHandle,
-};
-use workers::{
-    Login,
-    exam::{Application, Session},
-    target::{self, InstallRequest, NodeSettings, Probe, Provider, Requirements, Use, Weight},
 };
 
 use super::{

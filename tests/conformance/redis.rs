@@ -8,15 +8,12 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use harness::{Redis, redis::Connection};
 use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
-use secrecy::SecretString;
-use workers::{
-    Login, Material,
-    exam::{Application, Session},
-    target::{
-        self, InstallRequest, NodeSettings, Obstacle, Probe, Provider, Requirements, RetireRequest, Use,
-        Weight,
-    },
+use provider_conformance::{Application, Session};
+use provider_sdk::{
+    InstallRequest, Login, Material, NodeSettings, Obstacle, Probe, Provider, Requirements, RetireRequest,
+    Use, Weight, target,
 };
+use secrecy::SecretString;
 
 use super::{
     checks,

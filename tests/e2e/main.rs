@@ -19,3 +19,5 @@ mod postgres;
 mod redis;
 mod sdk;
 mod test_tools;
+
+use providers as _;

@@ -1,23 +1,27 @@
 //! Certificates as an attacker, or a test, would make them: of the cluster's own authorities, whose root key lies in its
 //! folder, or of others; and connections that show them.
 
-use std::fs;
-use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    fs,
+    net::SocketAddr,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
-use rustls::pki_types::ServerName;
-use rustls::version::TLS13;
+use provider_sdk::Material;
+use rustls::{pki_types::ServerName, version::TLS13};
 use tls::{
     Authority, CertificateInfo, CertificateWithKey, Clock, Connections, Kind, Leaf, Own, RevocationList,
     Trust, client_config, facts,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
 use tokio_rustls::{TlsConnector, client::TlsStream};
-use workers::{Material, RootKey};
+use workers::RootKey;
 
 /// Longest time for the other side to make up its mind.
 const WITHIN: Duration = Duration::from_secs(60);

@@ -31,8 +31,8 @@ mod worker;
 use std::process::ExitCode;
 
 use clap::Parser;
-
 use exit::Exit;
+use providers as _;
 
 /// The release and the commit, such as `0.4.0+6c013b4`.
 const VERSION: &str = env!("REVOLVE_VERSION");

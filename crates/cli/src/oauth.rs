@@ -7,9 +7,9 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use client::Client;
+use provider_sdk::http::Http;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
-use workers::http::Http;
 
 use crate::{
     app::App,

@@ -29,6 +29,8 @@ pub use auth::claims;
 pub use boot::{init, node};
 pub use cluster::trace::TARGET as TRACE_TARGET;
 pub use files::{owner, text};
+#[cfg(test)]
+use providers as _;
 pub use restore::{consumer_file, ledger_file};
 
 /// The backup file format.
@@ -47,9 +49,4 @@ pub mod offline {
 /// Certificates and keys as PEM.
 pub mod pem {
     pub use tls::{CertificateInfo, facts, tidy_pem};
-}
-
-/// The demo target of `revolve dev`.
-pub mod demo {
-    pub use workers::{Login, Password, demo::Service};
 }

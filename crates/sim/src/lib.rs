@@ -24,5 +24,6 @@ mod turnover;
 mod world;
 
 pub use check::{Invariant, Violation};
+use providers as _;
 pub use trace::Record;
 pub use world::{EXTENDED_FROM, Report, Tally, run};

@@ -7,17 +7,12 @@ use model::resource::{
     credential::Strategy,
     target::{SecretPolicy, Target as Declared},
 };
-use secrecy::SecretString;
-use workers::{
-    Fault, Login, Material, Password, Tools,
-    bundle::Bundle,
-    store::Store,
-    target::{
-        Capabilities, ClosedSessions, InstallRequest, Obstacle, Origin, Probe, Provider, Requirements,
-        RetireRequest, Temporary,
-    },
-    task::StorePlacement,
+use provider_sdk::{
+    Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, Obstacle, Origin, Password, Probe,
+    Provider, Requirements, RetireRequest, Temporary, bundle::Bundle, store::Store,
 };
+use secrecy::SecretString;
+use workers::{Tools, task::StorePlacement};
 
 use crate::{
     secrets::number,

@@ -10,11 +10,9 @@ use std::{
 use async_trait::async_trait;
 use cluster::sim::time;
 use model::name::NetworkName;
+use provider_sdk::Fault;
 use tokio_util::sync::CancellationToken;
-use workers::{
-    Fault,
-    remote::{Payload, Relay, SILENCE, answer},
-};
+use workers::remote::{Payload, Relay, SILENCE, answer};
 
 use crate::{chance::Chance, check::Checker, provider::SimTools, trace::lock, world::World};
 

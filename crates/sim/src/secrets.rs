@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use model::{State, resource::credential::Version, sealed::Ciphertext};
+use provider_sdk::Login;
 use secrecy::{ExposeSecret, SecretString};
 use server::{keys::KeyError, reconcile::task::Secrets};
-use workers::{Login, Seal, seal::SealError};
+use workers::{Seal, seal::SealError};
 
 pub(crate) type Secret = u64;
 

@@ -9,8 +9,8 @@ use std::{
 
 use cluster::sim::{Node, time};
 use model::{name::CredentialName, process::attempt::Job, time::Time};
+use provider_sdk::Fault;
 use tokio::sync::oneshot;
-use workers::Fault;
 
 use crate::{
     chance::Chance,

@@ -11,9 +11,10 @@ use model::{
     },
     sealed::Ciphertext,
 };
+use provider_sdk::{store, target};
 use secrecy::SecretString;
 
-use crate::{DataKey, RootKey, store, target};
+use crate::{DataKey, RootKey};
 
 /// 32 bytes, as text.
 const ROOT: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
@@ -39,7 +40,7 @@ pub fn sealed(blob: &[u8]) {
 pub fn keys(text: &str) {
     let _ = RootKey::from_text(text);
     let access = SecretString::from(text.to_owned());
-    for kind in store::KINDS {
+    for kind in store::kinds() {
         let _ = kind.check_access(&access);
     }
 }
@@ -53,18 +54,12 @@ pub fn envelope(text: &str) {
     }
 }
 
-/// The text of a statement, as `pg_stat_statements` or a gate shows it.
-pub fn postgres_statement(text: &str) {
-    let _ = target::postgres::statement::Statement::read(text);
-    let _ = target::postgres::statement::Statement::read_recorded(text);
-}
-
 /// Parses target and store parameters, one `name=value` per line.
 pub fn params(text: &str) {
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     let params: BTreeMap<String, String> =
         pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    for kind in target::KINDS {
+    for kind in target::kinds() {
         let name = "db".parse().expect("a valid name");
         let provider = kind.description().name.to_owned();
         let (params, secrets) = (params.clone(), SecretPolicy::default());
@@ -78,7 +73,7 @@ pub fn params(text: &str) {
             network: None,
         });
     }
-    for kind in store::KINDS {
+    for kind in store::kinds() {
         let name = "files".parse().expect("a valid name");
         let store =
             Store { name, kind: kind.description().name.to_owned(), params: params.clone(), access: None };

@@ -1,11 +1,10 @@
 //! Calls an OpenID provider as its client: discovery, the device flow (RFC 8628), and the exchange of a code for an ID token.
 
+use provider_sdk::http::{Http, shortened};
 use reqwest::{Method, RequestBuilder};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::http::{Http, shortened};
 
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 const DEVICE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
@@ -167,7 +166,7 @@ async fn json(http: &Http, request: RequestBuilder, url: &str) -> Result<Value, 
     let reply = reply.map_err(|fault| unavailable(format!("does not answer: {fault}")))?;
     match reply.json::<Value>() {
         Ok(answer) if answer["error"].is_string() || reply.status.is_success() => Ok(answer),
-        Ok(_) | Err(_) if reply.status == http::StatusCode::NOT_FOUND && url.ends_with(DISCOVERY) => {
+        Ok(_) | Err(_) if reply.status == reqwest::StatusCode::NOT_FOUND && url.ends_with(DISCOVERY) => {
             Err(ProviderError::Unfit(format!("`{}` does not exist: check `issuer`", printable(url))))
         }
         Ok(_) | Err(_) => Err(unavailable(format!("answers with HTTP {}, not as OAuth does", reply.status))),

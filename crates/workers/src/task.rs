@@ -9,15 +9,10 @@ use model::{
     sealed::Ciphertext,
     time::{Span, Time},
 };
+use provider_sdk::{Fault, Login, Material, bundle::Bundle};
 use secrecy::SecretString;
 
-use crate::{
-    bundle::Bundle,
-    fault::Fault,
-    seal::Seal,
-    secret::{Login, Material},
-    store::Claims,
-};
+use crate::{placement::Claims, seal::Seal};
 
 #[derive(Clone, Debug)]
 pub struct Task {

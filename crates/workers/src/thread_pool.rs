@@ -3,14 +3,10 @@
 
 use std::{any::Any, future::Future, num::NonZero, sync::LazyLock, thread::available_parallelism};
 
+use provider_sdk::{Effect, Fault, Material, secret::hide};
 use rustix::{process::setpriority_process, thread::gettid};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::{
-    fault::{Effect, Fault},
-    secret::{Material, hide},
-};
 
 /// How nice these threads are: when processors are scarce, Raft and calls go first.
 const NICE: i32 = 10;
@@ -51,8 +47,9 @@ fn stand_back() {
 
 #[cfg(test)]
 mod tests {
+    use provider_sdk::Password;
+
     use super::*;
-    use crate::secret::Password;
 
     #[tokio::test]
     async fn work_runs_on_another_thread_and_ends_with_whoever_waits() {

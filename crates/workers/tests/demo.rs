@@ -13,13 +13,15 @@ use model::{
     sealed::associated,
     time::{Span, Time},
 };
+use provider_sdk::{Login, target};
+use providers as _;
 use secrecy::SecretString;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
 };
 use workers::{
-    DataKey, Login, RealTools, Task, demo, target,
+    DataKey, RealTools, Task,
     task::{Grant, OpenedVersion, Rotation, Subject},
 };
 
@@ -196,7 +198,7 @@ const ADMIN_PASSWORD: &str = "the-administrator";
 
 /// A demo service and a declared target that leads to it.
 struct Stage {
-    service: demo::Service,
+    service: provider_demo::Service,
     target: Target,
     key: Arc<DataKey>,
 }
@@ -205,7 +207,7 @@ impl Stage {
     async fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = Login::new("admin", SecretString::from(ADMIN_PASSWORD));
-        let service = demo::Service::start(listener, &admin).unwrap();
+        let service = provider_demo::Service::start(listener, &admin).unwrap();
         let port = service.address().port().to_string();
         let target = Target {
             name: "demo".parse().unwrap(),

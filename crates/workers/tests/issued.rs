@@ -12,10 +12,11 @@ use model::{
     sealed::associated,
     time::Time,
 };
+use provider_sdk::{Login, Material, NodeSettings};
+use providers as _;
 use tempfile::TempDir;
 use workers::{
-    DataKey, Login, Material, RealTools, Task,
-    target::NodeSettings,
+    DataKey, RealTools, Task,
     task::{OpenedVersion, Rotation, Subject},
 };
 

@@ -1,9 +1,12 @@
 //! Programs of one's own: those that the guide shows.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, os::unix::fs::symlink};
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt as _, symlink},
+};
 
 use model::resource::credential::Strategy;
-use workers::target::NodeSettings;
+use provider_sdk::NodeSettings;
 
 use crate::exam::{Examined, assert_covered};
 

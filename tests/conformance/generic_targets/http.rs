@@ -13,14 +13,11 @@ use model::{
         target::{SecretPolicy, Target},
     },
 };
+use provider_sdk::{Material, NodeSettings, Requirements, target::kind};
 use secrecy::SecretString;
-use workers::{
-    Material,
-    target::{NodeSettings, Requirements, kind},
-};
+use service::{ADMIN, Service};
 
 use crate::exam::{Examined, assert_covered};
-use service::{ADMIN, Service};
 
 /// An API that makes keys, several for each account.
 const KEYS: &str = "

@@ -6,7 +6,7 @@ use model::{
     time::Time,
     usage::{Action, Coverage, Right},
 };
-use workers::target::{Obstacle, Provider, Temporary, Weight};
+use provider_sdk::{Obstacle, Provider, Temporary, Weight};
 
 use super::{App, SETUP, WITHIN, connect, examined, login, overlapping};
 

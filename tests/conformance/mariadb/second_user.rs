@@ -2,7 +2,7 @@
 
 use harness::MySql;
 use model::resource::credential::Strategy;
-use workers::target::{InstallRequest, Obstacle, Probe, Provider, Requirements, Weight};
+use provider_sdk::{InstallRequest, Obstacle, Probe, Provider, Requirements, Weight};
 
 use super::{App, SETUP, connect, examined, login};
 
@@ -80,7 +80,7 @@ fn strategy(second: &str) -> Strategy {
     Strategy::AlternatingUsers { usernames: ["one".into(), second.into()] }
 }
 
-async fn preflight(provider: &dyn Provider, second: &str) -> Result<(), workers::Fault> {
+async fn preflight(provider: &dyn Provider, second: &str) -> Result<(), provider_sdk::Fault> {
     let (strategy, current) = (strategy(second), login("one", "in use"));
     provider.preflight(Requirements { current: Some(&current), ..Requirements::rotation(&strategy) }).await
 }

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use harness::{Postgres, surroundings::other_postgres};
 use model::resource::permissions::Permissions;
-use workers::target::Weight;
+use provider_sdk::Weight;
 
 use super::shop::{Shop, TEMPLATE, assert_denied, may, number};
 

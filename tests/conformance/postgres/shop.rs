@@ -4,12 +4,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use harness::Postgres;
 use model::{resource::permissions::Permissions, time::Time};
+use provider_sdk::{Fault, Login, Material, NodeSettings, Obstacle, Provider, Temporary, Weight};
 use secrecy::SecretString;
 use tokio_postgres::{Client, error::SqlState};
-use workers::{
-    Fault, Login, Material,
-    target::{NodeSettings, Obstacle, Provider, Temporary, Weight},
-};
 
 use super::{App, examined};
 
@@ -53,7 +50,7 @@ impl Shop {
             examined.params.insert("standbys", standby.address().to_string());
         }
         let access: Material = SecretString::from("administrator").into();
-        workers::target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap()
+        provider_sdk::target::connect(&examined.target(), Some(&access), &NodeSettings::default()).unwrap()
     }
 
     /// What keeps a login from being made.

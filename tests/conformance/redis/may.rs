@@ -6,11 +6,8 @@ use model::{
     time::Time,
     usage::{Action, Coverage, Right},
 };
+use provider_sdk::{Login, Provider, Temporary, Weight};
 use secrecy::SecretString;
-use workers::{
-    Login,
-    target::{Provider, Temporary, Weight},
-};
 
 use super::{App, connect, examined, overlapping, start};
 

@@ -2,11 +2,9 @@
 
 use async_trait::async_trait;
 use harness::{Redis, eventually, port, redis::Sentinel};
+use provider_conformance::Outage;
+use provider_sdk::{InstallRequest, Probe, Requirements, RetireRequest, Weight};
 use tokio::{runtime::Handle, sync::Mutex, task::block_in_place};
-use workers::{
-    exam::Outage,
-    target::{InstallRequest, Probe, Requirements, RetireRequest, Weight},
-};
 
 use super::{App, connect, examined, login, may, overlapping, prepare};
 

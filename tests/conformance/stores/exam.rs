@@ -10,15 +10,10 @@ use model::{
         target::{SecretPolicy, Target},
     },
 };
+use provider_sdk::{Fault, Login, NodeSettings, bundle::Bundle, store, store::Store};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Map, Value};
-use workers::{
-    Fault, Login,
-    bundle::Bundle,
-    store::{self, Claims, Store},
-    target::NodeSettings,
-    task::StorePlacement,
-};
+use workers::{placement::Claims, task::StorePlacement};
 
 /// What a secret holds, each key as text.
 pub type Held = BTreeMap<String, String>;

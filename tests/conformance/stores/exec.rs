@@ -3,9 +3,9 @@
 use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
 use async_trait::async_trait;
+use provider_sdk::NodeSettings;
 use serde_json::{Map, Value};
 use tempfile::TempDir;
-use workers::target::NodeSettings;
 
 use super::exam::{Held, Opened, Place, examine, texts};
 

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use harness::{MySql, eventually};
-use workers::exam::Outage;
+use provider_conformance::Outage;
 
 use crate::mariadb::{App, SETUP, WITHIN, connect, examined, may, overlapping};
 

@@ -13,15 +13,13 @@ use model::{
     },
     time::Time,
 };
+use provider_sdk::{Fault, Login, Material, NodeSettings, Password, bundle::Bundle, store};
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use workers::{
-    DataKey, Fault, Login, Material, Password, RealTools, Task,
-    bundle::Bundle,
-    demo, perform,
-    store::{self, Claims},
-    target::NodeSettings,
+    DataKey, RealTools, Task, perform,
+    placement::Claims,
     task::{OpenedVersion, Rotation, StorePlacement, Subject},
 };
 
@@ -242,7 +240,7 @@ async fn a_rotation_stages_before_it_installs_and_flips_when_it_publishes() {
     let stage = Stage::new().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let admin = Login::new("admin", SecretString::from("the-administrator"));
-    let service = demo::Service::start(listener, &admin).unwrap();
+    let service = provider_demo::Service::start(listener, &admin).unwrap();
     let port = service.address().port().to_string();
     let mut task = stage.task(admin.material, &port);
     let mut held = Vec::new();

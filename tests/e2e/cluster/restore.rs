@@ -10,15 +10,14 @@ use std::{
 
 use client::{Client, Error, ReceiptStage, SubscribeOptions, v1};
 use futures::{StreamExt as _, stream};
-use harness::{Cluster, Setup, answered, eventually, granted};
+use harness::{Cluster, Setup, answered, eventually, granted, stage::WITHIN};
+use provider_demo::Service;
+use provider_sdk::Login;
 use secrecy::SecretString;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},
 };
-use workers::{Login, demo::Service};
-
-use harness::stage::WITHIN;
 
 /// Calls under way at one time.
 const AT_ONCE: usize = 48;

@@ -4,15 +4,15 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Command
 
 use client::v1;
 use harness::{
-    Cluster, Hook, MailServer, Moto, Receiver, Setup, eventually, port, surroundings,
+    Cluster, Hook, MailServer, Moto, Receiver, Setup, eventually, port,
+    stage::WITHIN,
+    surroundings,
     tinyproxy::{PASSWORD, Tinyproxy, USER},
     tls_front::TlsFront,
 };
+use provider_sdk::http::{Http, guard::Reach, proxy::Proxy};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use workers::http::{Http, guard::Reach, proxy::Proxy};
-
-use harness::stage::WITHIN;
 
 const WEBHOOK: &str = include_str!("../../../examples/webhook.yaml");
 

@@ -8,17 +8,21 @@ use std::{fs, path::Path, process::Stdio, time::Duration};
 
 use api::v1;
 use futures::future::join_all;
-use harness::{Cluster, cluster::revolve, eventually};
+use harness::{
+    Cluster,
+    cluster::revolve,
+    eventually,
+    stage::{GROUP, LOOPBACK, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN},
+};
 use jsonwebtoken::get_current_timestamp;
+use provider_sdk::http::{Http, Reply};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use workers::http::{Http, Reply};
 
 use self::{
     publisher::{Authority, Publisher, Signer, with},
     tokens::{KUBERNETES, PIPELINES, Platform, github},
 };
-use harness::stage::{GROUP, LOOPBACK, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN};
 
 const GUIDE: &str = include_str!("../../../docs/guides/pipelines.md");
 const GITHUB: &str = "https://token.actions.githubusercontent.com";
@@ -280,7 +284,12 @@ async fn exchange(cluster: &Cluster, proof: &str) -> Reply {
     post(&http(), "http", cluster, &format!("{EXCHANGE}{proof}")).await.unwrap()
 }
 
-async fn post(http: &Http, scheme: &str, cluster: &Cluster, form: &str) -> Result<Reply, workers::Fault> {
+async fn post(
+    http: &Http,
+    scheme: &str,
+    cluster: &Cluster,
+    form: &str,
+) -> Result<Reply, provider_sdk::Fault> {
     let url = format!("{scheme}://{}/oauth/token", cluster.client_address(1));
     let request = http.request("POST".parse().unwrap(), &url).body(form.to_owned());
     http.send(request.header("content-type", "application/x-www-form-urlencoded")).await

@@ -8,11 +8,18 @@ use std::{
     time::Duration,
 };
 
-use harness::{Child, Cluster, Setup, cluster::revolve, eventually, http::visit, port, surroundings};
+use harness::{
+    Child, Cluster, Setup,
+    cluster::revolve,
+    eventually,
+    http::visit,
+    port,
+    stage::{LOOPBACK, WITHIN},
+    surroundings,
+};
+use provider_sdk::http::Http;
 use serde_json::{Value, json};
-use workers::{http::Http, openid};
-
-use harness::stage::{LOOPBACK, WITHIN};
+use workers::openid;
 
 const GUIDE: &str = include_str!("../../../docs/guides/people.md");
 const ADA: &str = "ada@example.com";

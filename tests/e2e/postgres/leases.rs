@@ -4,15 +4,18 @@ use std::time::{Duration, Instant};
 
 use api::v1;
 use client::v1 as released;
-use harness::{eventually, http::ask, surroundings};
-use jsonwebtoken::get_current_timestamp;
-use serde_json::{Value, json};
-use workers::http::Http;
-
-use harness::stage::{
-    AUDIENCE, GROUP, Issuer, LOOPBACK, Login, ROLES, ROTATOR_PASSWORD, SUBJECT, Setup, Stage, TARGET, WITHIN,
-    alive,
+use harness::{
+    eventually,
+    http::ask,
+    stage::{
+        AUDIENCE, GROUP, Issuer, LOOPBACK, Login, ROLES, ROTATOR_PASSWORD, SUBJECT, Setup, Stage, TARGET,
+        WITHIN, alive,
+    },
+    surroundings,
 };
+use jsonwebtoken::get_current_timestamp;
+use provider_sdk::http::Http;
+use serde_json::{Value, json};
 
 const IDENTITY: &str = "nightly-report";
 /// After the end of its task, a login has to be refused within this time.

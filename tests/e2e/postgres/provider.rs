@@ -23,12 +23,10 @@ use model::{
     sealed::associated,
     time::Time,
 };
+use provider_sdk::Login;
 use secrecy::SecretString;
 use stage::{SOON, Stage, alive, certificate, class, note, perform, seen};
-use workers::{
-    Login,
-    task::{Grant, OpenedVersion, Rotation, Subject},
-};
+use workers::task::{Grant, OpenedVersion, Rotation, Subject};
 
 #[tokio::test]
 async fn two_roles_in_turn_overlap_until_the_old_one_is_retired_severed_and_proven_refused() {
@@ -432,7 +430,7 @@ async fn roles_that_give_too_much_away_are_not_lent() {
     }
     let mut target = stage.target.clone();
     target.break_glass_roles = vec!["revolve".into()];
-    assert!(workers::target::kind("postgres").unwrap().check(&target).is_err());
+    assert!(provider_sdk::target::kind("postgres").unwrap().check(&target).is_err());
 }
 
 #[tokio::test]

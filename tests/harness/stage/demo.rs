@@ -1,17 +1,22 @@
 //! A stage without PostgreSQL: a cluster, the demo service, and any number of credentials on it, each with a schedule
 //! of the same name. A rotation takes a moment, so that many schedules can be watched.
 
-use std::ops::{Deref, DerefMut};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    ops::{Deref, DerefMut},
+    time::{SystemTime, UNIX_EPOCH},
+};
 
-use crate::{Cluster, eventually};
 use client::v1;
+use provider_demo::Service;
+use provider_sdk::Login;
 use secrecy::SecretString;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, TcpStream};
-use workers::{Login, demo::Service};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::{TcpListener, TcpStream},
+};
 
 use super::{CREDENTIAL, Deployment, GROUP, TARGET, WITHIN, identity, no_overlap, schedule, told};
+use crate::{Cluster, eventually};
 
 const ADMIN: &str = "admin";
 /// The password of the service's administrator.

@@ -14,8 +14,8 @@ use futures::{StreamExt as _, stream};
 use harness::{Cluster, Postgres, eventually, openbao::Openbao};
 use model::{resource::target::SecretPolicy, time::Time};
 use policy::{Action, Kind, Policies, PolicyEntity, PolicyRequest};
+use provider_sdk::{Password, http::Http};
 use serde_json::Value;
-use workers::{Password, http::Http};
 
 const ADMIN: &str = "the-administrator";
 const WITHIN: Duration = Duration::from_secs(600);

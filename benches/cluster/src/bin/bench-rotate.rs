@@ -3,16 +3,20 @@
 #![expect(clippy::print_stdout, reason = "it talks to its terminal")]
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration, time::Instant};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use clap::Parser;
 use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Postgres, eventually};
 use model::resource::target::SecretPolicy;
+use provider_sdk::{Login, Password};
 use secrecy::SecretString;
 use tokio::net::TcpListener;
-use workers::{Login, Password, demo};
 
 /// Connections at a time: those that three nodes open.
 const CONNECTIONS: usize = 12;
@@ -124,7 +128,7 @@ async fn due_at_once(count: usize) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let login = Login::new("admin", SecretString::from(ADMIN));
-    let service = Arc::new(demo::Service::start(listener, &login).unwrap());
+    let service = Arc::new(provider_demo::Service::start(listener, &login).unwrap());
     // It takes connections, and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hangs = silent.local_addr().unwrap().port().to_string();

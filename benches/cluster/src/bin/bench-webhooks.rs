@@ -20,10 +20,8 @@ use harness::{
     hold::{hold, lift},
 };
 use model::time::Time;
-use workers::{
-    channel::webhook::{ANSWERED_WITHIN, Message, SigningKey, post},
-    http::{Http, guard::Reach},
-};
+use provider_sdk::http::{Http, guard::Reach};
+use workers::channel::webhook::{ANSWERED_WITHIN, Message, SigningKey, post};
 
 const WITHIN: Duration = Duration::from_secs(300);
 const LOOPBACK: &str = "[webhooks]\nallow = [\"127.0.0.0/8\"]\n";

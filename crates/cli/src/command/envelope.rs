@@ -13,10 +13,11 @@ use api::{
 };
 use clap::Args;
 use model::process::attempt::FailureClass;
+use provider_sdk::Material;
 use secrecy::{ExposeSecret as _, SecretString};
 use workers::{
-    Material,
-    envelope::{self, EnvelopeError, Printing, PublicKey, Purpose},
+    envelope,
+    envelope::{EnvelopeError, Printing, PublicKey, Purpose},
 };
 use zeroize::Zeroizing;
 

@@ -8,13 +8,10 @@ use model::{
     command::PutTarget,
     resource::{credential::Strategy, target::Target},
 };
+use provider_conformance::{Exam, Finding, Verdict};
+use provider_sdk::{Material, NodeSettings, secret::PASSWORD};
 use secrecy::SecretString;
-use workers::{
-    Material, RealTools,
-    exam::{Exam, Finding, Verdict},
-    secret::PASSWORD,
-    target::NodeSettings,
-};
+use workers::RealTools;
 
 use crate::{
     app::App,
@@ -45,7 +42,7 @@ pub struct Args {
 
 pub async fn run(app: &App, args: Args) -> Outcome {
     let (target, access) = declared(&args.file)?;
-    let kind = workers::target::kind(&target.provider);
+    let kind = provider_sdk::target::kind(&target.provider);
     let kind =
         kind.map_err(|error| CommandError::refused(error.to_string(), "see `revolve target kinds`"))?;
     let see = format!("see `revolve target explain {}`", target.provider);
@@ -102,7 +99,7 @@ fn declared(file: &PathBuf) -> Result<(Target, Option<Material>), CommandError> 
 
 /// Two accounts take turns; of one, several values live at a time where the target can do that.
 fn strategy(
-    kind: &dyn workers::target::Kind,
+    kind: &dyn provider_sdk::target::Kind,
     target: &Target,
     accounts: Vec<String>,
 ) -> Result<Strategy, CommandError> {

@@ -2,7 +2,7 @@
 
 use api::{document::NotificationTest, resource::Kind, v1::TestNotificationRequest};
 use clap::{Subcommand, builder::PossibleValuesParser};
-use workers::params::Description;
+use provider_sdk::params::Description;
 
 use super::{resource, text};
 use crate::{
@@ -70,15 +70,15 @@ pub async fn store(app: &App, verb: Store) -> Outcome {
 }
 
 pub fn targets() -> Vec<&'static Description> {
-    workers::target::KINDS.iter().map(|kind| kind.description()).collect()
+    provider_sdk::target::kinds().iter().map(|kind| kind.description()).collect()
 }
 
 pub fn stores() -> Vec<&'static Description> {
-    workers::store::KINDS.iter().map(|kind| kind.description()).collect()
+    provider_sdk::store::kinds().iter().map(|kind| kind.description()).collect()
 }
 
 pub fn notifications() -> Vec<&'static Description> {
-    workers::notify::KINDS.iter().map(|kind| kind.description()).collect()
+    provider_sdk::notify::kinds().iter().map(|kind| kind.description()).collect()
 }
 
 pub fn names(kinds: &[&'static Description]) -> PossibleValuesParser {

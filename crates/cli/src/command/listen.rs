@@ -6,10 +6,11 @@ use anyhow::Context as _;
 use api::document::WebhookBody;
 use client::{ReceiptStage, SubscribeOptions, Update};
 use model::feed::receipt::Receipt;
+use provider_sdk::http::{Http, guard::Reach};
 use secrecy::ExposeSecret as _;
-use workers::{
-    channel::webhook::{self, DeliveryError, Message, SigningKey},
-    http::{Http, guard::Reach},
+use workers::channel::{
+    webhook,
+    webhook::{DeliveryError, Message, SigningKey},
 };
 
 use super::text;

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use api::document::sign_in::scope_for;
 use client::Client;
+use provider_sdk::http::{Http, proxy::Proxy};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use workers::{
-    http::{Http, proxy::Proxy},
-    openid::{self, DeviceCode, Provider, ProviderError},
+    openid,
+    openid::{DeviceCode, Provider, ProviderError},
 };
 
 use super::text;

@@ -1,9 +1,9 @@
 //! `revolve ui`: prints a sign-in link for the dashboard.
 
 use anyhow::{Context as _, anyhow};
+use provider_sdk::http::Http;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Value, json};
-use workers::http::Http;
 
 use crate::{
     app::App,

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use anyhow::{Context, anyhow, bail};
 use api::v1::{self, resource::Kind};
 use client::Client;
+use provider_sdk::http::Http;
 use tokio::sync::mpsc;
-use workers::http::Http;
 
 use super::{
     consumer::{self, ConsumerAction},

@@ -1,8 +1,9 @@
 //! The demo target, and a login at it as an application would make one.
 
 use anyhow::{Context, bail};
+use provider_demo::Service;
+use provider_sdk::{Login, Password};
 use secrecy::{ExposeSecret, SecretString};
-use server::demo::{Login, Password, Service};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},

@@ -8,7 +8,7 @@ use api::v1;
 use client::Client;
 use futures::StreamExt as _;
 use model::{resource::target::SecretPolicy, time::Span};
-use server::demo::{Login, Password};
+use provider_sdk::{Login, Password};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},

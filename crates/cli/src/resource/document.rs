@@ -254,7 +254,7 @@ mod tests {
         let notifications = include_str!("../../../../examples/notifications.yaml");
         for document in parse(notifications, "notifications.yaml").unwrap() {
             let Spec::Notification(spec) = document.spec else { panic!("another kind") };
-            let kind = workers::notify::kind(&spec.kind).unwrap();
+            let kind = provider_sdk::notify::kind(&spec.kind).unwrap();
             kind.check(&spec.params).unwrap();
             kind.description().check_access(spec.access.keys().map(String::as_str)).unwrap();
         }

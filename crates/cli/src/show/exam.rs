@@ -1,8 +1,8 @@
 //! Renders the results of `revolve target test`.
 
 use model::time::Time;
+use provider_conformance::{Finding, Verdict};
 use serde::{Serialize, Serializer, ser::SerializeStruct as _};
-use workers::exam::{Finding, Verdict};
 
 use crate::output::{Cell, Show};
 

@@ -2,8 +2,8 @@
 
 use api::resource::Kind;
 use model::time::Time;
+use provider_sdk::params::{Description, Need, Param};
 use serde::Serialize;
-use workers::params::{Description, Need, Param};
 
 use crate::output::{Cell, Output, Screen, Show};
 

@@ -14,11 +14,12 @@ use std::{
 
 use anyhow::Context as _;
 use clap::Subcommand;
+use provider_sdk::NodeSettings;
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Instant, sleep_until},
 };
-use workers::{RealTools, target::NodeSettings};
+use workers::RealTools;
 
 use self::{enrollment::Enrollment, invitation::Invitation};
 use crate::{

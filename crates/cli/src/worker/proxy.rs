@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use client::Options;
 use futures::FutureExt as _;
-use workers::http::proxy::Proxy;
+use provider_sdk::http::proxy::Proxy;
 
 use crate::exit::CommandError;
 

@@ -4,7 +4,7 @@
 use api::FieldError;
 use jsonwebtoken::jwk::JwkSet;
 use model::resource::identity::{Authentication, Identity, KeySource};
-use workers::http::guard::Reach;
+use provider_sdk::http::guard::Reach;
 
 use super::claims::{is_trust_domain, trust_domain};
 

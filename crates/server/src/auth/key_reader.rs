@@ -10,6 +10,10 @@ use std::{
 
 use axum::http::Method;
 use model::resource::identity::{Identity, KeySource};
+use provider_sdk::{
+    NodeSettings,
+    http::{Http, Reply, guard::Reach},
+};
 use rustls::{
     ClientConfig, RootCertStore,
     crypto::aws_lc_rs::default_provider,
@@ -17,10 +21,6 @@ use rustls::{
 };
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
-use workers::{
-    http::{Http, Reply, guard::Reach},
-    target::NodeSettings,
-};
 use zeroize::Zeroizing;
 
 use super::{
@@ -185,7 +185,7 @@ impl KeyReader {
 
     fn client(&self) -> Result<(Http, Option<LatestBundle>), CallError> {
         let KeySource { ca_file, spiffe_id, .. } = &self.source.from;
-        let internal = |fault: workers::Fault| CallError::Internal(fault.message);
+        let internal = |fault: provider_sdk::Fault| CallError::Internal(fault.message);
         if ca_file.is_empty() {
             return Ok((Http::guarded(self.reach.clone(), READ_WITHIN).map_err(internal)?, None));
         }

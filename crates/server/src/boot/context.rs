@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use cluster::Cluster;
 use model::{State, name::NodeId};
+use provider_sdk::NodeSettings;
 use workers::{
     RealTools, RootKey, Tools,
     remote::{Networks, Relay, RemoteTools},
-    target::NodeSettings,
 };
 use zeroize::Zeroizing;
 

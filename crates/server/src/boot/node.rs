@@ -2,21 +2,26 @@
 
 use std::{sync::Arc, time::Duration};
 
+pub use cluster::StartError;
 use cluster::{Cluster, StateCheck};
 use futures::future::BoxFuture;
 use model::{State, command::AnnounceNode, name::NodeId};
+use provider_sdk::http::guard::Reach;
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
     task::JoinHandle,
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use workers::http::guard::Reach;
 
 use super::{
     context::{NodeContext, peer_keys},
     join::assign_node_id,
     key_watch,
+};
+pub use super::{
+    error::ServerError,
+    listeners::{Listeners, reserve},
 };
 use crate::{
     auth::{
@@ -34,12 +39,6 @@ use crate::{
     time_zones::NewestTimeZones,
     transport::{grpc, health},
 };
-
-pub use super::{
-    error::ServerError,
-    listeners::{Listeners, reserve},
-};
-pub use cluster::StartError;
 
 /// Connections that may wait to be accepted.
 const BACKLOG: u32 = 1_024;

@@ -7,13 +7,12 @@ mod outbound;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
-use model::{name::NodeId, time::Span, timing};
-use serde::Deserialize;
-use workers::http::guard::Network;
-
 pub use check::ConfigError;
 pub(crate) use joined_node::JoinedNode;
+use model::{name::NodeId, time::Span, timing};
 pub use outbound::Outbound;
+use provider_sdk::http::guard::Network;
+use serde::Deserialize;
 
 const SECONDS_PER_HOUR: f64 = 3_600.0;
 

@@ -2,8 +2,8 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use provider_sdk::http::{check_url, guard::Network, proxy::Proxy};
 use serde::Deserialize;
-use workers::http::{check_url, guard::Network, proxy::Proxy};
 
 use super::{ClientTls, Config, ConfigError, check::is_host};
 
@@ -26,15 +26,15 @@ pub struct Outbound {
 
 impl Config {
     /// The settings as workers take them. Reads their files, so that a node does not start with useless ones.
-    pub(crate) fn outbound(&self) -> Result<workers::outbound::Outbound, ConfigError> {
+    pub(crate) fn outbound(&self) -> Result<provider_sdk::outbound::Outbound, ConfigError> {
         let outbound = self.parse_outbound()?;
         outbound.check().map_err(|fault| refused("outbound", fault.message))?;
         Ok(outbound)
     }
 
     /// Reads no file: `revolve health` loads the configuration too, perhaps as another user.
-    pub(super) fn parse_outbound(&self) -> Result<workers::outbound::Outbound, ConfigError> {
-        Ok(workers::outbound::Outbound {
+    pub(super) fn parse_outbound(&self) -> Result<provider_sdk::outbound::Outbound, ConfigError> {
+        Ok(provider_sdk::outbound::Outbound {
             proxy: self.outbound.proxy()?.map(Arc::new),
             ca_file: self.outbound.ca_file.clone(),
             dashboard_url: self.dashboard_url()?,

@@ -16,11 +16,10 @@ use model::{
     sealed::associated,
     time::Span,
 };
+use provider_sdk::{Login, Material, Obstacle, Weight, preflight::pass, secret::PASSWORD};
 use secrecy::{ExposeSecret as _, SecretString};
 use workers::{
-    Login, Material, Task, Tools,
-    secret::PASSWORD,
-    target::{Obstacle, Weight, pass},
+    Task, Tools,
     task::{Subject, Trial},
 };
 

@@ -19,7 +19,6 @@ use model::{
     time::Time,
     usage::{Measurement, Usage},
 };
-
 use workers::{
     Tools,
     steps::{RepairMode, StoreLook},
@@ -64,7 +63,7 @@ impl StepExecutor for NodeExecutor {
     }
 
     fn steps_at_once(&self, target: &Target) -> usize {
-        workers::target::kind(&target.provider).map_or(1, |kind| kind.steps_at_once(target))
+        provider_sdk::target::kind(&target.provider).map_or(1, |kind| kind.steps_at_once(target))
     }
 
     fn reseal(&self, state: &State, place: &Place, sealed: &Ciphertext) -> Option<Ciphertext> {

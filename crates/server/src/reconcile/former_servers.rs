@@ -9,9 +9,10 @@ use model::{
     resource::{former_server::FormerServer, target::Target},
     time::Span,
 };
+use provider_sdk::{Fault, Login, Material};
 use secrecy::SecretString;
 use workers::{
-    Fault, Login, Material, Task, Tools,
+    Task, Tools,
     steps::{FormerLogin, end_at_former_server},
     task::{Subject, Trial},
 };

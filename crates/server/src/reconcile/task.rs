@@ -17,10 +17,11 @@ use model::{
     sealed::{Ciphertext, associated},
     time::{Span, Time},
 };
+use provider_sdk::{Login, Material, store};
 use secrecy::SecretString;
 use workers::{
-    Login, Material, Seal, Task,
-    store::{self, Claims},
+    Seal, Task,
+    placement::Claims,
     task::{
         Check, Grant, InstallProgress, OpenedVersion, Publication, Rotation, StorePlacement, Subject,
         TemplateAccess, Trial,
@@ -196,9 +197,9 @@ fn needed_until(state: &State, credential: &CredentialName) -> Time {
 
 fn watched_since(state: &State, rotation: &rotation::Rotation) -> Time {
     let target = state.target_of_job(Job::Rotation(rotation.id));
-    let kind = target.and_then(|target| workers::target::kind(&target.provider).ok());
+    let kind = target.and_then(|target| provider_sdk::target::kind(&target.provider).ok());
     if let Some(used) =
-        rotation.last_used.filter(|_| kind.is_some_and(workers::target::Kind::sees_session_activity))
+        rotation.last_used.filter(|_| kind.is_some_and(provider_sdk::target::Kind::sees_session_activity))
     {
         return used;
     }

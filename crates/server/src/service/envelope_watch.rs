@@ -13,9 +13,9 @@ use model::{
     refusal::Code,
     sealed::associated,
 };
+use provider_sdk::{Login, Material};
 use tokio::time::{Instant, sleep};
 use workers::{
-    Login, Material,
     envelope::{expiring_keys, find_opening},
     task::Trial,
 };

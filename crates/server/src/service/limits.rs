@@ -7,8 +7,8 @@ use std::{
 };
 
 use model::{name::TokenName, time::Span};
+use provider_sdk::http::guard::Reach;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use workers::http::guard::Reach;
 
 use crate::error::CallError;
 

@@ -18,7 +18,7 @@ use model::{
     time::{Span, Time},
     usage::{Access, Coverage, Measurement},
 };
-use workers::Fault;
+use provider_sdk::Fault;
 
 use super::{context::ServiceContext, pace::aside};
 use crate::reconcile::task;

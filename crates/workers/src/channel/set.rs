@@ -1,5 +1,6 @@
 //! Security event tokens that are posted to their receiver (RFC 8935): one request for each, until it has answered.
 
+use provider_sdk::http::Http;
 use reqwest::{
     Method, StatusCode,
     header::{AUTHORIZATION, HeaderValue},
@@ -8,7 +9,6 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 
 use super::{plain, webhook::DeliveryError};
-use crate::http::Http;
 
 /// Errors that pass once the credentials are fixed or the key set is read again.
 const TRANSIENT: [&str; 3] = ["authentication_failed", "access_denied", "invalid_key"];
@@ -90,13 +90,13 @@ pub fn header(text: &SecretString) -> Result<HeaderValue, &'static str> {
 mod tests {
     use std::time::Duration;
 
+    use provider_sdk::http::guard::Reach;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
     };
 
     use super::*;
-    use crate::http::guard::Reach;
 
     /// Posts to a receiver that answers once in these words, and returns what it was sent as well.
     async fn answered(answer: &str) -> (String, Result<Answer, DeliveryError>) {

@@ -10,17 +10,17 @@ use model::{
     resource::target::{Alphabet, SecretPolicy},
     time::Time,
 };
+use provider_sdk::{
+    Material,
+    http::{Http, Reply},
+    secret::PASSWORD,
+};
 use reqwest::{Method, StatusCode};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
 use super::plain;
-use crate::{
-    Material,
-    http::{Http, Reply},
-    secret::PASSWORD,
-};
 
 /// How long one request may take.
 pub const ANSWERED_WITHIN: Duration = Duration::from_secs(15);
@@ -215,15 +215,14 @@ fn receipt(body: &[u8]) -> Receipt {
 
 #[cfg(test)]
 mod tests {
+    use model::caps;
+    use provider_sdk::http::guard::Reach;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
     };
 
-    use model::caps;
-
     use super::*;
-    use crate::http::guard::Reach;
 
     /// From the tests of the libraries of Standard Webhooks.
     const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";

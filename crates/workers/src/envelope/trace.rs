@@ -10,23 +10,15 @@ use model::{
     resource::target::{SecretPolicy, Target},
     time::{Span, Time},
 };
+use provider_sdk::{
+    Address, Fault, InstallRequest, Login, Material, NodeSettings, Probe, Provider, Use, secret::PASSWORD,
+    target,
+};
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{EnvelopeError, Header, invalid};
-use crate::{
-    deadline::timeout,
-    fault::Fault,
-    secret::{Login, Material, PASSWORD},
-    steps::Tools,
-    target::{self, Address, InstallRequest, NodeSettings, Probe, Provider, Use},
-    task::Trial,
-    thread_pool,
-};
+use crate::{deadline::timeout, steps::Tools, task::Trial, thread_pool};
 
-/// The kind of target at which opening changes the password.
-const MARKED: &str = "postgres";
-/// Its parameters that a login needs.
-const PARAMS: [&str; 7] = ["host", "port", "database", "tls", CA_FILE, CA_CERT, "password_form"];
 const CA_FILE: &str = "ca_file";
 const CA_CERT: &str = "ca_cert";
 /// The longest `ca_cert` that is printed. It holds two certificates, and takes three pages.
@@ -46,20 +38,29 @@ pub struct Opened {
 
 /// What an envelope says about the way to its target.
 pub(super) fn address(target: &Target) -> Result<BTreeMap<String, String>, EnvelopeError> {
-    if target.provider != MARKED {
+    let Some(needed) = self_service_params(&target.provider) else {
         return connection(target).map_err(|fault| invalid(fault.message));
-    }
+    };
     let mut params = target.params.clone();
-    params.retain(|name, _| PARAMS.contains(&name.as_str()));
+    params.retain(|name, _| needed.contains(&name.as_str()));
     if omits_ca(target) {
         params.remove(CA_CERT);
     }
     Ok(params)
 }
 
+fn self_service_params(provider: &str) -> Option<&'static [&'static str]> {
+    target::kind(provider).ok()?.self_service_params()
+}
+
+/// Whether opening an envelope changes the password at this kind of target.
+fn is_marked(provider: &str) -> bool {
+    self_service_params(provider).is_some()
+}
+
 /// Whether opening needs a CA that is too long to print.
 pub(super) fn omits_ca(target: &Target) -> bool {
-    target.provider == MARKED && target.params.get(CA_CERT).is_some_and(|pem| pem.len() > PRINTED_CA_BYTES)
+    is_marked(&target.provider) && target.params.get(CA_CERT).is_some_and(|pem| pem.len() > PRINTED_CA_BYTES)
 }
 
 /// The printed parameters with `changes` applied. A CA in either form replaces the printed one.
@@ -95,7 +96,7 @@ pub async fn open_at_target(
     access: &Material,
 ) -> Result<Opened, Fault> {
     let mut params = changed_address(&header.address, changes);
-    if header.provider != MARKED {
+    if !is_marked(&header.provider) {
         let unmarked = Some(format!("a user of `{}` cannot leave one", header.provider));
         return Ok(Opened { password, connection: params, unmarked });
     }
@@ -103,7 +104,7 @@ pub async fn open_at_target(
     params.insert("admin_user".to_owned(), name.clone());
     let target = Target {
         name: "envelope".parse().expect("it is a valid name"),
-        provider: MARKED.to_owned(),
+        provider: header.provider.clone(),
         params,
         admin: None,
         secrets: SecretPolicy::default(),
@@ -171,7 +172,7 @@ async fn evidence(
 ) -> Result<Option<String>, Fault> {
     let (login, name) = (&trial.login, &trial.login.principal);
     // Where the mark is looked for, the cluster's own logins are told apart by their name. Elsewhere only by their time.
-    let is_marked = trial.target.provider == MARKED;
+    let is_marked = is_marked(&trial.target.provider);
     let since = if is_marked { tried } else { tried.plus(OWN_LOGIN_SHOWS) };
     if now < since {
         return Ok(None);
@@ -200,7 +201,7 @@ mod tests {
             [("host", "db"), ("admin_user", "revolve"), ("consumer_host", "pool"), ("tls", "verify")];
         let mut target = Target {
             name: "db".parse().unwrap(),
-            provider: MARKED.into(),
+            provider: "postgres".into(),
             params: params.map(|(name, value)| (name.into(), value.into())).into(),
             admin: None,
             secrets: SecretPolicy::default(),

@@ -7,16 +7,14 @@ use model::{
     time::{Span, Time},
     usage::GateEvidence,
 };
+use provider_sdk::{
+    Fault, InstallRequest, Login, Material, Provider, Requirements, RetireRequest, Temporary,
+};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 use super::Payload;
-use crate::{
-    Tools,
-    fault::Fault,
-    secret::{Login, Material},
-    target::{InstallRequest, Provider, Requirements, RetireRequest, Temporary},
-};
+use crate::Tools;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Call {

@@ -1,5 +1,5 @@
 //! Targets in private networks. The node performs their steps as any other, and a remote worker makes each call of the
-//! [`Provider`](crate::target::Provider) in its place. So intents, fencing numbers, data keys and stores stay at the node, and a worker
+//! [`Provider`](provider_sdk::Provider) in its place. So intents, fencing numbers, data keys and stores stay at the node, and a worker
 //! sees only the secrets of the call at hand.
 //!
 //! A worker that was given up must not act any more, and its clock may show any time. So its heartbeats carry its own monotonic clock,
@@ -16,15 +16,13 @@ mod worker;
 use std::{fmt, time::Duration};
 
 use async_trait::async_trait;
-use model::name::NetworkName;
-use zeroize::Zeroizing;
-
 pub use call::answer;
+use model::name::NetworkName;
 pub use networks::Networks;
 pub use provider::RemoteTools;
+use provider_sdk::Fault;
 pub use worker::serve_node;
-
-use crate::fault::Fault;
+use zeroize::Zeroizing;
 
 /// How long either side goes on without a word from the other.
 pub const SILENCE: Duration = Duration::from_secs(4);

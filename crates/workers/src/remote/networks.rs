@@ -10,13 +10,14 @@ use std::{
 use async_trait::async_trait;
 use futures::{Stream, StreamExt as _};
 use model::name::{NetworkName, TokenName};
+use provider_sdk::Fault;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
 use super::{HEARTBEAT, Payload, QUEUE, Relay, SILENCE, ToNode, ToWorker, millis};
-use crate::{deadline, fault::Fault};
+use crate::deadline;
 
 /// Most calls of this node at one worker.
 const CALLS: usize = QUEUE / 2;

@@ -13,23 +13,17 @@ use model::{
     usage::{GateEvidence, Right, Usage},
     watch::Session,
 };
+use provider_sdk::{
+    Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, Obstacle, Password, Place, Probe,
+    Provider, Requirements, RetireRequest, Rights, Temporary, Use, Verification, store::Store,
+};
 use serde::de::DeserializeOwned;
 
 use super::{
     Relay,
     call::{Call, Operation, SentLogin, SentMaterial, read_answer, write},
 };
-use crate::{
-    Tools,
-    fault::Fault,
-    secret::{Login, Material, Password},
-    store::Store,
-    target::{
-        Capabilities, ClosedSessions, InstallRequest, Obstacle, Place, Probe, Provider, Requirements,
-        RetireRequest, Rights, Temporary, Use, Verification,
-    },
-    task::StorePlacement,
-};
+use crate::{Tools, task::StorePlacement};
 
 /// Calls targets that name a network through `relay`, and does everything else with `local`.
 pub struct RemoteTools {

@@ -11,18 +11,16 @@ use model::{
     },
     time::Time,
 };
+use provider_sdk::{Effect, InstallRequest, Login, Probe, Provider, RetireRequest, Temporary};
 use secrecy::SecretString;
 use tokio::{net::TcpListener, sync::mpsc, time::Instant};
 
 use super::*;
-use crate::{
-    Effect, Login, RealTools, Tools, deadline, demo,
-    target::{InstallRequest, Probe, Provider, RetireRequest, Temporary},
-};
+use crate::{RealTools, Tools, deadline};
 
 struct Scene {
     networks: Arc<Networks>,
-    service: demo::Service,
+    service: provider_demo::Service,
 }
 
 /// The worker's end of a connection.
@@ -42,7 +40,7 @@ fn messages<T>(mut receiver: mpsc::Receiver<T>) -> impl futures::Stream<Item = T
 impl Scene {
     async fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let service = demo::Service::start(listener, &login("admin", "of-the-admin")).unwrap();
+        let service = provider_demo::Service::start(listener, &login("admin", "of-the-admin")).unwrap();
         Self { networks: Arc::default(), service }
     }
 

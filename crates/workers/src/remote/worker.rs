@@ -3,6 +3,7 @@
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
+use provider_sdk::Fault;
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, MissedTickBehavior, interval, timeout_at},
@@ -13,7 +14,7 @@ use super::{
     call::{Call, failure},
     millis,
 };
-use crate::{Tools, fault::Fault, thread_pool};
+use crate::{Tools, thread_pool};
 
 /// Answers the calls of a node until it leaves or falls silent. Calls that are under way then are abandoned.
 pub async fn serve_node(

@@ -7,12 +7,11 @@ use model::{
     resource::target::BY_HAND,
     watch::{Accounts, Survey},
 };
+use provider_sdk::{Fault, Obstacle, Origin, Probe, Provider, Requirements, TEMPORARY_PREFIX};
 
 use super::Tools;
 use crate::{
     deadline::timeout,
-    fault::Fault,
-    target::{Obstacle, Origin, Probe, Provider, Requirements, TEMPORARY_PREFIX},
     task::{Check, TemplateAccess, Trial},
     thread_pool,
 };

@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use model::process::attempt::{AtPlace, PlaceStatus, Sight, StepOutcome};
+use provider_sdk::{Login, Probe, Provider};
 
-use crate::{
-    deadline::timeout,
-    secret::Login,
-    target::{Probe, Provider},
-};
+use crate::deadline::timeout;
 
 /// The end of a lease does not depend on the consumers' address, which this node may not reach.
 const CONSUMERS_AWAITED: Duration = Duration::from_secs(3);

@@ -5,15 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest};
+
 use super::Tools;
-use crate::{
-    deadline::timeout,
-    fault::Fault,
-    secret::Login,
-    target::{Probe, Provider, RetireRequest},
-    task::Trial,
-    thread_pool,
-};
+use crate::{deadline::timeout, task::Trial, thread_pool};
 
 /// A login that must no longer work on a former server.
 #[derive(Clone, Debug)]

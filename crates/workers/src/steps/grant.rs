@@ -4,13 +4,11 @@ use model::{
     process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome},
     sealed::associated,
 };
+use provider_sdk::{Effect, Fault, Login, Probe, Provider, RetireRequest, TEMPORARY_PREFIX, Temporary};
 
 use super::{Tools, cut, done, joined, no_such_step, wait};
 use crate::{
     crash::crash_point,
-    fault::{Effect, Fault},
-    secret::Login,
-    target::{Probe, Provider, RetireRequest, TEMPORARY_PREFIX, Temporary},
     task::{Grant, Task},
 };
 
@@ -38,7 +36,9 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
     match task.step {
         Step::Install => {
             if grant.is_confined {
-                crate::target::pass(super::check::too_wide(provider, &grant.role).await?.as_slice())?;
+                provider_sdk::preflight::pass(
+                    super::check::too_wide(provider, &grant.role).await?.as_slice(),
+                )?;
             }
             let temporary = Temporary {
                 login: login.clone(),

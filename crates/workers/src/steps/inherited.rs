@@ -4,14 +4,10 @@ use model::process::{
     INHERITED,
     attempt::{AtPlace, FailureClass, PlaceStatus, Sight, Step, StepOutcome},
 };
+use provider_sdk::{Fault, Login, Origin, PlaceKind, Provider, RetireRequest};
 
 use super::{Tools, cut, done, rotation::take_back_unrecorded};
-use crate::{
-    fault::Fault,
-    secret::Login,
-    target::{Origin, PlaceKind, Provider, RetireRequest},
-    task::{Rotation, Task},
-};
+use crate::task::{Rotation, Task};
 
 /// Failed attempts of a step after which a fault that might pass is reported instead of tried again.
 const TRIES: u32 = 3;

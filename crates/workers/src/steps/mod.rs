@@ -17,30 +17,29 @@ mod usage;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+pub use check::{check, list_issued, list_logins, survey, try_login};
+pub use former_server::{FormerLogin, end_at_former_server};
 use model::{
     process::attempt::{Failure, FailureClass, Step, StepOutcome},
     resource::target::{SecretPolicy, Target},
     time::Span,
 };
+pub use places::list_places;
+use provider_sdk::{
+    Capabilities, ClosedSessions, Effect, Fault, Material, NodeSettings, Password, Provider, store::Store,
+    target,
+};
 use rand::{
     RngExt as _,
     distr::{Alphanumeric, SampleString},
 };
-
-pub use check::{check, list_issued, list_logins, survey, try_login};
-pub use former_server::{FormerLogin, end_at_former_server};
-pub use places::list_places;
 pub use stores::{RepairMode, StoreLook, look_at_stores};
 pub use usage::measure;
 
 use crate::{
     crash::crash_point,
     deadline::timeout,
-    fault::{Effect, Fault},
-    retry,
-    secret::{Material, Password},
-    store::{self, Store},
-    target::{self, Capabilities, ClosedSessions, NodeSettings, Provider},
+    placement, retry,
     task::{StorePlacement, Subject, Task},
     thread_pool,
 };
@@ -85,7 +84,7 @@ impl Tools for RealTools {
     }
 
     async fn store(&self, placed: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
-        store::open(placed, &self.node).await
+        placement::open(placed, &self.node).await
     }
 
     fn password(&self, policy: &SecretPolicy) -> Password {

@@ -6,13 +6,11 @@ use model::{
     process::attempt::{AtPlace, Failure, FailureClass, Liveness, PlaceStatus, Sight, StepOutcome},
     time::Span,
 };
+use provider_sdk::{ClosedSessions, Fault, Login, Place, Probe, Provider, fault::without_place};
 
 use super::{Tools, cut, done, joined, rotation::candidate, wait};
 use crate::{
     deadline::timeout,
-    fault::{Fault, without_place},
-    secret::Login,
-    target::{ClosedSessions, Place, Probe, Provider},
     task::{Check, OpenedVersion, Rotation, Task},
     thread_pool,
 };

@@ -2,13 +2,10 @@
 //! published, so it is tried there after the stores have been flipped.
 
 use model::process::attempt::{FailureClass, Step};
+use provider_sdk::{Fault, Probe, Provider, rds_host::is_rds_proxy};
 
 use super::{places::probe_for_consumers, rotation::candidate};
-use crate::{
-    fault::Fault,
-    target::{Probe, Provider, rds_host::is_rds_proxy},
-    task::{Rotation, Task},
-};
+use crate::task::{Rotation, Task};
 
 /// Failed attempts after which a proxy is no longer expected to accept the login. The waits between them add up to about five
 /// minutes.

@@ -1,6 +1,7 @@
 //! Publishes a verified candidate to the stores of its credential.
 
 use model::process::attempt::StepOutcome;
+use provider_sdk::{Fault, Provider};
 
 use super::{
     Tools, done, proxy,
@@ -8,8 +9,6 @@ use super::{
 };
 use crate::{
     crash::crash_point,
-    fault::Fault,
-    target::Provider,
     task::{Rotation, Task},
 };
 

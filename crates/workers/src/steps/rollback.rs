@@ -1,6 +1,7 @@
 //! Undoes what an aborted rotation has done, and nothing more.
 
 use model::process::attempt::StepOutcome;
+use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest};
 
 use super::{
     Tools, cut, done, joined,
@@ -8,9 +9,6 @@ use super::{
 };
 use crate::{
     crash::crash_point,
-    fault::Fault,
-    secret::Login,
-    target::{Probe, Provider, RetireRequest},
     task::{InstallProgress, OpenedVersion, Rotation, Task},
 };
 

@@ -6,17 +6,14 @@ use model::{
     resource::credential::Strategy,
     sealed::associated,
 };
+use provider_sdk::{
+    ClosedSessions, Effect, Fault, InstallRequest, Login, Material, Obstacle, Origin, Probe, Provider,
+    Requirements, RetireRequest, Use, Weight, bundle::Bundle, preflight::pass, secret::contains_name_part,
+};
 
 use super::{Tools, done, inherited, joined, no_such_step, places, publish, rollback, wait};
 use crate::{
-    bundle::Bundle,
     crash::crash_point,
-    fault::{Effect, Fault},
-    secret::{Login, Material, contains_name_part},
-    target::{
-        ClosedSessions, InstallRequest, Obstacle, Origin, Probe, Provider, Requirements, RetireRequest, Use,
-        Weight, pass,
-    },
     task::{OpenedVersion, Rotation, Task},
 };
 

@@ -4,16 +4,16 @@
 use std::{sync::Arc, time::Duration};
 
 use model::placeholder::quoted_for_url;
+use provider_sdk::{
+    Fault, Login, Material, Obstacle, Probe, Provider, Weight,
+    bundle::{Bundle, fields},
+};
 use secrecy::ExposeSecret as _;
 use serde_json::{Map, Value};
 
 use super::Tools;
 use crate::{
-    bundle::{Bundle, fields},
     deadline::timeout,
-    fault::Fault,
-    secret::{Login, Material},
-    target::{Obstacle, Probe, Provider, Weight},
     task::{Publication, StorePlacement},
     thread_pool,
 };
@@ -232,17 +232,16 @@ mod tests {
 
     use async_trait::async_trait;
     use model::resource::target::{SecretPolicy, Target};
+    use provider_sdk::{
+        Capabilities, NodeSettings, Password,
+        store::{Store, StoredSecret},
+    };
     use secrecy::SecretString;
     use serde_json::json;
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::{
-        Password, RealTools, demo,
-        store::{Claims, Store, StoredSecret},
-        target::{Capabilities, NodeSettings},
-        task::OpenedVersion,
-    };
+    use crate::{RealTools, placement::Claims, task::OpenedVersion};
 
     const WITHIN: Duration = Duration::from_secs(20);
 
@@ -291,7 +290,7 @@ mod tests {
     #[async_trait]
     impl Tools for Memory {
         fn provider(&self, target: &Target, access: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
-            crate::target::connect(target, access, &NodeSettings::default())
+            provider_sdk::target::connect(target, access, &NodeSettings::default())
         }
 
         fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault> {
@@ -320,10 +319,10 @@ mod tests {
     }
 
     /// Version 2 of `orders-db` for `app`, published at a service that accepts it.
-    async fn published() -> (demo::Service, Publication) {
+    async fn published() -> (provider_demo::Service, Publication) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = login("admin", "administrator");
-        let service = demo::Service::start(listener, &admin).unwrap();
+        let service = provider_demo::Service::start(listener, &admin).unwrap();
         service.honour(&login("app", "second-one"));
         let port = service.address().port().to_string();
         let target = Target {

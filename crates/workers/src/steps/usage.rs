@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use model::usage::{GateEvidence, Measurement};
+use provider_sdk::Fault;
 
 use super::Tools;
-use crate::{deadline::timeout, fault::Fault, task::Check, thread_pool};
+use crate::{deadline::timeout, task::Check, thread_pool};
 
 /// Changes nothing at the target, and ends after `within`.
 pub async fn measure(

@@ -9,16 +9,14 @@ use std::{
 
 use async_trait::async_trait;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use provider_conformance::{Application, Session};
+use provider_sdk::Login;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     task::AbortHandle,
     time::sleep,
-};
-use workers::{
-    Login,
-    exam::{Application, Session},
 };
 
 pub const ADMIN: &str = "the-token-of-the-administrator";

@@ -3,8 +3,8 @@
 use std::fs;
 
 use harness::{Cluster, eventually};
+use provider_sdk::http::Http;
 use serde_json::{Value, json};
-use workers::http::Http;
 
 use super::{
     WITHIN, Web, assert_says, declare, exchange, explain, from_guide, http, post,

@@ -1,11 +1,9 @@
 //! Revolve never locks itself out.
 
 use model::process::attempt::{FailureClass, Step};
+use provider_sdk::Login;
 use secrecy::SecretString;
-use workers::{
-    Login,
-    task::{OpenedVersion, Rotation},
-};
+use workers::task::{OpenedVersion, Rotation};
 
 use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note};
 

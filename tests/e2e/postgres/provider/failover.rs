@@ -6,11 +6,9 @@ use model::{
     process::attempt::{FailureClass, PlaceStatus, Step, StepOutcome},
     time::Time,
 };
+use provider_sdk::Login;
 use secrecy::SecretString;
-use workers::{
-    Login,
-    task::{Grant, OpenedVersion, Rotation},
-};
+use workers::task::{Grant, OpenedVersion, Rotation};
 
 use super::stage::{SOON, Stage, alive, class, note};
 

@@ -12,16 +12,13 @@ use model::{
     resource::credential::Strategy,
     time::{Span, Time},
 };
+use provider_sdk::{Material, Requirements, Use, Weight};
 use secrecy::SecretString;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpSocket},
 };
-use workers::{
-    Material,
-    target::{Requirements, Use, Weight},
-    task::{OpenedVersion, Rotation, Subject},
-};
+use workers::task::{OpenedVersion, Rotation, Subject};
 
 use super::stage::{ADMIN_PASSWORD, Stage, alive, class, note, perform};
 

@@ -5,10 +5,8 @@ use model::{
     process::attempt::{FailureClass, Step},
     resource::credential::Strategy,
 };
-use workers::{
-    target::{Obstacle, Weight},
-    task::{OpenedVersion, Rotation},
-};
+use provider_sdk::{Obstacle, Weight};
+use workers::task::{OpenedVersion, Rotation};
 
 use super::stage::{Stage, class, note};
 

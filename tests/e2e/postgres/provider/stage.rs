@@ -18,11 +18,11 @@ use model::{
     sealed::associated,
     time::Time,
 };
+use provider_sdk::{Login, Material, NodeSettings, Obstacle, Provider, Requirements, target};
 use secrecy::SecretString;
 use tokio_postgres::Client;
 use workers::{
-    DataKey, Login, Material, RealTools, Task,
-    target::{self, NodeSettings, Obstacle, Provider, Requirements},
+    DataKey, RealTools, Task,
     task::{Grant, OpenedVersion, Rotation, Subject},
 };
 

@@ -7,10 +7,10 @@ use model::{
     process::attempt::{FailureClass, Step, StepOutcome},
     resource::store::Store,
 };
+use provider_sdk::NodeSettings;
 use workers::{
     RealTools,
-    store::Claims,
-    target::NodeSettings,
+    placement::Claims,
     task::{Rotation, StorePlacement, Subject},
 };
 

@@ -7,10 +7,8 @@ use model::{
     sealed::associated,
     time::Time,
 };
-use workers::{
-    Login,
-    task::{Grant, OpenedVersion, Rotation},
-};
+use provider_sdk::Login;
+use workers::task::{Grant, OpenedVersion, Rotation};
 
 use super::stage::{Stage, alive, note};
 

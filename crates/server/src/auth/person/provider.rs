@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use model::{resource::sign_in::SignIn, sealed::Place};
+use provider_sdk::http::Http;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use workers::{
-    http::Http,
-    openid::{Provider, ProviderError},
-};
+use workers::openid::{Provider, ProviderError};
 
 use crate::service::context::ServiceContext;
 

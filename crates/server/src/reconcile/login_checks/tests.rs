@@ -16,8 +16,8 @@ use model::{
     resource::credential::Placement,
     time::{Span, Time},
 };
-
-use workers::{steps::StoreLook, target::Obstacle};
+use provider_sdk::Obstacle;
+use workers::steps::StoreLook;
 
 use super::*;
 use crate::{

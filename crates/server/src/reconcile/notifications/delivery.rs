@@ -9,9 +9,9 @@ use model::{
     sealed::associated,
     time::Time,
 };
-use workers::{
-    Fault, Material,
-    notify::{self, Message, Sender},
+use provider_sdk::{
+    Fault, Material, notify,
+    notify::{Message, Sender},
     outbound::Outbound,
 };
 

@@ -8,11 +8,11 @@ use model::{
     resource::notification::{FindingChanges, Notification},
     time::{Span, Time},
 };
-use workers::{
-    Fault,
-    notify::{self, Kind, Message, Sender},
-    retry,
+use provider_sdk::{
+    Fault, notify,
+    notify::{Kind, Message, Sender},
 };
+use workers::retry;
 
 /// Most messages about findings in one round; enough to halve the most that there can be. The rest waits for the next round.
 const MESSAGES: usize = 16;

@@ -12,11 +12,10 @@ use model::{
     process::attempt::Liveness,
     refusal::Code,
 };
+use provider_sdk::{Fault, Obstacle, Place, Weight};
 use tokio::time::Instant;
 use workers::{
-    Fault,
     steps::{RepairMode, StoreLook},
-    target::{Obstacle, Place, Weight},
     task::Check,
 };
 

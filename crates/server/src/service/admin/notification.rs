@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::{resource::Kind, v1};
 use model::command::RecordNews;
-use workers::notify::Message;
+use provider_sdk::notify::Message;
 
 use super::resource;
 use crate::{error::CallError, reconcile::notifications::delivery, service::call::Call};

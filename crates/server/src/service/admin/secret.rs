@@ -17,8 +17,8 @@ use model::{
     },
     sealed::associated,
 };
+use provider_sdk::{Material, secret::PASSWORD, target::kind};
 use secrecy::ExposeSecret as _;
-use workers::{Material, secret::PASSWORD, target::kind};
 
 use crate::{auth::authenticator::Caller, error::CallError, reconcile::task, service::call::Call};
 

@@ -7,13 +7,13 @@ use std::{
 };
 
 use model::{State, resource::consumer::Consumer};
+use provider_sdk::http::guard::Reach;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     sync::watch,
     time::timeout,
 };
-use workers::http::guard::Reach;
 
 use crate::{service::limits::Limits, testing::Node};
 

@@ -24,13 +24,14 @@ use model::{
         signals::{Delivery, StreamStatus},
     },
 };
+use provider_sdk::{Fault, http::Http};
+use sender::Sender;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
-use workers::{Fault, channel::webhook, http::Http};
+use workers::channel::webhook;
 
 use super::signing_key;
 use crate::service::context::ServiceContext;
-use sender::Sender;
 
 /// Least time between two scans for consumers to post to.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);

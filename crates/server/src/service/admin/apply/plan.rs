@@ -16,13 +16,9 @@ use model::{
     timing::{Timing, jitter},
 };
 use policy::Policies;
+use provider_sdk::{Material, Origin, notify, store, target};
 use secrecy::{ExposeSecret as _, SecretString};
-use workers::{
-    Material,
-    channel::webhook::SigningKey,
-    notify, store,
-    target::{self, Origin},
-};
+use workers::channel::webhook::SigningKey;
 
 use crate::{
     auth::declaration,

@@ -7,7 +7,7 @@ use model::{
     command::{Command, PutNotification, PutStore, PutTarget},
     resource::credential::{ConsumerAddress, System},
 };
-use workers::{notify, store, target};
+use provider_sdk::{notify, store, target};
 
 use super::{PlannedChange, SuppliedSecret};
 use crate::{auth::permission::Action, error::CallError, service::call::Call};
@@ -153,7 +153,7 @@ mod tests {
         sealed::Ciphertext,
         time::Time,
     };
-    use workers::params::{Description, Form};
+    use provider_sdk::params::{Description, Form};
 
     use super::*;
 
@@ -161,7 +161,7 @@ mod tests {
         vec![1; 8].try_into().unwrap()
     }
 
-    /// Changes each parameter of a declared resource without its secret. `workers::params` lists those that may pass.
+    /// Changes each parameter of a declared resource without its secret. `provider_sdk::params` lists those that may pass.
     fn try_each(
         kind: &Description,
         declared: Command,
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn no_setting_of_any_kind_lets_an_operator_send_a_secret_elsewhere() {
-        for kind in target::KINDS.map(target::Kind::description) {
+        for kind in target::kinds().into_iter().map(target::Kind::description) {
             let put = |params, admin| PutTarget {
                 name: "it".parse().unwrap(),
                 provider: kind.name.into(),
@@ -202,7 +202,7 @@ mod tests {
                 of_target(state, &put(params, None), knows).is_some()
             });
         }
-        for kind in store::KINDS.map(store::Kind::description) {
+        for kind in store::kinds().into_iter().map(store::Kind::description) {
             let put = |params, access| PutStore {
                 name: "it".parse().unwrap(),
                 kind: kind.name.into(),
@@ -213,7 +213,7 @@ mod tests {
                 of_store(state, &put(params, None), knows).is_some()
             });
         }
-        for kind in notify::KINDS.map(notify::Kind::description) {
+        for kind in notify::kinds().into_iter().map(notify::Kind::description) {
             let put = |params, access| PutNotification {
                 name: "it".parse().unwrap(),
                 owner: "ann".into(),

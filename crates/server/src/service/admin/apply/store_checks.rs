@@ -16,12 +16,9 @@ use model::{
     refusal::Code,
     resource::credential::Credential,
 };
+use provider_sdk::{Weight, store};
 use tokio::time::{Instant, timeout_at};
-use workers::{
-    steps::{RepairMode, StoreLook},
-    store,
-    target::Weight,
-};
+use workers::steps::{RepairMode, StoreLook};
 
 use super::{DryRun, PlannedChange, target_checks::describe};
 use crate::{error::CallError, reconcile::task, service::call::Call};

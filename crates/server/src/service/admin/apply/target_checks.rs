@@ -23,12 +23,9 @@ use model::{
     sealed::{Ciphertext, associated},
     timing::Timing,
 };
+use provider_sdk::{Login, Material, Obstacle, Origin, Weight, store, target::kind};
 use tokio::time::{Instant, timeout_at};
-use workers::{
-    Login, Material, store,
-    target::{Obstacle, Origin, Weight, kind},
-    task::{Check, Trial},
-};
+use workers::task::{Check, Trial};
 
 use super::{DryRun, PlannedChange};
 use crate::{

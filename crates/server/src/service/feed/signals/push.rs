@@ -3,13 +3,8 @@
 use std::collections::BTreeMap;
 
 use model::{feed::receipt::Receipt, resource::signals::Delivery, sealed::associated};
-use workers::{
-    channel::{
-        set::{self, Answer},
-        webhook::DeliveryError,
-    },
-    http::Http,
-};
+use provider_sdk::http::Http;
+use workers::channel::{set, set::Answer, webhook::DeliveryError};
 
 use super::{Recipient, SignalContent};
 use crate::keys::{KeyError, Keyring};

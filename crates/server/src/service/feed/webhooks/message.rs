@@ -10,10 +10,8 @@ use model::{
     },
     sealed::{Ciphertext, associated},
 };
-use workers::{
-    Material,
-    channel::webhook::{Message, SigningKey, message_id},
-};
+use provider_sdk::Material;
+use workers::channel::webhook::{Message, SigningKey, message_id};
 
 use super::super::signals::SignalContent;
 use crate::keys::{KeyError, Keyring};

@@ -1,0 +1,184 @@
+//! The bundle: everything a consumer needs for one login, replaced atomically.
+
+mod address;
+
+use std::collections::BTreeMap;
+
+use model::{name::CredentialName, placeholder, resource::target::Target};
+use secrecy::{ExposeSecret, SecretString};
+use serde::{Serialize, Serializer, ser::SerializeMap as _};
+use serde_json::{Map, Value};
+
+pub use self::address::AddressSource;
+use self::address::KEPT_KEYS;
+use crate::{Address, Login, Material, params::ParamError, target};
+
+/// The keys of a bundle in JSON.
+pub const KEYS: [&str; 9] =
+    ["engine", "host", "port", "dbname", "username", "password", "credential", "version", KEPT_KEYS];
+
+/// One version of a credential, as stores hold it and consumers read it.
+#[derive(Clone, Debug)]
+pub struct Bundle {
+    pub credential: CredentialName,
+    pub version: u32,
+    /// Where consumers connect.
+    pub address: Address,
+    pub login: Login,
+    /// The same under further keys that were declared, such as `DB_PASSWORD`.
+    pub named: Material,
+    /// The declarations from which `named` was filled.
+    pub templates: BTreeMap<String, String>,
+    /// The address keys that do not simply follow the target.
+    pub address_sources: BTreeMap<&'static str, AddressSource>,
+}
+
+impl Bundle {
+    /// The bundle of a version, with the address from the target's parameters.
+    pub fn new(
+        credential: &CredentialName,
+        version: u32,
+        target: &Target,
+        login: &Login,
+    ) -> Result<Self, ParamError> {
+        let address = target::kind(&target.provider)?.address(target)?;
+        Ok(Self::at_address(credential, version, target, login, address))
+    }
+
+    fn at_address(
+        credential: &CredentialName,
+        version: u32,
+        target: &Target,
+        login: &Login,
+        address: Address,
+    ) -> Self {
+        Self {
+            credential: credential.clone(),
+            version,
+            address,
+            login: login.clone(),
+            named: Material::default(),
+            templates: BTreeMap::new(),
+            address_sources: address::declared_in(target),
+        }
+    }
+
+    /// The same with further keys: each is the name of a field, or a template with fields in it. An address field that the target
+    /// lacks is no error yet, because the secret may have it; stores fill the keys again when they have read the secret.
+    pub fn with_keys(&self, keys: &BTreeMap<String, String>) -> Result<Self, String> {
+        self.fill_keys(keys, &self.target_address().map(|(key, _)| key))
+    }
+
+    fn fill_keys(&self, keys: &BTreeMap<String, String>, may_lack: &[&str]) -> Result<Self, String> {
+        let plain = Self { named: Material::default(), ..self.clone() };
+        let mut fields = fields(Some(&plain.to_json()));
+        fields.retain(|key, value| key != KEPT_KEYS && !value.is_null());
+        // A template can use the target's value for a key that an existing secret lacks.
+        for (key, value) in self.target_address() {
+            if let Some(value) = value {
+                fields.entry(key).or_insert(value);
+            }
+        }
+        let text = |name: &str| match fields.get(name) {
+            Some(Value::String(text)) => Ok(text.clone()),
+            Some(other) => Ok(other.to_string()),
+            None if may_lack.contains(&name) => Ok(String::new()),
+            // The target has yet to issue them.
+            None if self.login.material.is_empty() => Ok(String::new()),
+            None => Err(format!(
+                "there is no field `{name}`; there are {}",
+                fields.keys().map(String::as_str).collect::<Vec<_>>().join(", ")
+            )),
+        };
+        if let Some(taken) = keys.keys().find(|key| plain.is_ours(key)) {
+            return Err(format!("key `{taken}` is written anyway"));
+        }
+        let filled = keys.iter().map(|(key, of)| {
+            let filled = if of.contains("{{") { placeholder::fill(of, text) } else { text(of) };
+            filled.map(|text| (key.clone(), text.into())).map_err(|error| format!("key `{key}`: {error}"))
+        });
+        let named = Material::new(filled.collect::<Result<Vec<_>, _>>()?);
+        Ok(Self { named, templates: keys.clone(), ..plain })
+    }
+
+    /// The bundle as JSON, with the keys AWS uses for database secrets (`engine`, `host`, `port`, `dbname`,
+    /// `username`, `password`) and `credential` and `version` beside them; other secrets stand under their own names. The same
+    /// bundle always gives the same text.
+    #[must_use]
+    pub fn to_json(&self) -> SecretString {
+        let secrets: usize = self.secrets().map(|(_, secret)| secret.expose_secret().len() + 64).sum();
+        // Reserves enough, escapes included, that the buffer never reallocates.
+        let mut text = Vec::with_capacity(6 * (1_024 + secrets));
+        serde_json::to_writer(&mut text, self).expect("strings and numbers can be written as JSON");
+        String::from_utf8(text).expect("JSON is UTF-8").into()
+    }
+
+    /// Like `to_json`, but keeps the unrelated keys of `other` if that is a JSON object.
+    #[must_use]
+    pub fn to_json_beside(&self, other: Option<&SecretString>) -> SecretString {
+        let own = self.to_json();
+        let mut others = fields(other);
+        others.retain(|key, _| !self.is_ours(key));
+        if others.is_empty() {
+            return own;
+        }
+        let others = serde_json::to_string(&others).expect("what was read as JSON can be written");
+        // Two objects become one.
+        let (own, others) = (own.expose_secret().trim_end_matches('}'), others.trim_start_matches('{'));
+        format!("{own},{others}").into()
+    }
+
+    /// Removes this bundle from `now`: restores its keys from `before` and leaves the others.
+    #[must_use]
+    pub fn to_json_without(&self, now: &SecretString, before: Option<&SecretString>) -> SecretString {
+        let (mut left, mut before) = (fields(Some(now)), fields(before));
+        let is_written = |key: &str| self.is_ours(key) && !self.kept_keys().any(|kept| kept == key);
+        left.retain(|key, _| !is_written(key));
+        before.retain(|key, _| is_written(key));
+        left.extend(before);
+        serde_json::to_string(&left).expect("what was read as JSON can be written").into()
+    }
+
+    /// The secrets in it by their keys.
+    fn secrets(&self) -> impl Iterator<Item = (&str, &SecretString)> {
+        self.login.material.iter().chain(self.named.iter())
+    }
+
+    pub fn is_ours(&self, key: &str) -> bool {
+        KEYS.contains(&key) || self.secrets().any(|(name, _)| name == key)
+    }
+
+    /// Whether `json` is a bundle with the same user and secrets.
+    #[must_use]
+    pub fn same_login(&self, json: &SecretString) -> bool {
+        let form = fields(Some(json));
+        let has = |name: &str, text: &str| form.get(name).and_then(Value::as_str) == Some(text);
+        has("username", &self.login.principal)
+            && self.login.material.iter().all(|(name, secret)| has(name, secret.expose_secret()))
+    }
+}
+
+/// The fields of a JSON object; `None` if it is something else.
+pub fn fields(json: Option<&SecretString>) -> Map<String, Value> {
+    json.and_then(|json| serde_json::from_str(json.expose_secret()).ok()).unwrap_or_default()
+}
+
+impl Serialize for Bundle {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        for (key, value) in self.written_address() {
+            value.iter().try_for_each(|value| map.serialize_entry(key, value))?;
+        }
+        map.serialize_entry("username", &self.login.principal)?;
+        for (name, secret) in self.secrets() {
+            map.serialize_entry(name, secret.expose_secret())?;
+        }
+        map.serialize_entry("credential", self.credential.as_str())?;
+        map.serialize_entry("version", &self.version)?;
+        let kept: Vec<&str> = self.kept_keys().collect();
+        if !kept.is_empty() {
+            map.serialize_entry(KEPT_KEYS, &kept.join(","))?;
+        }
+        map.end()
+    }
+}

@@ -1,0 +1,223 @@
+//! The address in a secret. One that Revolve created follows the target. One that existed before keeps its own, because applications
+//! may reach the target through a pooler or use another database.
+
+use std::collections::BTreeMap;
+
+use model::resource::target::Target;
+use secrecy::SecretString;
+use serde_json::{Map, Value};
+
+use super::{Bundle, fields};
+use crate::{Address, Fault};
+
+/// The key in which a secret lists its kept address keys, separated by commas. The secret itself remembers this, so that it also
+/// holds after a restore or when another credential takes the secret over.
+pub(super) const KEPT_KEYS: &str = "revolve_keeps";
+
+/// The target's parameters that declare an address key for consumers.
+const CONSUMER_PARAMS: [(&str, &str); 3] =
+    [("host", "consumer_host"), ("port", "consumer_port"), ("dbname", "consumer_database")];
+
+/// Longest value that a notice quotes.
+const QUOTED_BYTES: usize = 253;
+
+/// Where the value of an address key comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AddressSource {
+    /// It was declared for consumers, and replaces what a secret has.
+    Declared,
+    /// It is the secret's own; `None` if the key stays absent.
+    Kept(Option<Value>),
+}
+
+pub(super) fn declared_in(target: &Target) -> BTreeMap<&'static str, AddressSource> {
+    let declared = CONSUMER_PARAMS.into_iter().filter(|(_, param)| target.params.contains_key(*param));
+    declared.map(|(key, _)| (key, AddressSource::Declared)).collect()
+}
+
+impl Bundle {
+    /// The bundle as it is written to a secret that now holds `held`: with the address that the secret keeps, in templates too.
+    pub fn keeping_address_of(&self, held: Option<&SecretString>) -> Result<Self, Fault> {
+        let (held, mut bundle) = (fields(held), self.clone());
+        for (key, _) in self.target_address() {
+            if owns(&held, key) && !self.is_declared(key) {
+                bundle.address_sources.insert(key, AddressSource::Kept(held.get(key).cloned()));
+            }
+        }
+        bundle.fill_keys(&self.templates, &[]).map_err(Fault::rejected)
+    }
+
+    /// The same without the kept values, for a store that removes every key of a bundle that is taken back.
+    pub fn without_kept_values(mut self) -> Self {
+        for source in self.address_sources.values_mut() {
+            if let AddressSource::Kept(value) = source {
+                *value = None;
+            }
+        }
+        self
+    }
+
+    /// Describes where the secret's own address differs from the target's, and which of the two a rotation leaves there.
+    pub fn address_notices(&self, held: Option<&SecretString>) -> Vec<String> {
+        let held = fields(held);
+        let (mut kept, mut notices) = (Vec::new(), Vec::new());
+        for (key, ours) in self.target_address() {
+            let (Some(theirs), Some(ours)) = (held.get(key).map(text), ours.as_ref().map(text)) else {
+                continue;
+            };
+            if !owns(&held, key) || theirs == ours {
+                continue;
+            }
+            let theirs = quoted(&theirs);
+            if self.is_declared(key) {
+                notices.push(format!(
+                    "the next rotation replaces `{key}` {theirs} with `{ours}`, which is declared for consumers"
+                ));
+            } else {
+                kept.push(format!("`{key}` {theirs} (the target has `{ours}`)"));
+            }
+        }
+        if !kept.is_empty() {
+            notices.push(format!("rotations keep its {}; edit the secret to change that", kept.join(", ")));
+        }
+        notices
+    }
+
+    pub(super) fn target_address(&self) -> [(&'static str, Option<Value>); 4] {
+        let Address { engine, host, port, database } = self.address.clone();
+        [
+            ("engine", Some(engine.into())),
+            ("host", host.map(Value::from)),
+            ("port", port.map(Value::from)),
+            ("dbname", database.map(Value::from)),
+        ]
+    }
+
+    pub(super) fn written_address(&self) -> [(&'static str, Option<Value>); 4] {
+        self.target_address().map(|(key, ours)| match self.address_sources.get(key) {
+            Some(AddressSource::Kept(theirs)) => (key, theirs.clone()),
+            Some(AddressSource::Declared) | None => (key, ours),
+        })
+    }
+
+    pub(super) fn kept_keys(&self) -> impl Iterator<Item = &'static str> {
+        self.address_sources.keys().copied().filter(|key| !self.is_declared(key))
+    }
+
+    fn is_declared(&self, key: &str) -> bool {
+        self.address_sources.get(key) == Some(&AddressSource::Declared)
+    }
+}
+
+/// Whether an address key belongs to the secret, not to Revolve.
+fn owns(held: &Map<String, Value>, key: &str) -> bool {
+    if let Some(listed) = held.get(KEPT_KEYS).and_then(Value::as_str) {
+        return listed.split(',').any(|listed| listed.trim() == key);
+    }
+    let has = |key: &str| held.get(key).is_some_and(|value| !value.is_null() && value.as_str() != Some(""));
+    let is_written_by_revolve = has("credential") && has("version");
+    // With a host, the address is complete: the target's port or database would override the application's defaults.
+    !is_written_by_revolve && (has(key) || has("host"))
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Anything but a plain name could be a URL with a password in it.
+fn quoted(value: &str) -> String {
+    let is_plain =
+        value.len() <= QUOTED_BYTES && value.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
+    if is_plain { format!("`{value}`") } else { "[not shown]".to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::resource::target::SecretPolicy;
+    use serde_json::json;
+
+    use super::*;
+    use crate::Login;
+
+    fn bundle(params: &[(&str, &str)]) -> Bundle {
+        let params = [("host", "db"), ("admin_user", "revolve")].iter().chain(params);
+        let target = Target {
+            name: "orders".parse().unwrap(),
+            provider: "postgres".into(),
+            params: params.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            admin: None,
+            secrets: SecretPolicy::default(),
+            break_glass_roles: Vec::new(),
+            network: None,
+        };
+        let login = Login::new("app", SecretString::from("new"));
+        let keys = [("URL".to_owned(), "{{host}}:{{port}}/{{dbname}}".to_owned())].into();
+        let param =
+            |name: &str, default: &str| target.params.get(name).map_or(default, String::as_str).to_owned();
+        let address = Address {
+            engine: "postgres".into(),
+            host: Some(param("consumer_host", "db")),
+            port: param("consumer_port", "5432").parse().ok(),
+            database: Some(param("consumer_database", "postgres")),
+        };
+        Bundle::at_address(&"shop".parse().unwrap(), 2, &target, &login, address).with_keys(&keys).unwrap()
+    }
+
+    fn written(bundle: &Bundle, held: &Value) -> Value {
+        let held = SecretString::from(held.to_string());
+        fields(Some(&bundle.keeping_address_of(Some(&held)).unwrap().to_json_beside(Some(&held)))).into()
+    }
+
+    fn address(secret: &Value) -> Value {
+        json!(["engine", "host", "port", "dbname", "URL"].map(|key| &secret[key]))
+    }
+
+    #[test]
+    fn only_an_address_that_revolve_did_not_write_is_kept() {
+        let targets = json!(["postgres", "db", 5432, "postgres", "db:5432/postgres"]);
+        for (held, expected) in [
+            (json!({}), targets.clone()),
+            (json!({ "username": "app", "host": "" }), targets.clone()),
+            (json!({ "host": "before-the-move", "credential": "shop", "version": 1 }), targets),
+            (
+                json!({ "engine": "aurora", "host": "pool", "port": "6432", "dbname": "shop" }),
+                json!(["aurora", "pool", "6432", "shop", "pool:6432/shop"]),
+            ),
+            (json!({ "host": "pool" }), json!([null, "pool", null, null, "pool:5432/postgres"])),
+            (json!({ "dbname": "shop" }), json!(["postgres", "db", 5432, "shop", "db:5432/shop"])),
+            (
+                json!({ "host": "pool", "port": 1, "credential": "shop", "version": 1, "revolve_keeps": "x, host" }),
+                json!(["postgres", "pool", 5432, "postgres", "pool:5432/postgres"]),
+            ),
+        ] {
+            let first = written(&bundle(&[]), &held);
+            assert_eq!(address(&first), expected, "{held}");
+            assert_eq!(written(&bundle(&[]), &first), first, "the next rotation after {held}");
+        }
+    }
+
+    #[test]
+    fn a_template_may_use_a_database_that_only_the_secret_names() {
+        let mut plain = bundle(&[]);
+        plain.address.database = None;
+        let bundle = plain.with_keys(&plain.templates).unwrap();
+        assert_eq!(written(&bundle, &json!({ "dbname": "shop" }))["URL"], "db:5432/shop");
+        let fault = bundle.keeping_address_of(None).unwrap_err();
+        assert!(fault.message.contains("there is no field `dbname`"), "{fault}");
+    }
+
+    #[test]
+    fn an_address_declared_for_consumers_replaces_the_secrets_own_after_a_notice() {
+        let bundle = bundle(&[("consumer_host", "proxy")]);
+        let held = json!({ "host": "pool", "port": "5432", "dbname": "x://app:hunter2@db" });
+        assert_eq!(
+            bundle.address_notices(Some(&held.to_string().into())),
+            [
+                "the next rotation replaces `host` `pool` with `proxy`, which is declared for consumers",
+                "rotations keep its `dbname` [not shown] (the target has `postgres`); edit the secret to change that",
+            ]
+        );
+        let after = written(&bundle, &held);
+        assert_eq!((&after["host"], &after[KEPT_KEYS]), (&json!("proxy"), &json!("dbname,engine,port")));
+    }
+}

@@ -1,0 +1,109 @@
+//! Sends requests through a proxy's tunnels. reqwest would hand the proxy a name, which it may resolve to another address
+//! than the one that the guard has checked.
+
+use std::{
+    error::Error as _,
+    fmt,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use http::{HeaderValue, Uri, header};
+use hyper_rustls::HttpsConnector;
+use hyper_util::{
+    client::legacy::{Client, Error},
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+};
+use reqwest::{Body, Request, Response, Url};
+use rustls::ClientConfig;
+use tokio::{net::TcpStream, time::timeout};
+
+use super::{Answer, KEPT_FOR, USER_AGENT, chain, guard::Reach, proxy::Proxy, read, with_causes};
+use crate::Fault;
+
+#[derive(Clone)]
+pub(super) struct Proxied {
+    client: Client<HttpsConnector<Tunnels>, Body>,
+    proxy: Arc<Proxy>,
+    within: Duration,
+}
+
+#[derive(Clone)]
+struct Tunnels {
+    proxy: Arc<Proxy>,
+    reach: Option<Arc<Reach>>,
+    within: Duration,
+}
+
+impl Proxied {
+    pub(super) fn new(
+        proxy: Arc<Proxy>,
+        tls: Arc<ClientConfig>,
+        reach: Option<Arc<Reach>>,
+        within: Duration,
+    ) -> Self {
+        // Tunnels give up before the request does, so that the error names the proxy.
+        let tunnels = Tunnels { proxy: Arc::clone(&proxy), reach, within: within * 3 / 4 };
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(KEPT_FOR)
+            .pool_max_idle_per_host(1)
+            .build(HttpsConnector::from((tunnels, tls)));
+        Self { client, proxy, within }
+    }
+
+    pub(super) fn carries(&self, url: &Url) -> bool {
+        url.scheme() == "https" && url.host_str().is_some_and(|host| self.proxy.carries(host))
+    }
+
+    pub(super) async fn exchange(&self, request: Request, longest: usize) -> Result<Answer, Fault> {
+        let within = request.timeout().copied().unwrap_or(self.within);
+        let mut request =
+            http::Request::<Body>::try_from(request).map_err(|error| Fault::unreachable(chain(&error)))?;
+        for (name, value) in [(header::USER_AGENT, USER_AGENT), (header::ACCEPT, "*/*")] {
+            request.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+        }
+        let exchange = async {
+            let response = self.client.request(request).await.map_err(|error| fault(&error))?;
+            read(Response::from(response.map(Body::wrap)), longest).await
+        };
+        let late = |_| Err(Fault::lost("no answer in time, through the proxy"));
+        timeout(within, exchange).await.unwrap_or_else(late)
+    }
+}
+
+fn fault(error: &Error) -> Fault {
+    if let Some(fault) = error.source().and_then(|cause| cause.downcast_ref::<Fault>()) {
+        return fault.clone();
+    }
+    if error.is_connect() {
+        return Fault::unreachable(with_causes("no connection through the proxy", error));
+    }
+    Fault::lost(with_causes("the connection through the proxy was lost before the answer", error))
+}
+
+impl tower::Service<Uri> for Tunnels {
+    type Response = TokioIo<TcpStream>;
+    type Error = Fault;
+    type Future = BoxFuture<'static, Result<Self::Response, Fault>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Fault>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, to: Uri) -> Self::Future {
+        let Self { proxy, reach, within } = self.clone();
+        Box::pin(async move {
+            let (host, port) = (to.host().unwrap_or_default(), to.port_u16().unwrap_or(443));
+            proxy.tunnel(host, port, reach.as_deref(), within).await.map(TokioIo::new)
+        })
+    }
+}
+
+impl fmt::Debug for Proxied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.proxy.fmt(f)
+    }
+}

@@ -1,0 +1,314 @@
+//! An HTTP proxy, which opens tunnels by CONNECT (RFC 9110 section 9.3.6). It carries only TLS, so it never sees a secret.
+
+use std::{
+    env, fs,
+    net::IpAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use http::Uri;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use reqwest::Url;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
+use zeroize::Zeroizing;
+
+use super::guard::Reach;
+use crate::{Fault, network::is_loopback};
+
+/// Longest answer to CONNECT, in bytes.
+const LONGEST_HEAD: usize = 16 << 10;
+const MOST_HEADERS: usize = 100;
+/// Addresses of one name that are tried.
+const MOST_ADDRESSES: usize = 4;
+/// How long a name is looked up that the proxy may resolve: the node may have no DNS for it at all.
+const LOOKED_UP_WITHIN: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub struct Proxy {
+    matcher: Matcher,
+    /// A user, and the file with its password. The file is read for each tunnel, so the password can be rotated.
+    login: Option<(String, PathBuf)>,
+    /// Whether it is given untrusted names, instead of the addresses that were checked.
+    resolves_names: bool,
+    /// What its user calls the list of exceptions.
+    exceptions: &'static str,
+}
+
+impl Proxy {
+    /// `exceptions` are domains with their subdomains, addresses and networks. Errors never quote `url`.
+    pub fn new(url: &str, exceptions: &[String]) -> Result<Self, &'static str> {
+        const FORM: &str = "write `http://HOST:PORT`";
+        let url = Url::parse(url).map_err(|_| FORM)?;
+        if !url.username().is_empty() || url.password().is_some() {
+            return Err("it carries a user: give `proxy_user` and `proxy_password_file` instead");
+        }
+        let is_bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
+        if url.scheme() != "http" || !is_bare || url.as_str().parse::<Uri>().is_err() {
+            return Err(FORM);
+        }
+        let exceptions: Vec<&str> = exceptions.iter().map(|it| it.trim_start_matches('*')).collect();
+        let matcher = Matcher::builder().https(url.to_string()).no(exceptions.join(",")).build();
+        Ok(Self { matcher, login: None, resolves_names: false, exceptions: "outbound.no_proxy" })
+    }
+
+    /// As `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY` say, in upper or lower case.
+    #[must_use]
+    pub fn from_environment() -> Self {
+        Self::except_no_proxy(variable(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]))
+    }
+
+    /// The proxy at `url`, with the exceptions in `NO_PROXY`. Errors never quote `url`.
+    pub fn with_no_proxy_variable(url: &str) -> Result<Self, &'static str> {
+        Self::new(url, &[]).map(|_| Self::except_no_proxy(url.to_owned()))
+    }
+
+    fn except_no_proxy(url: String) -> Self {
+        let mut exceptions = variable(&["NO_PROXY", "no_proxy"]);
+        // The matcher applies `*` to names only.
+        if exceptions.trim() == "*" {
+            exceptions.push_str(",0.0.0.0/0,::/0");
+        }
+        let matcher = Matcher::builder().https(url).no(exceptions).build();
+        Self { matcher, login: None, resolves_names: false, exceptions: "NO_PROXY" }
+    }
+
+    #[must_use]
+    pub fn with_login(self, user: String, password_file: PathBuf) -> Self {
+        Self { login: Some((user, password_file)), ..self }
+    }
+
+    #[must_use]
+    pub fn resolving_names(self, resolves_names: bool) -> Self {
+        Self { resolves_names, ..self }
+    }
+
+    /// Checks that the password file can be read.
+    pub fn check(&self) -> Result<(), Fault> {
+        self.login.as_ref().map_or(Ok(()), |(user, file)| basic(user, file).map(drop))
+    }
+
+    /// Whether TLS to `host` goes through it.
+    #[must_use]
+    pub fn carries(&self, host: &str) -> bool {
+        self.route(host).is_some()
+    }
+
+    /// Opens a tunnel to a host that it [carries](Self::carries). With `reach`, that is to an address which was checked.
+    pub async fn tunnel(
+        &self,
+        host: &str,
+        port: u16,
+        reach: Option<&Reach>,
+        within: Duration,
+    ) -> Result<TcpStream, Fault> {
+        let route = self.route(host).ok_or_else(|| Fault::permanent("no proxy leads there"))?;
+        let hosts = match reach {
+            Some(reach) => self.checked(unbracketed(host), reach, &route).await?,
+            None => vec![bracketed(host)],
+        };
+        // An address that never answers leaves time for the others.
+        let within = within / u32::try_from(hosts.len().max(1)).unwrap_or(1);
+        let mut why =
+            format!("cannot reach this machine's own addresses: list the host in `{}`", self.exceptions);
+        for host in hosts {
+            match timeout(within, self.connect(&route, &format!("{host}:{port}"), reach.is_some())).await {
+                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Err(failure)) => why = failure,
+                Err(_) => why = format!("opens no tunnel to {host}:{port} within {} ms", within.as_millis()),
+            }
+        }
+        // Not the whole authority: it holds the rest of a password that has an unescaped `@`.
+        let (name, port) = (route.uri().host().unwrap_or_default(), route.uri().port_u16().unwrap_or(80));
+        Err(Fault::unreachable(format!("the proxy {name}:{port} {why}")))
+    }
+
+    fn route(&self, host: &str) -> Option<Intercept> {
+        let route = self.matcher.intercept(&format!("https://{}/", bracketed(host)).parse().ok()?)?;
+        means_the_same(&route, host).then_some(route)
+    }
+
+    /// What the proxy may be asked for in place of an untrusted `host`.
+    async fn checked(&self, host: &str, reach: &Reach, route: &Intercept) -> Result<Vec<String>, Fault> {
+        let refused = |why| Fault::unreachable(format!("no connection: {why}"));
+        if self.resolves_names {
+            if let Ok(Ok(found)) = timeout(LOOKED_UP_WITHIN, look_up(host)).await {
+                // The proxy may choose any of them.
+                found.into_iter().try_for_each(|one| reach.within(vec![one]).map(drop)).map_err(refused)?;
+            }
+            return Ok(vec![bracketed(host)]);
+        }
+        let found = look_up(host).await.map_err(|error| {
+            let advice = "where only the proxy knows such names, set `outbound.proxy_resolves_names`";
+            refused(format!("this node cannot resolve `{host}` ({error}); {advice}"))
+        })?;
+        let mut found = reach.within(found).map_err(refused)?;
+        found.sort_by_key(IpAddr::is_ipv6);
+        let found = found.iter().map(ToString::to_string).filter(|address| means_the_same(route, address));
+        Ok(found.take(MOST_ADDRESSES).map(|address| bracketed(&address)).collect())
+    }
+
+    /// The error goes on from "the proxy".
+    async fn connect(&self, route: &Intercept, to: &str, is_guarded: bool) -> Result<TcpStream, String> {
+        let uri = route.uri();
+        if uri.scheme_str() != Some("http") {
+            return Err("cannot be used: its address must begin with `http://`".to_owned());
+        }
+        let mut request = Zeroizing::new(format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n"));
+        let given = route.basic_auth().and_then(|it| it.to_str().ok()).map(|it| it.to_owned().into());
+        let read = self.login.as_ref().map(|(user, file)| basic(user, file)).transpose();
+        if let Some(login) = read.map_err(|fault| format!("is not asked: {fault}"))?.or(given) {
+            request.extend(["Proxy-Authorization: ", login.as_str(), "\r\n"]);
+        }
+        request.push_str("\r\n");
+        let address = (unbracketed(uri.host().unwrap_or_default()), uri.port_u16().unwrap_or(80));
+        let connected = TcpStream::connect(address).await;
+        let mut stream = connected.map_err(|error| format!("cannot be reached: {error}"))?;
+        let asked = ask(&mut stream, request.as_bytes()).await;
+        match asked.map_err(|error| format!("gives no usable answer: {error}"))? {
+            200..=299 => Ok(stream),
+            status @ (401 | 407) => Err(format!("answers HTTP {status}: check its user and password")),
+            status => {
+                let names = match is_guarded && !self.resolves_names {
+                    true => ", set `outbound.proxy_resolves_names` if it allows only names",
+                    false => "",
+                };
+                let exceptions = self.exceptions;
+                Err(format!(
+                    "answers HTTP {status} for {to}: allow that at the proxy{names}, or list the host in `{exceptions}`"
+                ))
+            }
+        }
+    }
+}
+
+/// Sends CONNECT and returns the status.
+async fn ask(stream: &mut TcpStream, request: &[u8]) -> std::io::Result<u16> {
+    stream.set_nodelay(true)?;
+    stream.write_all(request).await?;
+    // Byte by byte, because a mail server's greeting follows at once.
+    let mut head = Vec::new();
+    while head.len() < LONGEST_HEAD {
+        head.push(stream.read_u8().await?);
+        if head.ends_with(b"\n") {
+            let mut headers = [httparse::EMPTY_HEADER; MOST_HEADERS];
+            let mut answer = httparse::Response::new(&mut headers);
+            if answer.parse(&head).map_err(std::io::Error::other)?.is_complete() {
+                return Ok(answer.code.unwrap_or_default());
+            }
+        }
+    }
+    Err(std::io::Error::other("it is too long"))
+}
+
+/// The value of `Proxy-Authorization` (RFC 7617).
+fn basic(user: &str, file: &Path) -> Result<Zeroizing<String>, Fault> {
+    let unusable =
+        |why| Fault::permanent(format!("cannot use `proxy_password_file` `{}`: {why}", file.display()));
+    let password = Zeroizing::new(fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?);
+    let password = password.trim_end_matches(['\r', '\n']);
+    if password.is_empty() {
+        return Err(unusable("it is empty".to_owned()));
+    }
+    let mut value = Zeroizing::new("Basic ".to_owned());
+    BASE64_STANDARD.encode_string(Zeroizing::new(format!("{user}:{password}")).as_bytes(), &mut value);
+    Ok(value)
+}
+
+/// The first of these environment variables that is not empty.
+fn variable(names: &[&str]) -> String {
+    names.iter().filter_map(|name| env::var(name).ok()).find(|value| !value.is_empty()).unwrap_or_default()
+}
+
+/// A proxy on another machine would take a loopback address for its own.
+fn means_the_same(route: &Intercept, host: &str) -> bool {
+    !is_loopback(unbracketed(host)) || is_loopback(unbracketed(route.uri().host().unwrap_or_default()))
+}
+
+async fn look_up(host: &str) -> std::io::Result<Vec<IpAddr>> {
+    Ok(tokio::net::lookup_host((host, 0)).await?.map(|address| address.ip().to_canonical()).collect())
+}
+
+fn unbracketed(host: &str) -> &str {
+    host.trim_matches(['[', ']'])
+}
+
+fn bracketed(host: &str) -> String {
+    if host.contains(':') { format!("[{}]", unbracketed(host)) } else { host.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn exceptions_and_this_machine_are_reached_directly() {
+        let exceptions = ["corp.example", "*.svc", "10.0.0.0/8", "fd00::1"].map(String::from);
+        let proxy = Proxy::new("http://proxy.example:3128", &exceptions).unwrap();
+        for host in
+            ["corp.example", "Vault.corp.example", "db.svc", "10.1.2.3", "[fd00::1]", "localhost", "::1"]
+        {
+            assert!(!proxy.carries(host), "{host}");
+        }
+        for host in ["notcorp.example", "corp.example.org", "192.0.2.1", "fd00::2"] {
+            assert!(proxy.carries(host), "{host}");
+        }
+        assert!(Proxy::new("http://127.0.0.1:3128", &[]).unwrap().carries("localhost"));
+    }
+
+    #[test]
+    fn an_address_of_another_form_is_refused_without_being_shown() {
+        for url in
+            ["proxy:3128", "https://proxy", "socks5://proxy", "http://proxy/a.pac", "http://u:hunter2@p"]
+        {
+            assert!(!Proxy::new(url, &[]).unwrap_err().contains("hunter2"), "{url}");
+        }
+    }
+
+    /// Asks a proxy that says `answer` and then stays silent.
+    async fn tunnel(answer: Vec<u8>) -> Result<TcpStream, Fault> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = Proxy::new(&format!("http://{}", listener.local_addr().unwrap()), &[]).unwrap();
+        let within = Duration::from_millis(if answer.is_empty() { 50 } else { 60_000 });
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.write_all(&answer).await.unwrap();
+            std::future::pending().await
+        };
+        tokio::select! {
+            opened = proxy.tunnel("localhost", 25, None, within) => opened,
+            never = serve => never,
+        }
+    }
+
+    #[tokio::test]
+    async fn what_follows_the_answer_stays_in_the_tunnel() {
+        let mut stream = tunnel(b"HTTP/1.0 200 OK\r\nVia: x\r\n\r\n220".to_vec()).await.unwrap();
+        assert_eq!(stream.read_u8().await.unwrap(), b'2');
+    }
+
+    #[tokio::test]
+    async fn every_failure_names_the_proxy() {
+        for (answer, why) in [
+            (b"HTTP/1.1 407 No\r\n\r\n".to_vec(), "check its user and password"),
+            (b"HTTP/1.1 403 No\r\n\r\n".to_vec(), "HTTP 403 for localhost:25"),
+            (b"SSH-2.0\r\n".to_vec(), "no usable answer"),
+            (vec![b'H'; LONGEST_HEAD], "too long"),
+            (Vec::new(), "opens no tunnel"),
+        ] {
+            let fault = tunnel(answer).await.unwrap_err();
+            assert!(
+                fault.message.starts_with("the proxy 127.0.0.1:") && fault.message.contains(why),
+                "{fault}"
+            );
+            assert_eq!(fault.effect, crate::Effect::None);
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! What a provider implements, and the helpers that providers share. A provider crate depends on this crate and on the types of
+//! `model`, and on nothing else of Revolve.
+//!
+//! There are three extension points. A [`target::Kind`] describes a system whose logins Revolve rotates, and builds a [`Provider`]
+//! for it. A [`store::Kind`] describes a place where applications read secrets. A [`notify::Kind`] sends notifications.
+//! The [`Registry`] lists the kinds that a binary has.
+
+pub mod bundle;
+pub mod certificate;
+pub mod clients;
+pub mod fault;
+pub mod http;
+pub mod network;
+mod node;
+pub mod notify;
+pub mod outbound;
+pub mod params;
+pub mod preflight;
+pub mod provider;
+pub mod rds_host;
+mod registry;
+pub mod secret;
+pub mod shell;
+pub mod store;
+pub mod target;
+pub mod tls;
+pub mod values;
+
+pub use fault::{Effect, Fault};
+pub use node::NodeSettings;
+pub use preflight::{Obstacle, Requirements, Weight};
+pub use provider::{
+    ClosedSessions, InstallRequest, Place, PlaceKind, Probe, Provider, RetireRequest, Rights,
+    TEMPORARY_PREFIX, Temporary, Use, Verification,
+};
+pub use registry::Registry;
+pub use secret::{Login, Material, Password};
+pub use target::{Address, Capabilities, Origin};

@@ -1,0 +1,216 @@
+//! Host, port and TLS parameters that the kinds of targets share.
+
+use std::{
+    net::{IpAddr, Ipv6Addr},
+    time::Duration,
+};
+
+use tokio::{net::TcpStream, time::timeout};
+
+use crate::{
+    Address,
+    params::{Form, Param, ParamError, Params},
+    tls::Tls,
+};
+
+pub const HOST: Param = Param::required("host", Form::Text, "host name or address of the server");
+pub const ADMIN_USER: Param =
+    Param::required("admin_user", Form::Text, "the user that changes other users").harmless();
+pub const CONNECT_TIMEOUT: Param =
+    Param::default("connect_timeout", Form::Duration, "5s", "timeout for connecting and logging in");
+pub const STATEMENT_TIMEOUT: Param =
+    Param::default("statement_timeout", Form::Duration, "15s", "timeout for one request");
+pub const ENDPOINTS: Param = Param::optional(
+    "endpoints",
+    Form::Text,
+    "the target's other servers, as comma-separated `host` or `host:port`",
+);
+pub const CONSUMER_HOST: Param =
+    Param::optional("consumer_host", Form::Text, "host for consumers; defaults to `host`");
+pub const CONSUMER_PORT: Param =
+    Param::optional("consumer_port", Form::Port, "port for consumers; defaults to `port`");
+pub const MANAGE_SECOND_USER: Param = Param::default(
+    "manage_second_user",
+    Form::OneOf(&["false", "true"]),
+    "false",
+    "whether Revolve creates and repairs the second of two alternating users, as a copy of the first",
+);
+pub const MANAGE_SECOND_USER_HINT: &str = "with the target parameter `manage_second_user: true`, Revolve creates and repairs the second user itself";
+/// The access of a kind that one user administers.
+pub const PASSWORD: Param = Param::required("password", Form::Text, "password of the administrative user");
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// Host name or address, without brackets.
+    pub host: String,
+    pub port: u16,
+}
+
+impl std::fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+/// What the shared parameters say. A kind lists those that it has in its description.
+#[derive(Clone, Debug)]
+pub struct Network {
+    /// `host` and `port`, then `endpoints`.
+    pub servers: Vec<Endpoint>,
+    pub tls: Tls,
+    pub connect_timeout: Duration,
+    pub statement_timeout: Duration,
+    consumer: Endpoint,
+}
+
+impl Network {
+    /// Reads the shared parameters; `port` must have a default.
+    pub fn read(params: Params<'_>) -> Result<Self, ParamError> {
+        let host = params.required("host")?;
+        check_host("host", host)?;
+        let port = params.port("port")?.ok_or(ParamError::Missing("port"))?;
+        let tls = Tls::read(params, host)?;
+        let consumer_host = params.text("consumer_host")?.unwrap_or(host);
+        check_host("consumer_host", consumer_host)?;
+        let consumer =
+            Endpoint { host: consumer_host.to_owned(), port: params.port("consumer_port")?.unwrap_or(port) };
+        let mut servers = vec![Endpoint { host: host.to_owned(), port }];
+        servers.extend(endpoints("endpoints", params.text("endpoints")?, port)?);
+        Ok(Self {
+            servers,
+            tls,
+            connect_timeout: params.duration("connect_timeout")?,
+            statement_timeout: params.duration("statement_timeout")?,
+            consumer,
+        })
+    }
+
+    /// Where consumers connect.
+    #[must_use]
+    pub fn address(&self, engine: &str, database: Option<&str>) -> Address {
+        address(engine, &self.consumer, database)
+    }
+
+    /// Where consumers connect, where that is none of the servers.
+    #[must_use]
+    pub fn consumers_elsewhere(&self) -> Option<&Endpoint> {
+        Some(&self.consumer).filter(|consumer| !self.servers.contains(consumer))
+    }
+
+    #[must_use]
+    pub fn server(&self, engine: &str, database: Option<&str>) -> Address {
+        address(engine, &self.servers[0], database)
+    }
+
+    /// Whether the connection is safe from eavesdropping.
+    #[must_use]
+    pub fn is_private(&self) -> bool {
+        self.tls.is_enabled() || self.servers.iter().all(|server| is_loopback(&server.host))
+    }
+}
+
+fn address(engine: &str, endpoint: &Endpoint, database: Option<&str>) -> Address {
+    Address {
+        engine: engine.to_owned(),
+        host: Some(endpoint.host.clone()),
+        port: Some(endpoint.port),
+        database: database.map(str::to_owned),
+    }
+}
+
+/// Checks that the endpoint accepts connections.
+pub async fn reach(server: &Endpoint, within: Duration) -> Result<(), String> {
+    match timeout(within, TcpStream::connect((server.host.as_str(), server.port))).await {
+        Ok(reached) => reached.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {} ms", within.as_millis())),
+    }
+}
+
+pub fn check_host(name: &'static str, host: &str) -> Result<(), ParamError> {
+    if host.starts_with('/') {
+        return Err(ParamError::invalid(name, "a socket in the file system proves no password: use TCP"));
+    }
+    if host.contains([',', ' ', '@']) {
+        return Err(ParamError::invalid(name, "it must be one host name or address"));
+    }
+    if host.contains(':') && host.parse::<Ipv6Addr>().is_err() {
+        return Err(ParamError::invalid(
+            name,
+            "give only the host, without brackets, and put the port in `port`",
+        ));
+    }
+    Ok(())
+}
+
+/// Parses comma-separated `host` or `host:port`. An IPv6 address with a port needs brackets.
+pub fn endpoints(name: &'static str, text: Option<&str>, port: u16) -> Result<Vec<Endpoint>, ParamError> {
+    let read = |one: &str| {
+        let one = one.trim();
+        let (host, given) = match one.rsplit_once(':') {
+            Some((host, given)) if !host.contains(':') || host.ends_with(']') => (host, Some(given)),
+            Some(_) | None => (one, None),
+        };
+        let port = given.map_or(Some(port), |given| given.parse().ok().filter(|port| *port > 0));
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        match port {
+            Some(port) if !host.is_empty() => {
+                check_host(name, host)?;
+                Ok(Endpoint { host: host.to_owned(), port })
+            }
+            _ => Err(ParamError::invalid(name, format!("`{one}` is not a host, or `host:port`"))),
+        }
+    };
+    text.map(|text| text.split(',').map(read).collect()).unwrap_or_else(|| Ok(Vec::new()))
+}
+
+pub fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::params::Description;
+
+    static KIND: Description = Description {
+        name: "kind",
+        about: "for tests",
+        params: &[
+            HOST,
+            Param::default("port", Form::Port, "3306", "TCP port"),
+            CONNECT_TIMEOUT,
+            STATEMENT_TIMEOUT,
+            ENDPOINTS,
+            CONSUMER_HOST,
+            CONSUMER_PORT,
+        ],
+        access: &[],
+        is_open: false,
+    };
+
+    fn read(pairs: &[(&str, &str)]) -> Result<Network, ParamError> {
+        let given = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        Network::read(Params::read(&given, &KIND)?)
+    }
+
+    #[test]
+    fn servers_and_the_address_for_consumers_are_told_apart() {
+        let all =
+            read(&[("host", "a"), ("endpoints", "b, c:7,[::1]:8,::2"), ("consumer_host", "p")]).unwrap();
+        let named: Vec<String> = all.servers.iter().map(ToString::to_string).collect();
+        assert_eq!(named, ["a:3306", "b:3306", "c:7", "[::1]:8", "[::2]:3306"]);
+        assert_eq!(all.address("mysql", None).host.as_deref(), Some("p"));
+        assert_eq!(all.consumers_elsewhere().map(ToString::to_string).as_deref(), Some("p:3306"));
+        assert_eq!(read(&[("host", "a")]).unwrap().consumers_elsewhere(), None);
+        assert_eq!(all.server("mysql", None).host.as_deref(), Some("a"));
+        for (name, value) in [("host", "a,b"), ("host", "a:1"), ("endpoints", "a,,b"), ("endpoints", "a:x")] {
+            let mut pairs = vec![("host", "localhost")];
+            pairs.retain(|(known, _)| *known != name);
+            pairs.push((name, value));
+            assert!(read(&pairs).is_err(), "{name}={value}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The content of a notification, which each kind renders in its own format.
+
+use model::{
+    finding::{Finding, Severity},
+    name::NotificationName,
+    resource::notification::Notification,
+    time::Time,
+};
+use sha2::{Digest as _, Sha256};
+
+use super::text::cut;
+
+/// Owners that are named.
+const OWNERS: usize = 3;
+/// Longest subject, text of a note and detail, in bytes: one note fits every service.
+const SUBJECT: usize = 200;
+const TEXT: usize = 1_024;
+const FACT: usize = 800;
+
+/// The cluster that sends a message.
+#[derive(Clone, Debug, Default)]
+pub struct Sender {
+    /// See [`Message::cluster`].
+    pub cluster: String,
+    /// What no other cluster has, not even a restored copy.
+    pub unique: Vec<u8>,
+    /// See [`Message::link`].
+    pub link: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The same when the message is sent again.
+    pub id: String,
+    pub name: NotificationName,
+    /// Names the cluster for as long as it lives.
+    pub cluster: String,
+    /// Where people see all findings.
+    pub link: Option<String>,
+    pub at: Time,
+    pub notes: Vec<Note>,
+    /// The keys of resolved findings.
+    pub over: Vec<String>,
+}
+
+/// One thing that needs a person. Everything in it is one line of plain text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Note {
+    /// Such as `grant-waiting`.
+    pub event: &'static str,
+    pub severity: &'static str,
+    /// Notes with the same cause are listed together.
+    pub cause: String,
+    /// Identifies the finding across messages.
+    pub key: String,
+    /// Such as `grant/bg-7`.
+    pub object: String,
+    pub since: Time,
+    pub text: String,
+    pub owners: Vec<String>,
+    /// The command that comes next; empty for none.
+    pub next: String,
+}
+
+impl From<&Finding> for Note {
+    fn from(finding: &Finding) -> Self {
+        Self {
+            event: finding.kind.as_str(),
+            severity: finding.kind.severity().as_str(),
+            cause: finding.cause.clone(),
+            key: finding.key(),
+            object: finding.object.clone(),
+            since: finding.since,
+            text: finding.text.clone(),
+            owners: finding.owners.clone(),
+            next: finding.next.clone(),
+        }
+    }
+}
+
+impl Message {
+    /// Lists the findings in the order of [`Message::sort`].
+    #[must_use]
+    pub fn new(row: &Notification, told: &[Finding], over: &[String], sender: &Sender, at: Time) -> Self {
+        let mut findings = told.to_vec();
+        Self::sort(&mut findings);
+        let mut hash = Sha256::new().chain_update(&sender.unique);
+        hash.update(format!("\0{}\0{}\0{}\0", sender.cluster, row.name, row.since.0));
+        for finding in &findings {
+            let key = finding.key();
+            let before = row.told.get(&key).or(row.recurrences.get(&key).map(|it| &it.changed));
+            hash.update(format!("{key}\0{}\0{}\0", finding.since.0, before.map_or(0, |at| at.0)));
+        }
+        over.iter().for_each(|key| hash.update(format!("{key}\0over\0")));
+        Self {
+            id: id(hash),
+            name: row.name.clone(),
+            cluster: sender.cluster.clone(),
+            link: sender.link.clone(),
+            at,
+            notes: findings.iter().map(Note::from).collect(),
+            over: over.to_vec(),
+        }
+    }
+
+    /// The most urgent first, grouped by cause.
+    pub fn sort(findings: &mut [Finding]) {
+        findings.sort_by_cached_key(|it| (it.kind.severity(), it.kind, it.cause.clone()));
+    }
+
+    /// The same without anything that people or other systems wrote, for a service that has refused it.
+    #[must_use]
+    pub fn bare(mut self) -> Self {
+        for note in &mut self.notes {
+            note.text = format!("{} of {}; the details were refused", note.event, note.object);
+            (note.cause, note.next) = (note.event.to_owned(), "revolve status".to_owned());
+            note.owners.clear();
+        }
+        self
+    }
+
+    /// A message that only shows whether messages arrive.
+    #[must_use]
+    pub fn test(name: &NotificationName, cluster: String, at: Time) -> Self {
+        let object = format!("notification/{name}");
+        let note = Note {
+            event: "test",
+            severity: Severity::Notice.as_str(),
+            cause: "test".to_owned(),
+            key: format!("test {object} {}", at.0),
+            object,
+            since: at,
+            text: format!("this is a test of the notification `{name}`: nothing needs to be done"),
+            owners: Vec::new(),
+            next: String::new(),
+        };
+        let id = id(Sha256::new().chain_update(&cluster).chain_update(&note.key));
+        Self {
+            id,
+            name: name.clone(),
+            cluster,
+            link: None,
+            at,
+            over: vec![note.key.clone()],
+            notes: vec![note],
+        }
+    }
+
+    /// What it is about, in one line.
+    #[must_use]
+    pub fn subject(&self) -> String {
+        match &self.notes[..] {
+            [one] => cut(&one.text, SUBJECT),
+            notes => format!("{} things need a person", notes.len()),
+        }
+    }
+
+    /// Says how many notes follow the first `shown`, if there are any.
+    #[must_use]
+    pub fn rest(&self, shown: usize) -> Option<String> {
+        let rest = self.notes.len().checked_sub(shown).filter(|rest| *rest > 0)?;
+        Some(format!("{}: revolve status", others(rest)))
+    }
+}
+
+impl Note {
+    #[must_use]
+    pub fn line(&self) -> String {
+        cut(&self.text, TEXT)
+    }
+
+    /// The labelled details shown below the text.
+    #[must_use]
+    pub fn facts(&self) -> Vec<(&'static str, String)> {
+        let since = Time(self.since.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z");
+        let (first, rest) = self.owners.split_at(self.owners.len().min(OWNERS));
+        let mut owners = cut(&first.join(", "), FACT);
+        if !rest.is_empty() {
+            owners = format!("{owners} {}", others(rest.len()));
+        }
+        let facts = [
+            ("severity", self.severity.to_owned()),
+            ("since", since),
+            ("owner", owners),
+            ("next", cut(&self.next, FACT)),
+        ];
+        facts.into_iter().filter(|(_, value)| !value.is_empty()).collect()
+    }
+}
+
+fn others(count: usize) -> String {
+    format!("and {count} other{}", if count == 1 { "" } else { "s" })
+}
+
+fn id(hash: Sha256) -> String {
+    let digest = hash.finalize();
+    let digits: String = hex::encode(&digest[..16]);
+    format!("msg_{digits}")
+}

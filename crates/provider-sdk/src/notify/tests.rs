@@ -1,0 +1,68 @@
+use model::{
+    finding::{Finding, Kind as Event},
+    resource::notification::{Notification, Selector},
+    time::Time,
+};
+
+use super::*;
+
+fn notification() -> Notification {
+    Notification {
+        name: "ops".parse().unwrap(),
+        owner: "ann".into(),
+        events: [Event::GrantWaiting].into(),
+        selector: Selector::default(),
+        kind: "smtp".into(),
+        params: Params::new(),
+        access: None,
+        repeat_every: None,
+        since: Time(1),
+        told: BTreeMap::new(),
+        last_told: None,
+        failure: None,
+        recurrences: BTreeMap::new(),
+    }
+}
+
+fn finding(object: &str) -> Finding {
+    Finding {
+        kind: Event::GrantWaiting,
+        object: object.into(),
+        since: Time(5),
+        text: "somebody waits".into(),
+        owners: Vec::new(),
+        next: "revolve status".into(),
+        cause: "grants wait for approval".into(),
+        is_about_revocation: false,
+    }
+}
+
+#[test]
+fn a_message_lists_the_worst_first_and_groups_by_cause() {
+    let of = |object: &str, kind, cause: &str| Finding { kind, cause: cause.into(), ..finding(object) };
+    let told = [
+        of("1", Event::GrantWaiting, "a"),
+        of("2", Event::RotationQuarantined, "b"),
+        of("3", Event::RotationQuarantined, "c"),
+        of("4", Event::RotationQuarantined, "b"),
+    ];
+    let message = Message::new(&notification(), &told, &[], &Sender::default(), Time(10));
+    let listed: Vec<_> = message.notes.iter().map(|note| (note.object.as_str(), note.severity)).collect();
+    assert_eq!(listed, [("2", "critical"), ("4", "critical"), ("3", "critical"), ("1", "warning")]);
+}
+
+#[test]
+fn a_message_that_is_sent_again_has_the_same_id_and_another_one_has_not() {
+    let mut row = notification();
+    let id = |row: &Notification, object: &str, at: u64| {
+        Message::new(row, &[finding(object)], &[], &Sender::default(), Time(at)).id
+    };
+    let first = id(&row, "grant/bg-1", 10);
+    assert_eq!(first, id(&row, "grant/bg-1", 20));
+    assert_ne!(first, id(&row, "grant/bg-2", 10));
+    let twin = Sender { unique: vec![1], ..Sender::default() };
+    assert_ne!(first, Message::new(&row, &[finding("grant/bg-1")], &[], &twin, Time(10)).id);
+    assert_ne!(first, id(&Notification { since: Time(2), ..notification() }, "grant/bg-1", 10));
+    row.told.insert(finding("grant/bg-1").key(), Time(30));
+    assert_ne!(first, id(&row, "grant/bg-1", 40), "a reminder is a new message");
+}

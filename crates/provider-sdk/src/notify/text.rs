@@ -1,0 +1,30 @@
+//! Cuts text to the length that a service accepts.
+
+const MARK: char = '…';
+
+/// One line of at most `bytes`, which ends in `…` if it was cut. Bytes bound characters too, however a service counts them.
+#[must_use]
+pub fn cut(text: &str, bytes: usize) -> String {
+    cut_escaped(text, bytes, |_| None)
+}
+
+/// The same where `escape` replaces some characters. An escape is never cut.
+#[must_use]
+pub fn cut_escaped(text: &str, bytes: usize, escape: fn(char) -> Option<&'static str>) -> String {
+    let (mut line, mut before_mark) = (String::new(), 0);
+    for c in text.chars().map(|c| if c.is_control() { ' ' } else { c }) {
+        match escape(c) {
+            Some(escaped) => line.push_str(escaped),
+            None => line.push(c),
+        }
+        if line.len() > bytes {
+            line.truncate(before_mark);
+            line.push(MARK);
+            break;
+        }
+        if line.len() + MARK.len_utf8() <= bytes {
+            before_mark = line.len();
+        }
+    }
+    line
+}

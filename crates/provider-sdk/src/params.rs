@@ -1,0 +1,351 @@
+//! Parameters of targets and stores. Each kind describes their types, defaults and help. Validation, `explain`, completion
+//! and the reference page derive from that.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use serde::{Serialize, Serializer, ser::SerializeStruct as _};
+
+/// Parts of names under which people put secrets.
+const SECRETIVE: [&str; 13] = [
+    "password",
+    "passwd",
+    "passphrase",
+    "pwd",
+    "secret",
+    "token",
+    "credential",
+    "access_key",
+    "apikey",
+    "api_key",
+    "privatekey",
+    "private_key",
+    "bearer",
+];
+
+/// A kind of target or store, for display and for checks.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Description {
+    pub name: &'static str,
+    /// What it is, in a line.
+    pub about: &'static str,
+    pub params: &'static [Param],
+    /// The secrets that Revolve authenticates with.
+    pub access: &'static [Param],
+    /// Whether it accepts undescribed parameters and secrets and passes them on.
+    #[serde(rename = "takesOthers")]
+    pub is_open: bool,
+}
+
+#[derive(Debug)]
+pub struct Param {
+    pub name: &'static str,
+    pub form: Form,
+    pub need: Need,
+    pub help: &'static str,
+    /// Whether changing it cannot redirect a secret. False by default.
+    pub is_harmless: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    Text,
+    Port,
+    Count(usize),
+    /// Such as `5s`, from 1 ms to 10 minutes.
+    Duration,
+    OneOf(&'static [&'static str]),
+    /// A file on each node.
+    File,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    Required,
+    Optional,
+    Default(&'static str),
+}
+
+impl Serialize for Param {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut param = serializer.serialize_struct("Param", 5)?;
+        param.serialize_field("name", self.name)?;
+        param.serialize_field("form", &self.form.to_string())?;
+        param.serialize_field("required", &(self.need == Need::Required))?;
+        match self.need {
+            Need::Default(value) => param.serialize_field("default", value)?,
+            Need::Required | Need::Optional => param.skip_field("default")?,
+        }
+        param.serialize_field("help", self.help)?;
+        param.end()
+    }
+}
+
+impl fmt::Display for Form {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Text => f.write_str("text"),
+            Self::Port => f.write_str("port"),
+            Self::Count(most) => write!(f, "1 to {most}"),
+            Self::Duration => f.write_str("duration"),
+            Self::OneOf(words) => f.write_str(&words.join(", ")),
+            Self::File => f.write_str("file"),
+        }
+    }
+}
+
+impl Param {
+    pub const fn required(name: &'static str, form: Form, help: &'static str) -> Self {
+        Self { name, form, need: Need::Required, help, is_harmless: false }
+    }
+
+    pub const fn optional(name: &'static str, form: Form, help: &'static str) -> Self {
+        Self { name, form, need: Need::Optional, help, is_harmless: false }
+    }
+
+    pub const fn default(name: &'static str, form: Form, value: &'static str, help: &'static str) -> Self {
+        Self { name, form, need: Need::Default(value), help, is_harmless: false }
+    }
+
+    /// Marks a parameter that cannot redirect a secret, so anyone who may apply the resource may change it.
+    pub const fn harmless(mut self) -> Self {
+        self.is_harmless = true;
+        self
+    }
+
+    const fn steers(&self) -> bool {
+        !self.is_harmless && !matches!(self.form, Form::Count(_) | Form::Duration)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParamError {
+    #[error("`{given}` is not a known kind: use one of {known}")]
+    UnknownKind { given: String, known: String },
+    #[error("unknown parameter `{name}`: use {known}")]
+    Unknown { name: String, known: String },
+    #[error("there is no secret `{name}`: use {known}")]
+    UnknownSecret { name: String, known: String },
+    /// Parameters are readable to everyone who may see the declaration.
+    #[error("parameter `{0}` looks like a secret: give it under `access`, where it is kept sealed")]
+    Secret(String),
+    #[error("parameter `{0}` is missing")]
+    Missing(&'static str),
+    #[error("parameter `{name}` is refused: {reason}")]
+    Invalid { name: &'static str, reason: String },
+}
+
+impl ParamError {
+    pub fn invalid(name: &'static str, reason: impl Into<String>) -> Self {
+        Self::Invalid { name, reason: reason.into() }
+    }
+}
+
+impl Description {
+    /// Whether it can do nothing without a secret.
+    #[must_use]
+    pub fn needs_access(&self) -> bool {
+        self.access.iter().any(|secret| secret.need == Need::Required)
+    }
+
+    /// The first parameter that differs and may decide where secrets go.
+    #[must_use]
+    pub fn steered<'a>(
+        &'a self,
+        old: &'a BTreeMap<String, String>,
+        new: &'a BTreeMap<String, String>,
+    ) -> Option<&'a str> {
+        let names = old.keys().chain(new.keys()).map(String::as_str);
+        names.filter(|name| self.value(old, name) != self.value(new, name)).find(|name| {
+            let described = self.params.iter().find(|param| param.name == *name);
+            described.is_none_or(Param::steers)
+        })
+    }
+
+    fn value<'a>(&self, given: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+        let default = || {
+            let described = self.params.iter().find(|param| param.name == name)?;
+            if let Need::Default(value) = described.need { Some(value) } else { None }
+        };
+        given.get(name).map(|value| value.trim()).or_else(default)
+    }
+
+    /// Whether it uses the node's ambient credentials: it accepts a secret but has none.
+    #[must_use]
+    pub fn is_borrowed(&self, has_access: bool) -> bool {
+        !has_access && !self.access.is_empty() && !self.needs_access()
+    }
+
+    /// Rejects the first unknown secret name.
+    pub fn check_access<'a>(&self, given: impl IntoIterator<Item = &'a str>) -> Result<(), ParamError> {
+        let is_unknown =
+            |name: &&str| !self.is_open && !self.access.iter().any(|secret| secret.name == *name);
+        given.into_iter().find(is_unknown).map_or(Ok(()), |name| {
+            let known: Vec<&str> = self.access.iter().map(|secret| secret.name).collect();
+            Err(ParamError::UnknownSecret { name: name.to_owned(), known: known.join(", ") })
+        })
+    }
+}
+
+/// The parameters of one target or store, read by name.
+#[derive(Clone, Copy, Debug)]
+pub struct Params<'a> {
+    given: &'a BTreeMap<String, String>,
+    described: &'static [Param],
+}
+
+impl<'a> Params<'a> {
+    /// Rejects the first unknown parameter.
+    pub fn read(given: &'a BTreeMap<String, String>, kind: &'static Description) -> Result<Self, ParamError> {
+        let is_known = |name: &str| kind.params.iter().any(|param| param.name == name);
+        for (name, value) in given.iter().filter(|(name, _)| !is_known(name)) {
+            if is_secretive(name) || carries_login(value) {
+                return Err(ParamError::Secret(name.clone()));
+            }
+            if !kind.is_open {
+                let known: Vec<&str> = kind.params.iter().map(|param| param.name).collect();
+                return Err(ParamError::Unknown { name: name.clone(), known: known.join(", ") });
+            }
+        }
+        Ok(Self { given, described: kind.params })
+    }
+
+    /// Returns the value or its default. Fails if it is empty, contains a NUL, or is required and missing.
+    pub fn text(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
+        let need = self.described.iter().find(|param| param.name == name).map(|param| param.need);
+        match (self.given.get(name).map(|value| value.trim()), need) {
+            (Some(""), _) => Err(ParamError::invalid(name, "it is empty")),
+            (Some(value), _) if value.contains('\0') => Err(ParamError::invalid(name, "it contains a NUL")),
+            (Some(value), _) => Ok(Some(value)),
+            (None, Some(Need::Default(value))) => Ok(Some(value)),
+            (None, Some(Need::Required)) => Err(ParamError::Missing(name)),
+            (None, Some(Need::Optional) | None) => Ok(None),
+        }
+    }
+
+    pub fn required(self, name: &'static str) -> Result<&'a str, ParamError> {
+        self.text(name)?.ok_or(ParamError::Missing(name))
+    }
+
+    pub fn port(self, name: &'static str) -> Result<Option<u16>, ParamError> {
+        let read = |text: &str| match text.parse() {
+            Ok(port) if port > 0 => Ok(port),
+            _ => Err(ParamError::invalid(name, format!("`{text}` is not a port, 1 to 65535"))),
+        };
+        self.text(name)?.map(read).transpose()
+    }
+
+    /// A number from 1 to what its form allows.
+    pub fn count(self, name: &'static str) -> Result<usize, ParamError> {
+        let form = self.described.iter().find(|param| param.name == name).map(|param| param.form);
+        let most = if let Some(Form::Count(most)) = form { most } else { usize::MAX };
+        let text = self.required(name)?;
+        match text.parse() {
+            Ok(count) if (1..=most).contains(&count) => Ok(count),
+            _ => Err(ParamError::invalid(name, format!("`{text}` is not a number from 1 to {most}"))),
+        }
+    }
+
+    /// A length of time such as `5s` or `500ms`. It must be from 1 ms to 10 minutes.
+    pub fn duration(self, name: &'static str) -> Result<Duration, ParamError> {
+        let text = self.required(name)?;
+        let longest = Duration::from_millis(model::caps::ATTEMPT_MAX.0);
+        match humantime::parse_duration(text) {
+            Ok(span) if (Duration::from_millis(1)..=longest).contains(&span) => Ok(span),
+            Ok(_) => Err(ParamError::invalid(name, format!("`{text}` is not within 1ms to 10m"))),
+            Err(_) => Err(ParamError::invalid(name, format!("`{text}` is not a duration such as `5s`"))),
+        }
+    }
+
+    /// Whether a parameter whose form lists `false` and `true` is `true`.
+    pub fn flag(self, name: &'static str) -> Result<bool, ParamError> {
+        Ok(self.word(name)? == Some("true"))
+    }
+
+    /// One of the words that its form lists, if it is given.
+    pub fn word(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
+        let form = self.described.iter().find(|param| param.name == name).map(|param| param.form);
+        let words = if let Some(Form::OneOf(words)) = form { words } else { &[] };
+        match self.text(name)? {
+            Some(word) if !words.contains(&word) => {
+                Err(ParamError::invalid(name, format!("`{word}` is not one of {}", words.join(", "))))
+            }
+            word => Ok(word),
+        }
+    }
+}
+
+/// Whether people put secrets under such a name.
+pub fn is_secretive(name: &str) -> bool {
+    let name = name.to_lowercase().replace('-', "_");
+    name.ends_with("pass") || SECRETIVE.iter().any(|part| name.contains(part))
+}
+
+/// Whether it is an address such as `https://user:password@host`.
+fn carries_login(value: &str) -> bool {
+    let authority = value.split_once("://").and_then(|(_, rest)| rest.split(['/', '?', '#']).next());
+    authority.and_then(|authority| authority.rsplit_once('@')).is_some_and(|(login, _)| login.contains(':'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    static KIND: Description = Description {
+        name: "kind",
+        about: "for tests",
+        params: &[
+            Param::required("host", Form::Text, "where it is"),
+            Param::default("port", Form::Port, "5432", "its port"),
+            Param::default("wait", Form::Duration, "5s", "how long"),
+            Param::default("many", Form::Count(9), "4", "how many"),
+            Param::optional("mode", Form::OneOf(&["soft", "hard"]), "how"),
+        ],
+        access: &[],
+        is_open: false,
+    };
+
+    fn given(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    #[test]
+    fn an_unknown_parameter_is_refused_and_a_secret_one_says_where_it_belongs() {
+        let unknown = given(&[("hots", "db")]);
+        assert!(matches!(Params::read(&unknown, &KIND), Err(ParamError::Unknown { .. })));
+        let url = given(&[("url", "https://admin:hunter2@erp/")]);
+        assert_eq!(Params::read(&url, &KIND).map(drop), Err(ParamError::Secret("url".to_owned())));
+        for name in
+            ["password", "Admin_Password", "api_token", "secret_key", "apiKey", "private-key", "admin_pass"]
+        {
+            let secret = given(&[(name, "hunter2")]);
+            let error = Params::read(&secret, &KIND).unwrap_err();
+            assert_eq!(error, ParamError::Secret(name.to_owned()));
+            assert!(!error.to_string().contains("hunter2"));
+        }
+    }
+
+    #[test]
+    fn values_are_read_by_their_form_or_refused_by_name() {
+        let good = given(&[("host", " db "), ("many", "9"), ("mode", "hard")]);
+        let params = Params::read(&good, &KIND).unwrap();
+        assert_eq!((params.required("host"), params.port("port")), (Ok("db"), Ok(Some(5432))));
+        assert_eq!((params.count("many"), params.word("mode")), (Ok(9), Ok(Some("hard"))));
+        assert_eq!(params.duration("wait"), Ok(Duration::from_secs(5)));
+        let bad = given(&[("port", "0"), ("wait", "1h"), ("many", "10"), ("mode", "so"), ("host", "")]);
+        let params = Params::read(&bad, &KIND).unwrap();
+        assert!(params.port("port").is_err() && params.duration("wait").is_err());
+        assert!(
+            params.count("many").is_err() && params.word("mode").is_err() && params.text("host").is_err()
+        );
+        assert_eq!(Params::read(&given(&[]), &KIND).unwrap().text("host"), Err(ParamError::Missing("host")));
+    }
+
+    #[test]
+    fn a_default_that_is_written_out_changes_nothing() {
+        let written = BTreeMap::from([("port".to_owned(), " 5432".to_owned())]);
+        assert_eq!(KIND.steered(&BTreeMap::new(), &written), None);
+        let unknown = BTreeMap::from([("further".to_owned(), "x".to_owned())]);
+        assert_eq!(KIND.steered(&BTreeMap::new(), &unknown), Some("further"));
+    }
+}

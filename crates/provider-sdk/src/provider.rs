@@ -1,0 +1,398 @@
+//! [`Provider`], the operations that every kind of target implements. A target consists of places that accept logins, and an
+//! operation acts at each reachable one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+use model::{
+    process::attempt::Liveness,
+    resource::{permissions::Permissions, target::SecretPolicy},
+    time::Time,
+    usage::{GateEvidence, Right, Usage},
+    watch::Session,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{Fault, Login, Obstacle, Password, Requirements};
+
+/// Fresh logins in a row that must succeed before a version counts as verified.
+const VERIFICATIONS: u32 = 2;
+
+/// How the names of temporary users begin; a user with another name is never removed.
+pub const TEMPORARY_PREFIX: &str = "revolve_bg_";
+
+/// How the message of [`Probe::lagging`] begins.
+const LAGGING: &str = "the change has not been replicated there yet";
+
+/// The result of a login attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Probe {
+    /// It logged in and could work.
+    Live,
+    /// The password was accepted, but no session given, and why: the credential is not dead.
+    Admitted(String),
+    Refused(String),
+    /// It could not be found out.
+    Unknown(Fault),
+    /// It can never be found out from here, and why: an account for another network, say.
+    Unasked(String),
+}
+
+impl Probe {
+    /// A replica refuses a login that it will accept once it has caught up. This is no variant of its own, because nodes and
+    /// workers of the last release could not read one.
+    #[must_use]
+    pub fn lagging(why: &str) -> Self {
+        Self::Unknown(Fault::unreachable(format!("{LAGGING}: {why}")))
+    }
+
+    #[must_use]
+    pub fn is_lagging(&self) -> bool {
+        matches!(self, Self::Unknown(fault) if fault.message.starts_with(LAGGING))
+    }
+
+    #[must_use]
+    pub const fn liveness(&self) -> Liveness {
+        match self {
+            Self::Live | Self::Admitted(_) => Liveness::Live,
+            Self::Refused(_) => Liveness::Refused,
+            Self::Unknown(_) | Self::Unasked(_) => Liveness::Unknown,
+        }
+    }
+}
+
+/// Where logins of a target are accepted: a server, an account, or the address that consumers are given.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Place {
+    /// By which people know it, such as `db-2:5432` or `app@10.%`. The same as in [`Provider::probe_everywhere`].
+    pub name: String,
+    pub kind: PlaceKind,
+    /// Why nothing can be done there at present, for display.
+    pub hindrance: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PlaceKind {
+    Server,
+    Account,
+    /// Where consumers connect, such as a pooler.
+    ForConsumers,
+}
+
+impl PlaceKind {
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Account => "account",
+            Self::ForConsumers => "for consumers",
+        }
+    }
+}
+
+/// A value that a target is to accept.
+#[derive(Clone, Copy, Debug)]
+pub struct InstallRequest<'a> {
+    pub login: &'a Login,
+    /// The value in use. Where an account has several it goes on working beside the new one.
+    pub current: Option<&'a Login>,
+    /// If passwords expire at the target, this one must last until then.
+    pub needed_until: Time,
+    /// No login works now, so skip unreachable places. Otherwise they fail the install before anything changes.
+    pub is_urgent: bool,
+    /// The value is added to those that the account has, where a target can also replace them.
+    pub overlaps: bool,
+}
+
+impl<'a> InstallRequest<'a> {
+    /// A value for an account of which nothing else is known.
+    #[must_use]
+    pub const fn first(login: &'a Login) -> Self {
+        Self { login, current: None, needed_until: Time(0), is_urgent: false, overlaps: false }
+    }
+}
+
+/// A login that was proven to work.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verification {
+    /// What was seen, for display.
+    pub note: String,
+    /// The result at each place, if there are several. Places that must accept it were tried first.
+    pub places: Vec<(String, Probe)>,
+}
+
+impl From<String> for Verification {
+    fn from(note: String) -> Self {
+        Self { note, places: Vec::new() }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedSessions {
+    pub count: u64,
+    /// The places that did not answer, by name, and why: sessions may go on there.
+    pub missed: Vec<(String, String)>,
+}
+
+impl ClosedSessions {
+    pub fn miss(&mut self, place: String, fault: &Fault) {
+        let why = fault.without(&place).to_owned();
+        self.missed.push((place, why));
+    }
+}
+
+/// From how many were cut at each place.
+impl FromIterator<(String, Result<u64, Fault>)> for ClosedSessions {
+    fn from_iter<I: IntoIterator<Item = (String, Result<u64, Fault>)>>(cut: I) -> Self {
+        let mut all = Self::default();
+        for (place, cut) in cut {
+            match cut {
+                Ok(count) => all.count += count,
+                Err(fault) => all.miss(place, &fault),
+            }
+        }
+        all
+    }
+}
+
+impl From<u64> for ClosedSessions {
+    fn from(count: u64) -> Self {
+        Self { count, missed: Vec::new() }
+    }
+}
+
+/// Who uses a login, by what a target shows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Use {
+    /// The target does not tell, or not of this login alone.
+    Untold,
+    /// Nobody has opened anything with it since then.
+    Unseen,
+    /// Somebody has, and who, for display: addresses, names of applications, counts.
+    Seen(String),
+}
+
+/// What users and roles may do, by their names: one right in each text, and never a hash of a password.
+pub type Rights = BTreeMap<String, BTreeSet<String>>;
+
+/// A login to be cut off, and the one of the same credential that must go on, if any.
+#[derive(Clone, Copy, Debug)]
+pub struct RetireRequest<'a> {
+    /// The login to retire.
+    pub login: &'a Login,
+    /// The login that must keep working.
+    pub survivor: Option<&'a Login>,
+}
+
+/// A user that expires.
+#[derive(Clone, Debug)]
+pub struct Temporary {
+    /// Its name begins with [`TEMPORARY_PREFIX`].
+    pub login: Login,
+    /// The role it becomes a member of, unless it has `may`.
+    pub role: String,
+    /// Exactly what it may do, in place of a role.
+    pub may: Option<Permissions>,
+    /// The target itself refuses the login from then on, as a second safeguard.
+    pub valid_until: Time,
+}
+
+/// The operations of a target. All are idempotent and run under the caller's deadline. None relies on what an earlier one has left in
+/// the provider: different remote workers may answer them.
+#[async_trait]
+pub trait Provider: Send + Sync {
+    /// Lists unmet requirements. Changes nothing.
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault>;
+
+    /// Refuses unless the administrative access may do what is wanted, and the users are as it needs them. It runs at the start
+    /// of an install and changes no login. It may prepare an idle user, if the target is declared to allow that.
+    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault>;
+
+    /// The places of this target, found by asking the target itself; those that cannot be reached are among them. `None` if
+    /// there is only one.
+    async fn places(&self) -> Result<Vec<Place>, Fault> {
+        Ok(Vec::new())
+    }
+
+    /// The users that may log in, without the administrative one and the target's own.
+    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
+        Err(Fault::permanent("this kind of target does not tell its users"))
+    }
+
+    /// The open sessions at each server that answers. `None` if the target does not tell; a rejection if it
+    /// hides them from the administrative user.
+    async fn sessions(&self) -> Result<Option<Vec<Session>>, Fault> {
+        Ok(None)
+    }
+
+    /// What these users and roles may do, as far as they exist.
+    async fn rights(&self, _names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        Ok(Rights::new())
+    }
+
+    /// The right by which `role` reaches all data at the target, if it has one.
+    async fn right_to_all_data(&self, _role: &str) -> Result<Option<String>, Fault> {
+        Ok(None)
+    }
+
+    /// Lists why a temporary user cannot be given exactly these permissions. Changes nothing.
+    async fn check_permissions(&self, _may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        Ok(vec![Obstacle::refused("this kind of target has no `may`: name a `role`")])
+    }
+
+    /// The data that a user may read and write, by its roles and by default too. Empty if the target does not tell.
+    async fn granted(&self, _principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        Ok(BTreeSet::new())
+    }
+
+    /// What a user has done, at all places together. For a temporary user it is asked after its sessions were cut, before it is removed.
+    async fn used(&self, _principal: &str) -> Result<Usage, Fault> {
+        Ok(Usage::unmeasured("this kind of target does not tell what a login did"))
+    }
+
+    /// The same for a temporary user whose password only a gate had, joined with what that gate has recorded.
+    async fn used_through_gate(&self, principal: &str, _gate: &GateEvidence) -> Result<Usage, Fault> {
+        self.used(principal).await
+    }
+
+    /// Attempts a login on a connection of its own.
+    async fn probe(&self, login: &Login) -> Probe;
+
+    /// Attempts a login at each place of the target, and says where; they may differ for a while.
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        vec![(String::new(), self.probe(login).await)]
+    }
+
+    /// Logs in successfully after deliberate failures, to reset the target's lockout counter.
+    async fn clear_failures(&self, _survivor: &Login) {}
+
+    /// Attempts a login where consumers connect, and says where; `None` if [`Provider::probe`] asks the same address.
+    /// The place has no name if not even that could be found out.
+    async fn probe_for_consumers(&self, _login: &Login) -> Option<(String, Probe)> {
+        None
+    }
+
+    /// Who has opened sessions, or done anything, with a login since `since`. Looks for a second or so where sessions are short.
+    async fn usage(&self, _login: &Login, _since: Time) -> Result<Use, Fault> {
+        Ok(Use::Untold)
+    }
+
+    /// Makes the target accept a login. Returns a note for users.
+    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault>;
+
+    /// Has the target make a value for `account`. `key` is the same for every repetition of one attempt.
+    async fn issue(&self, _account: &str, _key: &str) -> Result<Login, Fault> {
+        Err(Fault::permanent("this kind of target issues no values"))
+    }
+
+    /// Lists the ids of the values that `account` has at the target.
+    async fn issued(&self, _account: &str) -> Result<Vec<String>, Fault> {
+        Err(Fault::permanent("this kind of target issues no values"))
+    }
+
+    /// The command that removes a value of `account` by hand, if there is one.
+    fn removal(&self, _account: &str, _principal: &str) -> Option<String> {
+        None
+    }
+
+    /// Proves that `login` is accepted and that a wrong password is not.
+    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
+        verify(self, login).await.map(Verification::from)
+    }
+
+    /// Makes the target refuse a login from now on. Open sessions live on. It fails only if no place answers: the others are found by
+    /// [`Provider::probe_everywhere`].
+    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault>;
+
+    /// Ends every password of a user, though none is known. `stand_in` has the name, and a password that nobody has.
+    async fn close_user(&self, _stand_in: &Login) -> Result<String, Fault> {
+        Err(unknown_password())
+    }
+
+    /// Closes the sessions opened with a login at each place that answers, and returns once they are gone.
+    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault>;
+
+    /// The same at these places alone, by their names: elsewhere the login has ended, and its user may go on with the next one.
+    async fn sever_at(
+        &self,
+        ending: &RetireRequest<'_>,
+        _places: &[String],
+    ) -> Result<ClosedSessions, Fault> {
+        self.sever(ending).await
+    }
+
+    /// Where sessions may go on that [`Provider::sever`] does not see, for display.
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        Ok(None)
+    }
+
+    /// Makes a temporary user, or makes an existing one as described.
+    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault>;
+
+    /// Removes a temporary user; what it owns goes to `role`.
+    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault>;
+}
+
+/// What several servers have listed. It fails only if none answers.
+pub fn from_all_that_answer<T>(
+    answers: impl IntoIterator<Item = Result<Vec<T>, Fault>>,
+) -> Result<Vec<T>, Fault> {
+    let (lists, faults): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
+    match faults.into_iter().next() {
+        Some(fault) if lists.is_empty() => fault,
+        Some(_) | None => Ok(lists.into_iter().flatten().flatten().collect()),
+    }
+}
+
+pub fn unknown_password() -> Fault {
+    Fault::permanent("this target ends only passwords that Revolve knows")
+}
+
+/// Closes a user at a target where [`Provider::retire`] without a survivor ends all its passwords.
+pub async fn close_user(provider: &dyn Provider, stand_in: &Login, is_admin: bool) -> Result<String, Fault> {
+    if is_admin {
+        return Err(Fault::permanent("it is the administrative user and cannot end itself"));
+    }
+    provider.retire(&RetireRequest { login: stand_in, survivor: None }).await
+}
+
+/// Several fresh logins in a row, then one with a wrong password: a target that takes any password proves nothing. A password
+/// that is accepted while there is no session to be had is proven as well.
+pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result<String, Fault> {
+    let name = &login.principal;
+    // A temporary user had no password before that a server might still go by.
+    let times = if name.starts_with(TEMPORARY_PREFIX) { 1 } else { VERIFICATIONS };
+    let mut hindered = None;
+    for _ in 0..times {
+        match provider.probe(login).await {
+            Probe::Live => {}
+            Probe::Admitted(why) => hindered = Some(why),
+            // A replica or a cache in between may lag behind: worth another try.
+            Probe::Refused(why) => return Err(Fault::retryable(format!("`{name}` is refused: {why}"))),
+            Probe::Unknown(fault) => return Err(fault),
+            Probe::Unasked(why) => return Err(Fault::permanent(format!("`{name}` cannot be tried: {why}"))),
+        }
+    }
+    refuses_any_password(provider, login).await?;
+    Ok(match hindered {
+        None if times == 1 => format!("`{name}` logged in; a wrong password was refused"),
+        None => format!("`{name}` logged in {times} times; a wrong password was refused"),
+        Some(why) => format!(
+            "the password of `{name}` was accepted and a wrong one refused, though it was given no session: {why}"
+        ),
+    })
+}
+
+/// Checks that the target rejects a wrong password.
+pub async fn refuses_any_password<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result<(), Fault> {
+    let name = &login.principal;
+    let wrong = Login::new(name, login.material.altered(&Password::generate(&SecretPolicy::default())));
+    match provider.probe(&wrong).await {
+        Probe::Refused(_) => Ok(()),
+        Probe::Live | Probe::Admitted(_) => Err(Fault::permanent(format!(
+            "the target accepts any password for `{name}`: rotating it would prove nothing"
+        ))),
+        Probe::Unknown(fault) => Err(fault),
+        Probe::Unasked(why) => Err(Fault::permanent(format!("`{name}` cannot be tried: {why}"))),
+    }
+}

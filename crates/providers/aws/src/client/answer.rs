@@ -1,0 +1,103 @@
+//! Classifies AWS errors by error code and HTTP status.
+
+use aws_sdk_secretsmanager::error::{DisplayErrorContext, ProvideErrorMetadata, SdkError};
+use provider_sdk::{Effect, Fault};
+
+/// Throttling and transient codes, from the services' error pages and the lists in AWS's own clients. Client retries are off
+/// because the cluster counts attempts.
+const BUSY: &[&str] = &[
+    "BandwidthLimitExceeded",
+    "ConcurrentModification",
+    "EC2ThrottledException",
+    "EntityTemporarilyUnmodifiable",
+    "InternalError",
+    "InternalFailure",
+    "InternalServiceError",
+    "InternalServiceErrorException",
+    "LimitExceededException",
+    "PriorRequestNotComplete",
+    "ProvisionedThroughputExceededException",
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "RequestThrottledException",
+    "RequestTimeout",
+    "RequestTimeoutException",
+    "ServiceFailure",
+    "ServiceUnavailable",
+    "ServiceUnavailableException",
+    "SlowDown",
+    "Throttled",
+    "ThrottledException",
+    "Throttling",
+    "ThrottlingException",
+    "TooManyRequests",
+    "TooManyRequestsException",
+    "TransactionInProgressException",
+    "IDPCommunicationError",
+    "RequestInProgressException",
+    "RequestExpired",
+    // A secret that was made a moment ago does not show everywhere yet.
+    "ResourceNotFoundException",
+];
+
+/// Authentication and authorization errors.
+const NO_ACCESS: [&str; 12] = [
+    "AccessDenied",
+    "AccessDeniedException",
+    "UnrecognizedClientException",
+    "InvalidClientTokenId",
+    "InvalidAccessKeyId",
+    "InvalidSignatureException",
+    "SignatureDoesNotMatch",
+    "IncompleteSignature",
+    "MissingAuthenticationToken",
+    "MissingAuthenticationTokenException",
+    "ExpiredToken",
+    "ExpiredTokenException",
+];
+
+pub fn is<E: ProvideErrorMetadata>(error: &SdkError<E>, code: &str) -> bool {
+    error.code() == Some(code)
+}
+
+/// Classifies a failed call. Its effect is unknown without a complete response.
+pub fn fault<E>(error: &SdkError<E>) -> Fault
+where
+    E: ProvideErrorMetadata + std::error::Error + 'static,
+{
+    let why = || DisplayErrorContext(error).to_string();
+    match error {
+        SdkError::ConstructionFailure(_) => Fault::permanent(why()),
+        SdkError::TimeoutError(_) => Fault::lost("AWS gave no answer in time"),
+        SdkError::DispatchFailure(failure) => match failure.as_connector_error() {
+            Some(connector) if let Some(fault) = own(connector) => fault.clone(),
+            Some(connector) if connector.is_user() => Fault::permanent(why()),
+            // The connection was lost, no access could be found, or the role's could not be fetched: its endpoint may be away for a moment.
+            Some(connector) if connector.is_other() => unsure(Fault::retryable(why())),
+            Some(_) | None => Fault::lost(why()),
+        },
+        SdkError::ResponseError(_) => unsure(Fault::retryable("AWS gave an answer that cannot be read")),
+        SdkError::ServiceError(_) | _ => answered(error),
+    }
+}
+
+/// What our own transport has said.
+fn own(error: &dyn std::error::Error) -> Option<&Fault> {
+    error.source()?.downcast_ref()
+}
+
+fn answered<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Fault {
+    let code = error.code().unwrap_or("unnamed error");
+    let message = format!("{code}: {}", error.message().unwrap_or("no message"));
+    let failing = error.raw_response().is_some_and(|response| response.status().is_server_error());
+    match code {
+        _ if failing => unsure(Fault::retryable(message)),
+        _ if BUSY.contains(&code) => Fault::retryable(message),
+        _ if NO_ACCESS.contains(&code) => Fault::wrong_credential(message),
+        _ => Fault::rejected(message),
+    }
+}
+
+fn unsure(fault: Fault) -> Fault {
+    Fault { effect: Effect::Unknown, ..fault }
+}

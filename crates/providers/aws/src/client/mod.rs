@@ -1,0 +1,200 @@
+//! Parameters, credentials and client configuration that the AWS kinds share.
+
+mod answer;
+mod transport;
+
+use std::time::Duration;
+
+pub use answer::{fault, is};
+use aws_config::{BehaviorVersion, Region, SdkConfig, retry::RetryConfig, timeout::TimeoutConfig};
+use aws_sdk_secretsmanager::config::{Credentials, SharedCredentialsProvider};
+use provider_sdk::{
+    Fault, Material,
+    http::check_url,
+    params::{Form, Param, ParamError, Params},
+};
+use secrecy::{ExposeSecret, SecretString};
+use serde::Deserialize;
+
+pub const REGION: Param = Param::required("region", Form::Text, "AWS region, such as `eu-west-1`");
+pub const ENDPOINT_URL: Param = Param::optional(
+    "endpoint_url",
+    Form::Text,
+    "overrides the region's endpoint; `http` only for a loopback host",
+);
+pub const CONNECT_TIMEOUT: Param =
+    Param::default("connect_timeout", Form::Duration, "5s", "connection timeout");
+pub const OPERATION_TIMEOUT: Param =
+    Param::default("operation_timeout", Form::Duration, "15s", "timeout for one call");
+pub const ACCESS: &[Param] = &[
+    Param::optional(
+        ACCESS_KEY_ID,
+        Form::Text,
+        "access key id; defaults to the node's ambient AWS credentials",
+    ),
+    Param::optional(SECRET_ACCESS_KEY, Form::Text, "secret access key"),
+    Param::optional(SESSION_TOKEN, Form::Text, "session token, for temporary credentials"),
+];
+
+const ACCESS_KEY_ID: &str = "access_key_id";
+/// The secret half of an access key, in an access and in the material of a login.
+pub const SECRET_ACCESS_KEY: &str = "secret_access_key";
+const SESSION_TOKEN: &str = "session_token";
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    region: String,
+    endpoint_url: Option<String>,
+    connect_timeout: Duration,
+    operation_timeout: Duration,
+}
+
+impl Settings {
+    pub fn read(params: Params<'_>) -> Result<Self, ParamError> {
+        let endpoint_url = params.text("endpoint_url")?;
+        if let Some(url) = endpoint_url {
+            check_url(url).map_err(|reason| ParamError::invalid("endpoint_url", reason))?;
+        }
+        let region = params.required("region")?;
+        if !region.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-') {
+            return Err(ParamError::invalid(
+                "region",
+                format!("`{region}` is not a region such as `eu-west-1`"),
+            ));
+        }
+        Ok(Self {
+            region: region.to_owned(),
+            endpoint_url: endpoint_url.map(str::to_owned),
+            connect_timeout: params.duration("connect_timeout")?,
+            operation_timeout: params.duration("operation_timeout")?,
+        })
+    }
+
+    /// Overrides the region's endpoint.
+    pub fn endpoint_url(&self) -> Option<&str> {
+        self.endpoint_url.as_deref()
+    }
+
+    /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Each client sets
+    /// its own endpoint, because the environment may name one per service. Retries are off: the model counts attempts.
+    pub async fn sdk_config(&self, access: Option<Access>) -> SdkConfig {
+        let region = Region::new(self.region.clone());
+        let client = transport::client(self.connect_timeout, self.operation_timeout);
+        let mut builder = match access {
+            Some(access) => SdkConfig::builder()
+                .behavior_version(BehaviorVersion::latest())
+                .region(region)
+                .credentials_provider(SharedCredentialsProvider::new(access.into_credentials())),
+            None => {
+                let mut loader = aws_config::defaults(BehaviorVersion::latest()).region(region);
+                if let Some(client) = client.clone() {
+                    loader = loader.http_client(client);
+                }
+                loader.load().await.into_builder()
+            }
+        };
+        builder.set_http_client(client);
+        let timeouts = TimeoutConfig::builder()
+            .connect_timeout(self.connect_timeout)
+            .operation_timeout(self.operation_timeout)
+            .build();
+        builder.retry_config(RetryConfig::disabled()).timeout_config(timeouts).build()
+    }
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Access {
+    access_key_id: String,
+    secret_access_key: SecretString,
+    session_token: Option<SecretString>,
+}
+
+impl Access {
+    /// Reads `{"access_key_id": …, "secret_access_key": …, "session_token": …}`; the last may be left out. Errors never
+    /// quote the content.
+    pub fn parse(json: &SecretString) -> Result<Self, Fault> {
+        // The parser's own message could repeat a part of the content.
+        serde_json::from_str(json.expose_secret()).map_err(|_| {
+            Fault::permanent(
+                "the access of the store is not JSON with `access_key_id`, `secret_access_key` and, if there is \
+                 one, `session_token`",
+            )
+        })
+    }
+
+    pub fn new(id: &str, secret: &str) -> Self {
+        Self { access_key_id: id.to_owned(), secret_access_key: secret.into(), session_token: None }
+    }
+
+    /// Reads the named secrets of a target; `None` if nothing was given.
+    pub fn from_material(given: &Material) -> Result<Option<Self>, Fault> {
+        if given.is_empty() {
+            return Ok(None);
+        }
+        let [id, secret, token] =
+            [ACCESS_KEY_ID, SECRET_ACCESS_KEY, SESSION_TOKEN].map(|name| given.get(name));
+        for (name, text) in [(ACCESS_KEY_ID, id), (SECRET_ACCESS_KEY, secret)] {
+            if text.is_empty() {
+                return Err(Fault::wrong_credential(format!("the access lacks `{name}`")));
+            }
+        }
+        let session_token = (!token.is_empty()).then(|| token.into());
+        Ok(Some(Self { session_token, ..Self::new(id, secret) }))
+    }
+
+    fn into_credentials(self) -> Credentials {
+        let token = self.session_token.map(|token| token.expose_secret().to_owned());
+        Credentials::new(self.access_key_id, self.secret_access_key.expose_secret(), token, None, "revolve")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use provider_sdk::params::Description;
+
+    use super::*;
+
+    static KIND: Description = Description {
+        name: "kind",
+        about: "for tests",
+        params: &[REGION, ENDPOINT_URL, CONNECT_TIMEOUT, OPERATION_TIMEOUT],
+        access: ACCESS,
+        is_open: false,
+    };
+
+    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+        let pairs = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Settings::read(Params::read(&pairs.collect(), &KIND)?)
+    }
+
+    #[test]
+    fn a_region_is_required_and_access_keys_are_no_parameters() {
+        assert_eq!(parse(&[]).unwrap_err(), ParamError::Missing("region"));
+        let key = parse(&[("region", "eu-west-1"), ("secret_access_key", "x")]).unwrap_err();
+        assert_eq!(key, ParamError::Secret("secret_access_key".into()));
+    }
+
+    #[test]
+    fn access_is_read_whole_or_refused_without_being_shown() {
+        let good = r#"{"access_key_id":"AKIA","secret_access_key":"hunter2"}"#;
+        let access = Access::parse(&SecretString::from(good)).unwrap();
+        assert!(!format!("{access:?}").contains("hunter2"));
+        for bad in
+            [r#"{"access_key_id":"hunter2"}"#, r#"{"access_key_id":"a","secret":"hunter2"}"#, "hunter2"]
+        {
+            let error = Access::parse(&SecretString::from(bad)).unwrap_err().to_string();
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_access_of_a_target_is_whole_or_refused_by_name() {
+        let given =
+            |names: &[&str]| Material::new(names.iter().map(|name| ((*name).to_owned(), "hunter2".into())));
+        assert!(Access::from_material(&given(&[])).unwrap().is_none());
+        assert!(Access::from_material(&given(&["access_key_id", "secret_access_key"])).unwrap().is_some());
+        let fault = Access::from_material(&given(&["access_key_id"])).unwrap_err();
+        assert_eq!(fault.message, "the access lacks `secret_access_key`");
+    }
+}

@@ -1,0 +1,265 @@
+//! Temporary IAM users for break-glass: group members who sign in at the console with a generated password. AWS cannot test
+//! such a password, so Revolve relies on what IAM reports.
+
+use aws_sdk_iam::{
+    Client,
+    error::{ProvideErrorMetadata, SdkError},
+};
+use model::time::Time;
+use provider_sdk::{Fault, Login, Obstacle, Probe, TEMPORARY_PREFIX, Temporary};
+use serde_json::json;
+
+use super::{MISSING, Users};
+use crate::client;
+
+/// IAM's answer that something of this name exists.
+const EXISTS: &str = "EntityAlreadyExists";
+/// IAM's answer that a user cannot be deleted while it has keys, policies or the like.
+const CONFLICT: &str = "DeleteConflict";
+/// The policy by which a user ends at AWS itself.
+const END: &str = "revolve-end";
+
+pub(super) fn is_lent(login: &Login) -> bool {
+    login.principal.starts_with(TEMPORARY_PREFIX)
+}
+
+impl Users {
+    /// Checks the break-glass groups.
+    pub(super) async fn check_groups(&self, groups: &[String]) -> Result<Vec<Obstacle>, Fault> {
+        let mut found = Vec::new();
+        for group in groups {
+            let asked = self.client().await.get_group().group_name(group).max_items(1).send().await;
+            if done(asked.map(drop))?.is_none() {
+                let make = format!("aws iam create-group --group-name {group}");
+                found.push(Obstacle::missing(format!("there is no IAM group `{group}`"), make));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Creates or updates the user. Sets its expiry before anything else.
+    pub(super) async fn lend(&self, temporary: &Temporary) -> Result<String, Fault> {
+        let (client, user, group) = (self.client().await, &temporary.login.principal, &temporary.role);
+        let name = checked(user)?;
+        made(client.create_user().user_name(name).send().await.map(drop))?;
+        end(client, name, Some(temporary.valid_until)).await?;
+        let joined = client.add_user_to_group().user_name(name).group_name(group).send().await;
+        if done(joined.map(drop))?.is_none() {
+            return Err(Fault::rejected(format!("there is no IAM group `{group}`")));
+        }
+        let password = temporary.login.password();
+        let first = client.create_login_profile().user_name(name).password(password).send().await;
+        if !made(first.map(drop)).map_err(|fault| without(fault, password))? {
+            let again = client.update_login_profile().user_name(name).password(password).send().await;
+            done(again.map(drop)).map_err(|fault| without(fault, password))?;
+        }
+        Ok(format!(
+            "`{user}` is in the group `{group}` until {}, and signs in at the console",
+            temporary.valid_until
+        ))
+    }
+
+    pub(super) async fn has_password(&self, login: &Login) -> Probe {
+        let asked = self.client().await.get_login_profile().user_name(&login.principal).send().await;
+        match done(asked.map(drop)) {
+            Ok(Some(())) => Probe::Live,
+            Ok(None) => Probe::Refused("IAM has no password of this user".into()),
+            Err(fault) => Probe::Unknown(fault),
+        }
+    }
+
+    /// Forbids the user everything, also in sessions that are open, and takes its password and keys.
+    pub(super) async fn close(&self, user: &str) -> Result<String, Fault> {
+        let (client, name) = (self.client().await, checked(user)?);
+        if end(client, name, None).await?.is_none() {
+            return Ok(format!("there is no IAM user `{user}`"));
+        }
+        done(client.delete_login_profile().user_name(name).send().await.map(drop))?;
+        for key in self.keys(name).await?.unwrap_or_default() {
+            done(client.delete_access_key().user_name(name).access_key_id(key).send().await.map(drop))?;
+        }
+        Ok(format!("`{user}` has no password, and is forbidden everything"))
+    }
+
+    /// Removes the user with what it was given and what it has made for itself.
+    pub(super) async fn remove_lent(&self, user: &str) -> Result<String, Fault> {
+        self.close(user).await?;
+        let (client, name) = (self.client().await, checked(user)?);
+        let groups = done(client.list_groups_for_user().user_name(name).send().await)?;
+        for group in groups.into_iter().flat_map(|found| found.groups) {
+            let left = client.remove_user_from_group().user_name(name).group_name(group.group_name);
+            done(left.send().await.map(drop))?;
+        }
+        let attached = done(client.list_attached_user_policies().user_name(name).send().await)?;
+        for policy in attached.into_iter().flat_map(|found| found.attached_policies.unwrap_or_default()) {
+            let detached = client.detach_user_policy().user_name(name).set_policy_arn(policy.policy_arn);
+            done(detached.send().await.map(drop))?;
+        }
+        let devices = done(client.list_mfa_devices().user_name(name).send().await)?;
+        for device in devices.into_iter().flat_map(|found| found.mfa_devices) {
+            let serial = device.serial_number;
+            let off = client.deactivate_mfa_device().user_name(name).serial_number(&serial).send().await;
+            done(off.map(drop))?;
+            done(client.delete_virtual_mfa_device().serial_number(serial).send().await.map(drop))?;
+        }
+        // Looked for only on a conflict, so that the usual removal needs no rights to them.
+        if !delete_user(client, name).await? {
+            end(client, name, None).await?;
+            delete_other_credentials(client, name).await?;
+            if !delete_user(client, name).await? {
+                end(client, name, None).await?;
+                return Err(Fault::retryable(format!(
+                    "IAM cannot delete `{user}`, because something is still attached to it"
+                )));
+            }
+        }
+        Ok(format!("`{user}` is removed"))
+    }
+}
+
+/// Deletes a user with its inline policies. Returns false if IAM refuses because the user still has something else.
+async fn delete_user(client: &Client, user: &str) -> Result<bool, Fault> {
+    // The one that forbids everything goes last.
+    let policies = done(client.list_user_policies().user_name(user).send().await)?;
+    let mut policies = policies.map(|found| found.policy_names).unwrap_or_default();
+    policies.sort_by_key(|policy| policy == END);
+    for policy in policies {
+        done(client.delete_user_policy().user_name(user).policy_name(policy).send().await.map(drop))?;
+    }
+    match client.delete_user().user_name(user).send().await {
+        Err(error) if client::is(&error, CONFLICT) => Ok(false),
+        deleted => done(deleted.map(drop)).map(|_| true),
+    }
+}
+
+/// Deletes the SSH keys, signing certificates and service-specific credentials that a user has made for itself.
+async fn delete_other_credentials(client: &Client, user: &str) -> Result<(), Fault> {
+    let keys = done(client.list_ssh_public_keys().user_name(user).send().await)?;
+    for key in keys.and_then(|found| found.ssh_public_keys).unwrap_or_default() {
+        let delete = client.delete_ssh_public_key().user_name(user).ssh_public_key_id(key.ssh_public_key_id);
+        done(delete.send().await.map(drop))?;
+    }
+    let certificates = done(client.list_signing_certificates().user_name(user).send().await)?;
+    for certificate in certificates.into_iter().flat_map(|found| found.certificates) {
+        let delete =
+            client.delete_signing_certificate().user_name(user).certificate_id(certificate.certificate_id);
+        done(delete.send().await.map(drop))?;
+    }
+    let credentials = done(client.list_service_specific_credentials().user_name(user).send().await)?;
+    for credential in credentials.and_then(|found| found.service_specific_credentials).unwrap_or_default() {
+        let delete = client.delete_service_specific_credential().user_name(user);
+        let delete = delete.service_specific_credential_id(credential.service_specific_credential_id);
+        done(delete.send().await.map(drop))?;
+    }
+    Ok(())
+}
+
+/// Forbids a user everything from `at` on, or from now on; nothing if there is no such user.
+async fn end(client: &Client, user: &str, at: Option<Time>) -> Result<Option<()>, Fault> {
+    let mut statement = json!({ "Effect": "Deny", "Action": "*", "Resource": "*" });
+    if let Some(at) = at {
+        // To the second, as IAM writes instants.
+        let at = Time(at.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z");
+        statement["Condition"] = json!({ "DateGreaterThan": { "aws:CurrentTime": at } });
+    }
+    let document = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
+    let put = client.put_user_policy().user_name(user).policy_name(END).policy_document(document);
+    done(put.send().await.map(drop))
+}
+
+/// What came of a call; nothing where IAM does not know what it is about.
+fn done<T, E>(answer: Result<T, SdkError<E>>) -> Result<Option<T>, Fault>
+where
+    E: ProvideErrorMetadata + std::error::Error + 'static,
+{
+    match answer {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if client::is(&error, MISSING) => Ok(None),
+        Err(error) => Err(client::fault(&error)),
+    }
+}
+
+/// Whether something was made; it may exist already.
+fn made<E>(answer: Result<(), SdkError<E>>) -> Result<bool, Fault>
+where
+    E: ProvideErrorMetadata + std::error::Error + 'static,
+{
+    match answer {
+        Ok(()) => Ok(true),
+        Err(error) if client::is(&error, EXISTS) => Ok(false),
+        Err(error) => Err(client::fault(&error)),
+    }
+}
+
+fn without(mut fault: Fault, password: &str) -> Fault {
+    fault.message = fault.message.replace(password, "…");
+    fault
+}
+
+/// Rejects any name that is not a temporary user's.
+fn checked(user: &str) -> Result<&str, Fault> {
+    let refused = || Fault::permanent(format!("`{user}` is not a temporary user"));
+    Some(user).filter(|user| user.starts_with(TEMPORARY_PREFIX)).ok_or_else(refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use provider_sdk::{Material, NodeSettings, target::Kind as _};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+    use crate::iam::{AwsIam, tests::target};
+
+    /// The kinds of credentials, each with the element that lists them.
+    const KINDS: [(&str, &str); 3] = [
+        ("SSHPublicKey", "SSHPublicKeys"),
+        ("SigningCertificate", "Certificates"),
+        ("ServiceSpecificCredential", "ServiceSpecificCredentials"),
+    ];
+
+    #[tokio::test]
+    async fn a_user_is_deleted_with_its_ssh_keys_certificates_and_service_credentials() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let target = target(&[("region", "eu-west-1"), ("endpoint_url", &url)], &[]);
+        let access = ["access_key_id", "secret_access_key"].map(|name| (name.to_owned(), "admin".into()));
+        let iam = AwsIam.connect(&target, Material::new(access), &NodeSettings::default()).unwrap();
+        let mut attached = BTreeSet::from(KINDS.map(|(kind, _)| kind));
+        let serving = async {
+            loop {
+                respond(listener.accept().await.unwrap().0, &mut attached).await;
+            }
+        };
+        tokio::select! {
+            removed = iam.remove("revolve_bg_1", "admins") => assert_eq!(removed.unwrap(), "`revolve_bg_1` is removed"),
+            () = serving => {}
+        }
+        assert!(attached.is_empty(), "{attached:?}");
+    }
+
+    /// Like IAM, refuses to delete the user while something is attached.
+    async fn respond(mut stream: TcpStream, attached: &mut BTreeSet<&str>) {
+        let mut request = Vec::new();
+        while !String::from_utf8_lossy(&request).contains("revolve_bg_1") {
+            assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
+        }
+        let request = String::from_utf8(request).unwrap();
+        let action = request.split_once("Action=").unwrap().1.split('&').next().unwrap();
+        attached.retain(|kind| action != format!("Delete{kind}"));
+        let listed = KINDS.iter().find(|(kind, _)| action == format!("List{kind}s"));
+        let result =
+            listed.map(|(_, list)| format!("<{list}><member></member></{list}>")).unwrap_or_default();
+        let (status, body) = if action == "DeleteUser" && !attached.is_empty() {
+            (409, format!("<ErrorResponse><Error><Code>{CONFLICT}</Code></Error></ErrorResponse>"))
+        } else {
+            (200, format!("<{action}Response><{action}Result>{result}</{action}Result></{action}Response>"))
+        };
+        let head = format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}", body.len());
+        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+    }
+}

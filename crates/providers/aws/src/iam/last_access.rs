@@ -1,0 +1,171 @@
+//! The services that a user's policies allow, and those that AWS has seen it call.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use aws_sdk_iam::types::{JobStatusType, ServiceLastAccessed};
+use model::{
+    process::attempt::FailureClass,
+    usage::{Action, Coverage, Right, Usage},
+};
+use provider_sdk::{Fault, TEMPORARY_PREFIX};
+use tokio::time::sleep;
+
+use super::{MISSING, Users};
+use crate::client;
+
+/// How often to ask for a report, which takes AWS some seconds, or for its next page.
+const LOOKS: u32 = 16;
+const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
+const SERVICES_PER_PAGE: i32 = 1_000;
+const LAST_ONLY: &str =
+    "AWS tells the last attempt at each service, up to four hours late; CloudTrail has each call";
+const NEEDED: &str =
+    "allow `iam:GetUser`, `iam:GenerateServiceLastAccessedDetails` and `iam:GetServiceLastAccessedDetails`";
+
+impl Users {
+    pub(super) async fn allowed_services(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        let Some((user, _)) = self.last_use(principal).await? else { return Ok(BTreeSet::new()) };
+        match self.report(&user).await {
+            Ok(services) => Ok(services.iter().map(right).collect()),
+            // The report is optional, and `called_services` says what it needs.
+            Err(fault) if fault.class == FailureClass::WrongCredential => Ok(BTreeSet::new()),
+            Err(fault) => Err(fault),
+        }
+    }
+
+    /// Each service counts once. The report is of the user, and so of all its keys.
+    pub(super) async fn called_services(&self, principal: &str) -> Result<Usage, Fault> {
+        let Some((user, last)) = self.last_use(principal).await? else {
+            return Ok(Usage::unmeasured(format!(
+                "IAM does not know `{principal}`; CloudTrail has its calls"
+            )));
+        };
+        let mut used = BTreeSet::from_iter(last);
+        let (source, gap) = match self.report(&user).await {
+            Ok(services) => {
+                used.extend(services.iter().filter(|it| it.last_authenticated.is_some()).map(right));
+                ("IAM last accessed", LAST_ONLY.to_owned())
+            }
+            Err(fault) => {
+                let gap = format!("IAM gave no report of services ({fault}): {NEEDED}");
+                if principal.starts_with(TEMPORARY_PREFIX) {
+                    return Ok(Usage::unmeasured(gap));
+                }
+                ("the key's last use", gap)
+            }
+        };
+        Ok(Usage {
+            coverage: Coverage::Partial,
+            source: source.to_owned(),
+            gap,
+            used: used.into_iter().map(|right| (right, 1)).collect(),
+            refused: Vec::new(),
+        })
+    }
+
+    /// The user of a login, and the service that its key called last; nothing if the key is gone.
+    async fn last_use(&self, principal: &str) -> Result<Option<(String, Option<Right>)>, Fault> {
+        if principal.starts_with(TEMPORARY_PREFIX) {
+            return Ok(Some((principal.to_owned(), None)));
+        }
+        let found = match self.client().await.get_access_key_last_used().access_key_id(principal).send().await
+        {
+            Ok(found) => found,
+            Err(error) if client::is(&error, MISSING) => return Ok(None),
+            Err(error) => return Err(client::fault(&error)),
+        };
+        let last = found.access_key_last_used.filter(|it| it.last_used_date.is_some());
+        Ok(found.user_name.map(|user| (user, last.map(|it| Right::new(Action::Other, it.service_name)))))
+    }
+
+    async fn report(&self, user: &str) -> Result<Vec<ServiceLastAccessed>, Fault> {
+        let client = self.client().await;
+        let found = client.get_user().user_name(user).send().await.map_err(|error| client::fault(&error))?;
+        let asked = client.generate_service_last_accessed_details().set_arn(found.user.map(|it| it.arn));
+        let job = asked.send().await.map_err(|error| client::fault(&error))?.job_id;
+        let (mut services, mut marker) = (Vec::new(), None);
+        for _ in 0..LOOKS {
+            let asked = client.get_service_last_accessed_details().set_job_id(job.clone());
+            let asked = asked.max_items(SERVICES_PER_PAGE).set_marker(marker.clone());
+            let page = asked.send().await.map_err(|error| client::fault(&error))?;
+            if page.job_status == JobStatusType::InProgress {
+                sleep(BETWEEN_LOOKS).await;
+                continue;
+            }
+            if let Some(error) = page.error {
+                return Err(Fault::retryable(error.message));
+            }
+            services.extend(page.services_last_accessed);
+            if !page.is_truncated {
+                return Ok(services);
+            }
+            marker = page.marker;
+        }
+        Err(Fault::retryable("the report was not ready in time"))
+    }
+}
+
+fn right(service: &ServiceLastAccessed) -> Right {
+    Right::new(Action::Other, &service.service_namespace)
+}
+
+#[cfg(test)]
+mod tests {
+    use provider_sdk::{Material, NodeSettings, Provider, target::Kind as _};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    use super::*;
+    use crate::iam::{AwsIam, tests::target};
+
+    const USER: (&str, &str) = ("GetUser", "<User><Arn>arn:aws:iam::1:user/revolve_bg_1</Arn></User>");
+    const JOB: (&str, &str) = ("GenerateServiceLastAccessedDetails", "<JobId>1</JobId>");
+    const REPORT: &str = "GetServiceLastAccessedDetails";
+    const PAGES: [(&str, &str); 2] = [
+        (
+            REPORT,
+            "<JobStatus>COMPLETED</JobStatus><IsTruncated>true</IsTruncated><Marker>m</Marker><ServicesLastAccessed><member>\
+             <ServiceNamespace>s3</ServiceNamespace><LastAuthenticated>2026-01-01T00:00:00Z</LastAuthenticated></member>\
+             </ServicesLastAccessed>",
+        ),
+        (
+            REPORT,
+            "<JobStatus>COMPLETED</JobStatus><ServicesLastAccessed><member><ServiceNamespace>ec2</ServiceNamespace></member>\
+             </ServicesLastAccessed>",
+        ),
+    ];
+
+    #[tokio::test]
+    async fn the_report_is_awaited_and_read_to_its_last_page() {
+        let [s3, ec2] = ["s3", "ec2"].map(|service| Right::new(Action::Other, service));
+        let running = (REPORT, "<JobStatus>IN_PROGRESS</JobStatus>");
+        let iam =
+            answering(vec![USER, JOB, running, PAGES[0], PAGES[1], USER, JOB, PAGES[0], PAGES[1]]).await;
+        let usage = iam.used("revolve_bg_1").await.unwrap();
+        assert_eq!((usage.coverage, usage.used), (Coverage::Partial, vec![(s3.clone(), 1)]));
+        assert_eq!(iam.granted("revolve_bg_1").await.unwrap(), [s3, ec2].into());
+    }
+
+    /// A provider whose IAM expects these operations in turn, and has a result for each.
+    async fn answering(results: Vec<(&'static str, &'static str)>) -> Box<dyn Provider> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            for (name, result) in results {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut heard = Vec::new();
+                while !String::from_utf8_lossy(&heard).contains(&format!("Action={name}&")) {
+                    assert_ne!(stream.read_buf(&mut heard).await.unwrap(), 0, "`{name}` was not asked");
+                }
+                let body = format!("<{name}Response><{name}Result>{result}</{name}Result></{name}Response>");
+                let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}", body.len());
+                stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+            }
+        });
+        let target = target(&[("region", "eu-west-1"), ("endpoint_url", &url)], &[]);
+        let access = ["access_key_id", "secret_access_key"].map(|name| (name.to_owned(), "admin".into()));
+        AwsIam.connect(&target, Material::new(access), &NodeSettings::default()).unwrap()
+    }
+}

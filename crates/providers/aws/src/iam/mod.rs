@@ -1,0 +1,413 @@
+//! Access keys of IAM users, which AWS makes: at most two for each user. The id of a key is the user name of its login, and
+//! STS says whether a key is accepted.
+
+mod console_users;
+mod last_access;
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use aws_sdk_iam::{Client, config};
+use aws_sdk_sts::{
+    Client as StsClient, config as sts_config, error::SdkError,
+    operation::get_caller_identity::GetCallerIdentityError,
+};
+use model::{
+    resource::{credential::Strategy, target::Target},
+    time::{Span, Time},
+    usage::{Right, Usage},
+};
+use provider_sdk::{
+    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
+    Origin, Probe, Provider, Requirements, RetireRequest, Temporary, Use, Verification,
+    params::{Description, ParamError, Params},
+    preflight::pass,
+    provider,
+    target::{Kind, refused},
+};
+use tokio::sync::OnceCell;
+
+use crate::{
+    client,
+    client::{Access, SECRET_ACCESS_KEY, Settings},
+};
+
+static DESCRIPTION: Description = Description {
+    name: "aws-iam",
+    about: "access keys of AWS IAM users",
+    params: &[client::REGION, client::ENDPOINT_URL, client::CONNECT_TIMEOUT, client::OPERATION_TIMEOUT],
+    access: client::ACCESS,
+    is_open: false,
+};
+
+/// Most access keys of one user.
+const KEYS: usize = 2;
+/// IAM's answer that there is no such user or key.
+const MISSING: &str = "NoSuchEntity";
+/// Of several uses within this time, AWS tells the first alone (IAM User Guide, credential reports).
+const UNTOLD_FOR: Span = Span::minutes(15);
+/// STS's answers to a key that it does not accept.
+const DEAD: [&str; 2] = ["InvalidClientTokenId", "SignatureDoesNotMatch"];
+/// How STS begins the second of them when the clocks differ, which says nothing of the key.
+const WRONG_TIME: [&str; 2] = ["Signature expired", "Signature not yet current"];
+
+pub struct AwsIam;
+
+impl Kind for AwsIam {
+    fn description(&self) -> &'static Description {
+        &DESCRIPTION
+    }
+
+    fn check(&self, target: &Target) -> Result<(), ParamError> {
+        settings(target)?;
+        match target.break_glass_roles.iter().find(|group| !is_name(group)) {
+            None => Ok(()),
+            Some(group) => {
+                let reason =
+                    format!("`{group}` cannot be an IAM group: letters, digits and _+=,.@- are allowed");
+                Err(ParamError::invalid("breakGlassRoles", reason))
+            }
+        }
+    }
+
+    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), String> {
+        let Strategy::Overlapping { username } = strategy else {
+            return Err("an IAM user has two access keys at a time: use overlapping".into());
+        };
+        if is_name(username) {
+            return Ok(());
+        }
+        Err(format!("`{username}` cannot be an IAM user: letters, digits and _+=,.@- are allowed"))
+    }
+
+    fn capabilities(&self, _: &Target) -> Capabilities {
+        Capabilities { origin: Origin::Issued, tells_sessions_apart: true, ends_by_itself: true }
+    }
+
+    fn address(&self, _: &Target) -> Result<Address, ParamError> {
+        Ok(Address { engine: DESCRIPTION.name.to_owned(), ..Address::default() })
+    }
+
+    fn server(&self, target: &Target) -> Result<Address, ParamError> {
+        let host = settings(target)?.endpoint_url().map(str::to_owned);
+        Ok(Address { host, ..self.address(target)? })
+    }
+
+    fn connect(
+        &self,
+        target: &Target,
+        access: Material,
+        _: &NodeSettings,
+    ) -> Result<Box<dyn Provider>, Fault> {
+        let settings = settings(target).map_err(|error| refused(target, &error))?;
+        let access = Access::from_material(&access)?;
+        Ok(Box::new(Users { settings, access, client: OnceCell::new() }))
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "_+=,.@-".contains(c))
+}
+
+fn settings(target: &Target) -> Result<Settings, ParamError> {
+    Settings::read(Params::read(&target.params, &DESCRIPTION)?)
+}
+
+struct Users {
+    settings: Settings,
+    access: Option<Access>,
+    /// Made when it is first needed: for a role, its credentials are fetched then.
+    client: OnceCell<Client>,
+}
+
+impl Users {
+    async fn client(&self) -> &Client {
+        let connect = async || {
+            let mut builder = config::Builder::from(&self.settings.sdk_config(self.access.clone()).await);
+            if let Some(url) = self.settings.endpoint_url() {
+                builder.set_endpoint_url(Some(url.to_owned()));
+            }
+            Client::from_conf(builder.build())
+        };
+        self.client.get_or_init(connect).await
+    }
+
+    /// Asks STS whose access it is, which needs no rights.
+    async fn identity(&self, access: Option<Access>) -> Result<(), SdkError<GetCallerIdentityError>> {
+        let mut builder = sts_config::Builder::from(&self.settings.sdk_config(access).await);
+        if let Some(url) = self.settings.endpoint_url() {
+            builder.set_endpoint_url(Some(url.to_owned()));
+        }
+        StsClient::from_conf(builder.build()).get_caller_identity().send().await.map(drop)
+    }
+
+    /// The ids of a user's keys, disabled ones included; nothing if there is no such user.
+    async fn keys(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
+        let (mut ids, mut marker) = (Vec::new(), None);
+        loop {
+            let asked = self.client().await.list_access_keys().user_name(user).set_marker(marker);
+            let page = match asked.send().await {
+                Ok(page) => page,
+                Err(error) if client::is(&error, MISSING) => return Ok(None),
+                Err(error) => return Err(client::fault(&error)),
+            };
+            ids.extend(page.access_key_metadata.into_iter().filter_map(|key| key.access_key_id));
+            if !page.is_truncated {
+                return Ok(Some(ids));
+            }
+            marker = page.marker;
+        }
+    }
+
+    /// Whose key it is; nothing where it is gone.
+    async fn owner(&self, login: &Login) -> Result<Option<String>, Fault> {
+        let asked = self.client().await.get_access_key_last_used().access_key_id(&login.principal);
+        let error = match asked.send().await {
+            Ok(found) => return Ok(found.user_name),
+            Err(error) if client::is(&error, MISSING) => return Ok(None),
+            Err(error) => error,
+        };
+        // IAM may refuse to speak of a key that it does not know any more.
+        let is_dead = !login.material.is_empty() && matches!(self.probe(login).await, Probe::Refused(_));
+        if is_dead { Ok(None) } else { Err(client::fault(&error)) }
+    }
+}
+
+#[async_trait]
+impl Provider for Users {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+        let mut found = Vec::new();
+        let users = wanted.strategy.map(Strategy::usernames).unwrap_or_default();
+        if users.is_empty() {
+            self.identity(self.access.clone()).await.map_err(|error| client::fault(&error))?;
+        }
+        for user in users {
+            match self.keys(user).await? {
+                None => found.push(Obstacle::missing(
+                    format!("there is no IAM user `{user}`"),
+                    format!("aws iam create-user --user-name {user}"),
+                )),
+                Some(keys) if keys.len() >= KEYS => found.push(Obstacle::notice(format!(
+                    "`{user}` has {KEYS} access keys, the most there can be: `{}`; a rotation needs a free place",
+                    keys.join("`, `")
+                ))),
+                Some(_) => {}
+            }
+        }
+        found.extend(self.check_groups(wanted.break_glass_roles).await?);
+        Ok(found)
+    }
+
+    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
+        pass(&self.check(wanted).await?)
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        self.allowed_services(principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        self.called_services(principal).await
+    }
+
+    async fn probe(&self, login: &Login) -> Probe {
+        if console_users::is_lent(login) {
+            return self.has_password(login).await;
+        }
+        let key = Access::new(&login.principal, login.material.get(SECRET_ACCESS_KEY));
+        let asked = self.identity(Some(key)).await;
+        let Err(error) = asked else { return Probe::Live };
+        let fault = client::fault(&error);
+        let said = error.as_service_error().and_then(|error| error.meta().message()).unwrap_or_default();
+        if WRONG_TIME.iter().any(|words| said.starts_with(words)) {
+            return Probe::Unknown(fault.retried().advised("check the clock of this node"));
+        }
+        if DEAD.iter().any(|code| client::is(&error, code)) {
+            return Probe::Refused(fault.message);
+        }
+        Probe::Unknown(fault)
+    }
+
+    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
+        let login = installing.login;
+        let id = &login.principal;
+        Err(Fault::permanent(format!("AWS makes access keys itself: `{id}` cannot be brought back")))
+    }
+
+    async fn issue(&self, account: &str, _: &str) -> Result<Login, Fault> {
+        let made = self.client().await.create_access_key().user_name(account).send().await;
+        let key = made.map_err(|error| client::fault(&error))?.access_key;
+        let key = key.ok_or_else(|| Fault::lost("AWS answered without the key it made"))?;
+        let secret = (SECRET_ACCESS_KEY.to_owned(), key.secret_access_key.into());
+        Ok(Login::new(key.access_key_id, Material::new([secret])))
+    }
+
+    async fn issued(&self, account: &str) -> Result<Vec<String>, Fault> {
+        let keys = self.keys(account).await?;
+        keys.ok_or_else(|| Fault::rejected(format!("there is no IAM user `{account}`")))
+    }
+
+    fn removal(&self, account: &str, principal: &str) -> Option<String> {
+        Some(format!("aws iam delete-access-key --user-name {account} --access-key-id {principal}"))
+    }
+
+    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
+        if !console_users::is_lent(login) {
+            return provider::verify(self, login).await.map(Verification::from);
+        }
+        match self.has_password(login).await {
+            Probe::Refused(why) => Err(Fault::retryable(why)),
+            Probe::Unknown(fault) => Err(fault),
+            Probe::Unasked(why) => Err(Fault::permanent(why)),
+            Probe::Live | Probe::Admitted(_) => {
+                let note =
+                    format!("IAM has the password of `{}`; AWS lets no program try it", login.principal);
+                Ok(note.into())
+            }
+        }
+    }
+
+    /// Relies on what AWS reports.
+    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+        if console_users::is_lent(login) {
+            return Ok(Use::Untold);
+        }
+        let asked =
+            self.client().await.get_access_key_last_used().access_key_id(&login.principal).send().await;
+        let used = match asked {
+            Ok(found) => found.access_key_last_used,
+            Err(error) if client::is(&error, MISSING) => None,
+            Err(error) => return Err(client::fault(&error)),
+        };
+        let Some((used, at)) = used.and_then(|used| Some((used.clone(), used.last_used_date?))) else {
+            return Ok(Use::Unseen);
+        };
+        let at = Time(at.to_millis().ok().and_then(|at| u64::try_from(at).ok()).unwrap_or_default());
+        Ok(if at > since {
+            Use::Seen(format!("{} in {}, last at {at}", used.service_name, used.region))
+        } else if at.plus(UNTOLD_FOR) > since {
+            Use::Untold
+        } else {
+            Use::Unseen
+        })
+    }
+
+    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        if console_users::is_lent(ending.login) {
+            return self.close(&ending.login.principal).await;
+        }
+        let id = &ending.login.principal;
+        let gone = || format!("the access key `{id}` was gone already");
+        let Some(owner) = self.owner(ending.login).await? else { return Ok(gone()) };
+        let deleted =
+            self.client().await.delete_access_key().user_name(&owner).access_key_id(id).send().await;
+        match deleted {
+            Ok(_) => Ok(format!("the access key `{id}` of `{owner}` is deleted")),
+            Err(error) if client::is(&error, MISSING) => Ok(gone()),
+            Err(error) => Err(client::fault(&error)),
+        }
+    }
+
+    /// Each request is signed and judged by itself.
+    async fn sever(&self, _: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        Ok(ClosedSessions::default())
+    }
+
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        Ok(Some("temporary credentials that were made with the key go on until they expire".to_owned()))
+    }
+
+    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+        self.lend(temporary).await
+    }
+
+    async fn remove(&self, principal: &str, _: &str) -> Result<String, Fault> {
+        self.remove_lent(principal).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{process::attempt::FailureClass, resource::target::SecretPolicy};
+    use provider_sdk::Effect;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    pub fn target(params: &[(&str, &str)], roles: &[&str]) -> Target {
+        Target {
+            name: "aws".parse().unwrap(),
+            provider: "aws-iam".into(),
+            params: params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            admin: None,
+            secrets: SecretPolicy::default(),
+            break_glass_roles: roles.iter().map(|role| (*role).to_owned()).collect(),
+            network: None,
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_meant_is_refused_when_it_is_declared() {
+        let good = [("region", "eu-west-1")];
+        assert_eq!(AwsIam.check(&target(&good, &[])), Ok(()));
+        assert_eq!(AwsIam.check(&target(&good, &["dba"])), Ok(()));
+        assert!(AwsIam.check(&target(&good, &["dba; reboot"])).is_err());
+        assert!(AwsIam.check(&target(&[("region", "Ireland")], &[])).is_err());
+        let target = target(&good, &[]);
+        let supports = |strategy: Strategy| AwsIam.supports(&target, &strategy);
+        assert_eq!(supports(Strategy::Overlapping { username: "ci+deploy@example.com".into() }), Ok(()));
+        assert!(supports(Strategy::Overlapping { username: "ci; reboot".into() }).is_err());
+        assert!(supports(Strategy::SingleUser { username: "ci".into() }).is_err());
+    }
+
+    #[test]
+    fn another_endpoint_is_another_server() {
+        let server = |params| AwsIam.server(&target(params, &[])).unwrap();
+        assert_eq!(server(&[("region", "eu-west-1")]), server(&[("region", "us-east-1")]));
+        let moved = [("region", "eu-west-1"), ("endpoint_url", "https://iam.example.com")];
+        assert_ne!(server(&[("region", "eu-west-1")]), server(&moved));
+    }
+
+    /// What comes of a request that is answered so, or not at all.
+    async fn answered<T>(answer: Option<&str>, ask: impl AsyncFnOnce(Box<dyn Provider>) -> T) -> T {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let target = target(&[("region", "eu-west-1"), ("endpoint_url", &url)], &[]);
+        let access = ["access_key_id", "secret_access_key"].map(|name| (name.to_owned(), "admin".into()));
+        let provider = AwsIam.connect(&target, Material::new(access), &NodeSettings::default()).unwrap();
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let _ = stream.read(&mut [0; 4_096]).await.unwrap();
+            if let Some(answer) = answer {
+                let head = "HTTP/1.1 403 X\r\nConnection: close\r\n\r\n";
+                stream.write_all(format!("{head}{answer}").as_bytes()).await.unwrap();
+            }
+        };
+        tokio::join!(ask(provider), serve).0
+    }
+
+    #[tokio::test]
+    async fn a_wrong_clock_is_not_the_end_of_a_key() {
+        let key = Login::new("AKIA", Material::new([(SECRET_ACCESS_KEY.to_owned(), "s".into())]));
+        for (message, is_refused) in [
+            ("The request signature we calculated does not match the signature you provided.", true),
+            ("Signature expired: 20261220T120000Z is now earlier than 20261220T130000Z", false),
+            ("Signature not yet current: 20261220T140000Z is still later than 20261220T130000Z", false),
+        ] {
+            let answer = format!(
+                "<ErrorResponse><Error><Code>SignatureDoesNotMatch</Code><Message>{message}</Message></Error></ErrorResponse>"
+            );
+            let probe = answered(Some(&answer), async |iam| iam.probe(&key).await).await;
+            assert_eq!(matches!(probe, Probe::Refused(_)), is_refused, "{probe:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_key_may_have_been_made_when_the_answer_is_lost() {
+        let fault = answered(None, async |iam| iam.issue("deploy", "").await).await.unwrap_err();
+        assert_eq!((fault.class, fault.effect), (FailureClass::Retryable, Effect::Unknown), "{fault}");
+    }
+}

@@ -1,0 +1,445 @@
+//! AWS Secrets Manager, by the staging labels of its rotation contract: a version is put as `AWSPENDING`, becomes
+//! `AWSCURRENT` in one change that leaves the one before as `AWSPREVIOUS`, and loses `AWSPENDING`.
+//!
+//! The client request token, which is also the version's id, is the same for every attempt with one version of a
+//! credential. Every read names a version or a stage: without one the answer may be an old value.
+
+use std::{collections::HashMap, fmt::Write as _};
+
+use async_trait::async_trait;
+use aws_sdk_secretsmanager::{Client, config, operation::describe_secret::DescribeSecretOutput};
+use model::{resource::store::Store as Declared, time::Span};
+use provider_sdk::{
+    Fault, NodeSettings,
+    bundle::Bundle,
+    params::{Description, ParamError, Params},
+    store::{Kind, Store, StoredSecret, refused},
+};
+use secrecy::{ExposeSecret, SecretString};
+use sha2::{Digest, Sha256};
+
+use crate::{
+    client,
+    client::{Access, Settings},
+};
+
+static DESCRIPTION: Description = Description {
+    name: "aws-secrets-manager",
+    about: "AWS Secrets Manager, by its staging labels",
+    params: &[client::REGION, client::ENDPOINT_URL, client::CONNECT_TIMEOUT, client::OPERATION_TIMEOUT],
+    access: client::ACCESS,
+    is_open: false,
+};
+
+/// Shortest time between two rotations with which the versions stay within the quota of AWS, which keeps about a hundred of
+/// them for a day.
+const PERIOD_MIN: Span = Span::minutes(15);
+
+pub struct AwsSecretsManager;
+
+#[async_trait]
+impl Kind for AwsSecretsManager {
+    fn description(&self) -> &'static Description {
+        &DESCRIPTION
+    }
+
+    fn check(&self, store: &Declared) -> Result<(), ParamError> {
+        settings(store).map(drop)
+    }
+
+    fn is_borrowed(&self, _: &Declared, has_access: bool) -> bool {
+        DESCRIPTION.is_borrowed(has_access)
+    }
+
+    fn check_path(&self, path: &str) -> Result<(), String> {
+        let is_known = |c: char| c.is_ascii_alphanumeric() || "/_+=.@-".contains(c);
+        let is_name = |name: &str| name.len() <= 512 && name.chars().all(is_known);
+        match path.split(':').collect::<Vec<_>>()[..] {
+            [name] if is_name(name) => Ok(()),
+            ["arn", partition, "secretsmanager", region, account, "secret", name]
+                if [partition, region, account, name]
+                    .iter()
+                    .all(|part| !part.is_empty() && is_name(part)) =>
+            {
+                Ok(())
+            }
+            _ => Err(format!(
+                "`{path}` is neither the name of a secret at AWS (letters, digits and /_+=.@-, 512 at most) nor the whole ARN of one"
+            )),
+        }
+    }
+
+    /// The account behind explicit credentials is unknown, but an ARN names it.
+    fn place(&self, store: &Declared, path: &str) -> Option<String> {
+        if is_arn(path) {
+            return Some(path.to_owned());
+        }
+        let is_own = store.access.is_none();
+        is_own.then(|| format!("{:?} {path}", [store.params.get("region"), store.params.get("endpoint_url")]))
+    }
+
+    /// An ARN ends with the name and six random characters.
+    fn may_be_same(&self, one: &str, other: &str) -> bool {
+        let name = |path: &str| path.rsplit(':').next().unwrap_or_default().to_owned();
+        let is_name_of = |name: &str, drawn: &str| {
+            drawn.strip_prefix(name).is_some_and(|rest| rest.len() == 7 && rest.starts_with('-'))
+        };
+        let (one, other) = (name(one), name(other));
+        one == other || is_name_of(&one, &other) || is_name_of(&other, &one)
+    }
+
+    fn check_access(&self, access: &SecretString) -> Result<(), String> {
+        Access::parse(access).map(drop).map_err(|fault| fault.message)
+    }
+
+    fn too_often(&self, period: Span) -> Option<String> {
+        (period < PERIOD_MIN).then(|| {
+            format!(
+                "AWS keeps about 100 versions of a secret for a day: rotate every {PERIOD_MIN} or less often"
+            )
+        })
+    }
+
+    async fn connect(
+        &self,
+        store: &Declared,
+        access: Option<&SecretString>,
+        _: &NodeSettings,
+    ) -> Result<Box<dyn Store>, Fault> {
+        let settings = settings(store).map_err(|error| refused(store, &error))?;
+        let access = access.map(Access::parse).transpose()?;
+        Ok(Box::new(SecretsManager::new(settings, access).await))
+    }
+}
+
+fn settings(store: &Declared) -> Result<Settings, ParamError> {
+    Settings::read(Params::read(&store.params, &DESCRIPTION)?)
+}
+
+fn is_arn(path: &str) -> bool {
+    path.starts_with("arn:")
+}
+
+const CURRENT: &str = "AWSCURRENT";
+const PENDING: &str = "AWSPENDING";
+const PREVIOUS: &str = "AWSPREVIOUS";
+
+/// The error codes that are answers.
+const MISSING: &str = "ResourceNotFoundException";
+const EXISTS: &str = "ResourceExistsException";
+
+#[derive(Clone, Debug)]
+struct SecretsManager {
+    client: Client,
+}
+
+impl SecretsManager {
+    /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Calls AWS only to
+    /// fetch a role's credentials.
+    async fn new(settings: Settings, access: Option<Access>) -> Self {
+        let mut builder = config::Builder::from(&settings.sdk_config(access).await);
+        if let Some(url) = settings.endpoint_url() {
+            builder.set_endpoint_url(Some(url.to_owned()));
+        }
+        Self { client: Client::from_conf(builder.build()) }
+    }
+
+    /// What is known of a secret, or `None` when there is none.
+    async fn describe(&self, path: &str) -> Result<Option<Stages>, Fault> {
+        match self.client.describe_secret().secret_id(path).send().await {
+            Ok(described) => Stages::read(described).map(Some),
+            Err(error) if client::is(&error, MISSING) => Ok(None),
+            Err(error) => Err(client::fault(&error)),
+        }
+    }
+
+    async fn described(&self, path: &str) -> Result<Stages, Fault> {
+        self.describe(path)
+            .await?
+            .ok_or_else(|| Fault::retryable("there is no such secret, or none to be seen yet"))
+    }
+
+    /// Makes a secret without a value.
+    async fn create(&self, path: &str) -> Result<(), Fault> {
+        if is_arn(path) {
+            return Err(Fault::rejected(
+                "there is no secret of this ARN in the region of the store, or its policy does not let this access see it",
+            ));
+        }
+        let made = self.client.create_secret().name(path).description("Rotated by Revolve").send().await;
+        match made {
+            Ok(_) => Ok(()),
+            Err(error) if client::is(&error, EXISTS) => Ok(()),
+            Err(error) => Err(client::fault(&error)),
+        }
+    }
+
+    async fn value(&self, path: &str, version: &str) -> Result<SecretString, Fault> {
+        let read = self.client.get_secret_value().secret_id(path).version_id(version).send().await;
+        let value = read.map_err(|error| client::fault(&error))?.secret_string;
+        value.map(SecretString::from).ok_or_else(|| Fault::rejected("a version of the secret is not text"))
+    }
+
+    /// Puts a version that waits to be the current one.
+    async fn put(&self, path: &str, token: &str, value: &SecretString) -> Result<(), Fault> {
+        let put = self.client.put_secret_value().secret_id(path).client_request_token(token);
+        match put.secret_string(value.expose_secret()).version_stages(PENDING).send().await {
+            Ok(_) => Ok(()),
+            Err(error) if client::is(&error, EXISTS) => {
+                Err(Fault::permanent("this version was written before, with another value"))
+            }
+            Err(error) => Err(client::fault(&error)),
+        }
+    }
+
+    /// Moves a label in one change: from a version, to a version, or both.
+    async fn label(
+        &self,
+        path: &str,
+        label: &str,
+        from: Option<&str>,
+        to: Option<&str>,
+    ) -> Result<(), Fault> {
+        let change = self.client.update_secret_version_stage().secret_id(path).version_stage(label);
+        let change = change.set_remove_from_version_id(from.map(str::to_owned));
+        let change = change.set_move_to_version_id(to.map(str::to_owned));
+        change.send().await.map(drop).map_err(|error| client::fault(&error))
+    }
+}
+
+#[async_trait]
+impl Store for SecretsManager {
+    async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
+        let token = token(bundle);
+        let stages = match self.describe(path).await? {
+            Some(stages) => stages,
+            None => {
+                self.create(path).await?;
+                self.described(path).await?
+            }
+        };
+        if stages.rotated_by_aws {
+            return Err(Fault::rejected(
+                "AWS rotates this secret itself: turn that off (CancelRotateSecret)",
+            ));
+        }
+        if stages.knows(&token) {
+            // Put by an earlier attempt. Another writer's value under our token must never be promoted.
+            return match bundle.same_login(&self.value(path, &token).await?) {
+                true => Ok(()),
+                false => Err(Fault::permanent("this version was written before, with another value")),
+            };
+        }
+        // Keep the secret's other keys.
+        let current = match stages.on(CURRENT)? {
+            Some(current) => Some(self.value(path, current).await?),
+            None => None,
+        };
+        let bundle = bundle.keeping_address_of(current.as_ref())?;
+        self.put(path, &token, &bundle.to_json_beside(current.as_ref())).await
+    }
+
+    async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
+        let stages = self.describe(path).await?;
+        let current = stages.as_ref().map(|stages| stages.on(CURRENT)).transpose()?.flatten();
+        let data = match current {
+            Some(version) => Some(self.value(path, version).await?),
+            None => None,
+        };
+        Ok(Some(StoredSecret { data, mark: current.unwrap_or_default().to_owned() }))
+    }
+
+    async fn replace(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        if held.mark.is_empty() {
+            self.stage(path, bundle).await?;
+            return self.promote(path, bundle).await;
+        }
+        let (token, stages) = (token_after(bundle, &held.mark), self.described(path).await?);
+        if stages.on(CURRENT)? != Some(held.mark.as_str()) {
+            return Err(Fault::retryable("somebody else has moved the label since: it is read again"));
+        }
+        if !stages.knows(&token) {
+            let bundle = bundle.keeping_address_of(held.data.as_ref())?;
+            self.put(path, &token, &bundle.to_json_beside(held.data.as_ref())).await?;
+        }
+        self.label(path, CURRENT, Some(&held.mark), Some(&token)).await?;
+        self.label(path, PENDING, Some(&token), None).await
+    }
+
+    async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
+        let token = token(bundle);
+        let stages = self.described(path).await?;
+        let current = stages.on(CURRENT)?;
+        if current != Some(token.as_str()) {
+            // Names the version that loses the label: had another writer moved it since, AWS would refuse.
+            self.label(path, CURRENT, current, Some(&token)).await?;
+        }
+        if stages.on(PENDING)? == Some(token.as_str()) {
+            self.label(path, PENDING, Some(&token), None).await?;
+        }
+        let stages = self.described(path).await?;
+        if stages.on(CURRENT)? != Some(token.as_str()) || stages.on(PENDING)? == Some(token.as_str()) {
+            return Err(Fault::retryable("the labels were moved and do not show it yet"));
+        }
+        Ok(())
+    }
+
+    async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
+        let candidate = token(candidate);
+        let Some(stages) = self.describe(path).await? else { return Ok(()) };
+        if stages.on(CURRENT)? == Some(candidate.as_str()) {
+            let mut known = current.map(token).filter(|token| stages.knows(token));
+            // The version before ours may be one that somebody else wrote, such as the same login with a new host.
+            let previous = stages.on(PREVIOUS)?;
+            if let (Some(current), Some(previous)) = (current, previous)
+                && current.same_login(&self.value(path, previous).await?)
+            {
+                known = None;
+            }
+            let back = known.as_deref().or(previous);
+            if let Some(back) = back.filter(|back| *back != candidate) {
+                self.label(path, CURRENT, Some(&candidate), Some(back)).await?;
+            }
+        }
+        // Read again: moving one label moves another.
+        let stages = self.described(path).await?;
+        for label in [PENDING, PREVIOUS] {
+            if stages.on(label)? == Some(candidate.as_str()) {
+                self.label(path, label, Some(&candidate), None).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Which version bears which labels.
+struct Stages {
+    of: HashMap<String, Vec<String>>,
+    rotated_by_aws: bool,
+}
+
+impl Stages {
+    fn read(described: DescribeSecretOutput) -> Result<Self, Fault> {
+        if described.deleted_date.is_some() {
+            return Err(Fault::rejected("the secret is about to be deleted: restore it (RestoreSecret)"));
+        }
+        Ok(Self {
+            rotated_by_aws: described.rotation_enabled.unwrap_or_default(),
+            of: described.version_ids_to_stages.unwrap_or_default(),
+        })
+    }
+
+    fn knows(&self, version: &str) -> bool {
+        self.of.contains_key(version)
+    }
+
+    /// The one version that bears `label`.
+    fn on(&self, label: &str) -> Result<Option<&str>, Fault> {
+        let bears = |labels: &Vec<String>| labels.iter().any(|one| one == label);
+        let mut bearers =
+            self.of.iter().filter(|(_, labels)| bears(labels)).map(|(version, _)| version.as_str());
+        match (bearers.next(), bearers.next()) {
+            (bearer, None) => Ok(bearer),
+            (_, Some(_)) => Err(Fault::rejected(format!("two versions bear the label {label}"))),
+        }
+    }
+}
+
+/// The client request token of a version: the same for every attempt, in the form of a UUID. It covers all that the
+/// bundle says but the password, so a target that moved gets a version of its own.
+fn token(bundle: &Bundle) -> String {
+    let address = &bundle.address;
+    as_uuid(&[
+        "revolve-client-request-token",
+        bundle.credential.as_str(),
+        &bundle.version.to_string(),
+        &address.engine,
+        address.host.as_deref().unwrap_or_default(),
+        &address.port.map(|port| port.to_string()).unwrap_or_default(),
+        address.database.as_deref().unwrap_or_default(),
+        &bundle.login.principal,
+    ])
+}
+
+/// The same for a version that is put again, where somebody had written `replaced`.
+fn token_after(bundle: &Bundle, replaced: &str) -> String {
+    as_uuid(&["revolve-client-request-token-again", &token(bundle), replaced])
+}
+
+fn as_uuid(parts: &[&str]) -> String {
+    let mut hash = Sha256::new();
+    for part in parts {
+        // With its length, so that no two sequences of parts read alike.
+        hash.update(u64::try_from(part.len()).unwrap_or(u64::MAX).to_be_bytes());
+        hash.update(part.as_bytes());
+    }
+    let mut text = String::with_capacity(36);
+    for (place, byte) in hash.finalize().iter().take(16).enumerate() {
+        if matches!(place, 4 | 6 | 8 | 10) {
+            text.push('-');
+        }
+        write!(text, "{byte:02x}").expect("a string can be written to");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use provider_sdk::{Address, Login, Material};
+
+    use super::*;
+
+    fn bundle(version: u32, host: &str, password: &str) -> Bundle {
+        Bundle {
+            credential: "orders-db".parse().unwrap(),
+            version,
+            address: Address {
+                engine: "postgres".into(),
+                host: Some(host.into()),
+                port: Some(5432),
+                database: Some("orders".into()),
+            },
+            login: Login::new("app", SecretString::from(password)),
+            named: Material::default(),
+            templates: [].into(),
+            address_sources: [].into(),
+        }
+    }
+
+    #[test]
+    fn a_version_keeps_its_token_and_no_two_versions_share_one() {
+        let one = token(&bundle(1, "db", "p"));
+        assert_eq!(one, token(&bundle(1, "db", "q")), "the password does not show in the token");
+        assert_eq!(one.len(), 36);
+        assert!(one.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit()), "{one}");
+        assert_ne!(one, token(&bundle(2, "db", "p")));
+        assert_ne!(one, token(&bundle(1, "db2", "p")));
+    }
+
+    #[test]
+    fn a_bundle_reads_as_aws_writes_database_secrets() {
+        let bundle = bundle(3, "db", "p\"q");
+        let json = bundle.to_json();
+        let read: serde_json::Value = serde_json::from_str(json.expose_secret()).unwrap();
+        assert_eq!(
+            read,
+            serde_json::json!({
+                "engine": "postgres", "host": "db", "port": 5432, "dbname": "orders",
+                "username": "app", "password": "p\"q", "credential": "orders-db", "version": 3,
+            })
+        );
+        assert!(bundle.same_login(&json));
+
+        let kept =
+            SecretString::from(r#"{"password": "old", "sslmode": "verify-full", "port": 1, "ro": ["a"]}"#);
+        let beside = bundle.to_json_beside(Some(&kept));
+        let beside: serde_json::Value = serde_json::from_str(beside.expose_secret()).unwrap();
+        let mut expected = read.clone();
+        expected["sslmode"] = "verify-full".into();
+        expected["ro"] = serde_json::json!(["a"]);
+        assert_eq!(beside, expected);
+        let text = SecretString::from("not JSON");
+        assert_eq!(bundle.to_json_beside(Some(&text)).expose_secret(), json.expose_secret());
+        assert!(!format!("{bundle:?}").contains("p\\\"q"));
+    }
+}

@@ -1,0 +1,241 @@
+//! The demo service as a target: any number of passwords for a user at once, each with its own sessions.
+
+mod service;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use async_trait::async_trait;
+use model::resource::{credential::Strategy, target::Target};
+use provider_sdk::{
+    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
+    Origin, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary,
+    params::{Description, Form, Param, ParamError, Params},
+    target::{Kind, refused},
+};
+use tokio::{
+    io::{AsyncWriteExt, BufReader},
+    net::TcpStream,
+    time::timeout,
+};
+use zeroize::Zeroizing;
+
+pub use self::service::Service;
+use crate::service::{digest, line};
+
+static DESCRIPTION: Description = Description {
+    name: "demo",
+    about: "the service of `revolve dev`, which takes any number of passwords for a user",
+    params: &[
+        Param::required("host", Form::Text, "host name or address"),
+        Param::required("port", Form::Port, "TCP port"),
+        Param::default("admin_user", Form::Text, "admin", "the user that changes other users").harmless(),
+    ],
+    access: &[Param::required("password", Form::Text, "password of the administrative user")],
+    is_open: false,
+};
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+pub struct Demo;
+
+impl Kind for Demo {
+    fn description(&self) -> &'static Description {
+        &DESCRIPTION
+    }
+
+    fn check(&self, target: &Target) -> Result<(), ParamError> {
+        Settings::parse(&target.params).map(drop)
+    }
+
+    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), String> {
+        supports(strategy)
+    }
+
+    fn capabilities(&self, _: &Target) -> Capabilities {
+        Capabilities { origin: Origin::Generated, tells_sessions_apart: true, ends_by_itself: false }
+    }
+
+    fn address(&self, target: &Target) -> Result<Address, ParamError> {
+        let Settings { host, port, .. } = Settings::parse(&target.params)?;
+        Ok(Address {
+            engine: DESCRIPTION.name.to_owned(),
+            host: Some(host),
+            port: Some(port),
+            database: None,
+        })
+    }
+
+    fn connect(
+        &self,
+        target: &Target,
+        access: Material,
+        _: &NodeSettings,
+    ) -> Result<Box<dyn Provider>, Fault> {
+        let settings = Settings::parse(&target.params).map_err(|error| refused(target, &error))?;
+        let admin = Login::new(settings.admin_user.clone(), access);
+        Ok(Box::new(DemoProvider { settings, admin }))
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Settings {
+    host: String,
+    port: u16,
+    admin_user: String,
+}
+
+impl Settings {
+    fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(given, &DESCRIPTION)?;
+        let (host, port) = (params.required("host")?, params.port("port")?);
+        let admin_user = params.required("admin_user")?;
+        check_user(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
+        let port = port.ok_or(ParamError::Missing("port"))?;
+        Ok(Self { host: host.to_owned(), port, admin_user: admin_user.to_owned() })
+    }
+}
+
+fn supports(strategy: &Strategy) -> Result<(), String> {
+    match strategy {
+        Strategy::Overlapping { username } => check_user(username),
+        Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } => {
+            Err("the demo service keeps several passwords for a user: use overlapping".into())
+        }
+    }
+}
+
+fn check_user(name: &str) -> Result<(), String> {
+    if name.is_empty() || name.len() > 63 || name.contains(|c: char| c.is_whitespace() || c.is_control()) {
+        return Err(format!("`{name}` cannot be a user: use 1 to 63 bytes without spaces"));
+    }
+    Ok(())
+}
+
+#[derive(Debug)]
+struct DemoProvider {
+    settings: Settings,
+    admin: Login,
+}
+
+impl DemoProvider {
+    /// Logs the administrator in and sends one command. Until it is sent, nothing can have taken effect.
+    async fn command(&self, command: String) -> Result<String, Fault> {
+        let mut session = Session::open(&self.settings).await?;
+        match session.login(&self.admin).await?.as_str() {
+            "OK" => {}
+            _ => {
+                let name = &self.admin.principal;
+                return Err(Fault::wrong_credential(format!("the administrative user `{name}` is refused")));
+            }
+        }
+        let answer =
+            session.ask(Zeroizing::new(command)).await.map_err(|fault| Fault::lost(fault.message))?;
+        match answer.strip_prefix("ERROR ") {
+            Some(why) => Err(Fault::rejected(format!("the demo service answered: {why}"))),
+            None => Ok(answer),
+        }
+    }
+}
+
+#[async_trait]
+impl Provider for DemoProvider {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+        let refused = wanted.strategy.map(supports).and_then(Result::err);
+        Ok(refused.map(Obstacle::refused).into_iter().collect())
+    }
+
+    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
+        wanted.strategy.map_or(Ok(()), supports).map_err(Fault::permanent)
+    }
+
+    async fn probe(&self, login: &Login) -> Probe {
+        let attempt = async {
+            let mut session = Session::open(&self.settings).await?;
+            session.login(login).await
+        };
+        match attempt.await {
+            Ok(answer) if answer == "OK" => Probe::Live,
+            Ok(answer) if answer == "REFUSED" => Probe::Refused("refused by the demo service".into()),
+            Ok(_) => Probe::Unknown(Fault::retryable("the demo service gave an unknown answer")),
+            Err(fault) => Probe::Unknown(fault),
+        }
+    }
+
+    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
+        let login = installing.login;
+        check_user(&login.principal).map_err(Fault::permanent)?;
+        self.command(format!("ADD {} {}", login.principal, hex(login))).await?;
+        Ok(format!("`{}` has one more password", login.principal))
+    }
+
+    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        let login = ending.login;
+        check_user(&login.principal).map_err(Fault::permanent)?;
+        self.command(format!("DROP {} {}", login.principal, hex(login))).await?;
+        Ok(format!("`{}` has one password less", login.principal))
+    }
+
+    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        let login = ending.login;
+        check_user(&login.principal).map_err(Fault::permanent)?;
+        let answer = self.command(format!("CUT {} {}", login.principal, hex(login))).await?;
+        let count = answer.strip_prefix("CUT ").and_then(|count| count.parse::<u64>().ok());
+        count
+            .map(ClosedSessions::from)
+            .ok_or_else(|| Fault::retryable("the demo service gave an unknown answer"))
+    }
+
+    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+        let login = &temporary.login;
+        check_user(&login.principal).map_err(Fault::permanent)?;
+        self.command(format!("ADD {} {} {}", login.principal, hex(login), temporary.valid_until.0)).await?;
+        Ok(format!("`{}` is honoured until {}", login.principal, temporary.valid_until))
+    }
+
+    async fn remove(&self, principal: &str, _role: &str) -> Result<String, Fault> {
+        if !principal.starts_with(TEMPORARY_PREFIX) {
+            return Err(Fault::permanent(format!("`{principal}` is not a temporary user")));
+        }
+        self.command(format!("FORGET {principal}")).await?;
+        Ok(format!("`{principal}` is removed"))
+    }
+}
+
+/// The password's digest: administrators' commands carry no password.
+fn hex(login: &Login) -> String {
+    hex::encode(digest(login.password()))
+}
+
+struct Session(BufReader<TcpStream>);
+
+impl Session {
+    async fn open(settings: &Settings) -> Result<Self, Fault> {
+        let place = (settings.host.as_str(), settings.port);
+        match timeout(ANSWER_WITHIN, TcpStream::connect(place)).await {
+            Ok(Ok(stream)) => Ok(Self(BufReader::new(stream))),
+            Ok(Err(error)) => {
+                Err(Fault::unreachable(format!("{}:{}: {error}", settings.host, settings.port)))
+            }
+            Err(_) => Err(Fault::unreachable(format!("{}:{}: no answer", settings.host, settings.port))),
+        }
+    }
+
+    async fn login(&mut self, login: &Login) -> Result<String, Fault> {
+        let text = format!("LOGIN {} {}", login.principal, login.password());
+        self.ask(Zeroizing::new(text)).await
+    }
+
+    async fn ask(&mut self, text: impl Into<Zeroizing<String>>) -> Result<String, Fault> {
+        let mut text = text.into();
+        text.push('\n');
+        let asked = async {
+            self.0.get_mut().write_all(text.as_bytes()).await?;
+            line(&mut self.0).await
+        };
+        match timeout(ANSWER_WITHIN, asked).await {
+            Ok(Ok(Some(answer))) => Ok(answer.to_string()),
+            Ok(Ok(None)) => Err(Fault::unreachable("the demo service closed the connection")),
+            Ok(Err(error)) => Err(Fault::unreachable(format!("the demo service: {error}"))),
+            Err(_) => Err(Fault::unreachable("the demo service gave no answer in time")),
+        }
+    }
+}

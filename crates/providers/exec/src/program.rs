@@ -1,0 +1,337 @@
+//! Runs the user's programs for `exec` targets and stores, one program per verb. Each reads one JSON object from stdin and
+//! writes one to stdout. Secrets never appear in arguments or the environment.
+//!
+//! A program reports failure with `{"failed": "why", "class": …, "effect": …}`. A non-zero exit without such a report counts
+//! as a retryable failure with unknown effect.
+
+use std::{
+    fs::Metadata,
+    io,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::{Path, PathBuf, absolute},
+    process::{ExitStatus, Stdio},
+};
+
+use model::process::attempt::FailureClass;
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::{Pid, geteuid},
+};
+use provider_sdk::{
+    Effect, Fault, Login, Material, NodeSettings,
+    bundle::Bundle,
+    params::{Form, Param, ParamError, Params},
+    secret::hide,
+};
+use secrecy::ExposeSecret as _;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Map, Value, json};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
+    process::{Child, Command},
+};
+use zeroize::Zeroizing;
+
+/// More output than this fails the call.
+const STDOUT_BYTES: u64 = 64 << 10;
+/// Error output beyond this is discarded.
+const STDERR_BYTES: u64 = 8 << 10;
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+pub const FOLDER: Param = Param::required(
+    "programs",
+    Form::Text,
+    "folder that holds the programs, under each node's `exec_folder`",
+);
+
+/// Reads [`FOLDER`] and rejects a value that escapes the node's `exec_folder`.
+pub fn folder(params: Params<'_>) -> Result<&str, ParamError> {
+    let folder = params.required(FOLDER.name)?;
+    if folder.starts_with('.') || folder.contains(['/', '\\']) {
+        return Err(ParamError::invalid(FOLDER.name, "it is the name of one folder, without a path"));
+    }
+    Ok(folder)
+}
+
+pub struct Programs {
+    folder: PathBuf,
+    /// Input that every program receives.
+    common: Map<String, Value>,
+    access: Material,
+}
+
+impl Programs {
+    /// Resolves `folder` under the node's `exec_folder`. Fails if that is not configured.
+    pub fn new(
+        node: &NodeSettings,
+        folder: &str,
+        common: Map<String, Value>,
+        access: Material,
+    ) -> Result<Self, Fault> {
+        let Some(allowed) = &node.exec_folder else {
+            let message =
+                "this node runs no programs: name their folder as `exec_folder` in its configuration";
+            return Err(Fault::unreachable(message));
+        };
+        // Programs run with this as their working directory, which would break a relative path.
+        let folder = absolute(allowed.join(folder))
+            .map_err(|error| Fault::unreachable(format!("`exec_folder`: {error}")))?;
+        Ok(Self { folder, common, access })
+    }
+
+    pub fn required(&self, verb: &'static str) -> Result<Program<'_>, Fault> {
+        self.optional(verb)?.ok_or_else(|| {
+            let folder = self.folder.display();
+            Fault::unreachable(format!("there is no program `{verb}` in `{folder}` on this node"))
+        })
+    }
+
+    /// Finds the verb's program, if any. Rejects one that other users could modify.
+    pub fn optional(&self, verb: &'static str) -> Result<Option<Program<'_>>, Fault> {
+        let path = self.folder.join(verb);
+        let unreadable = |error: io::Error| Fault::unreachable(format!("`{}`: {error}", path.display()));
+        let metadata = match path.metadata() {
+            Ok(metadata) => metadata,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(unreadable(error)),
+        };
+        if !metadata.is_file() || metadata.permissions().mode() & 0o111 == 0 {
+            return Err(Fault::unreachable(format!(
+                "`{}` is not a program: make it executable",
+                path.display()
+            )));
+        }
+        check_owner(&path, &metadata)?;
+        check_owner(&self.folder, &self.folder.metadata().map_err(unreadable)?)?;
+        Ok(Some(Program { of: self, verb, path }))
+    }
+}
+
+fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), Fault> {
+    let is_ours = [0, geteuid().as_raw()].contains(&metadata.uid());
+    if is_ours && metadata.permissions().mode() & 0o022 == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "`{}` could be changed by others: it must belong to root or to the user of the node, and nobody else may write it",
+        path.display()
+    );
+    Err(Fault::unreachable(message))
+}
+
+pub struct Program<'a> {
+    of: &'a Programs,
+    verb: &'static str,
+    path: PathBuf,
+}
+
+#[derive(Deserialize)]
+struct FailureReport {
+    failed: String,
+    class: Option<Class>,
+    #[serde(default)]
+    effect: ReportedEffect,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Class {
+    Retryable,
+    RejectedByTarget,
+    WrongCredential,
+    Unreachable,
+    Permanent,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ReportedEffect {
+    #[default]
+    None,
+    Unknown,
+}
+
+pub trait Reply: DeserializeOwned {
+    /// An example, shown when a program's output does not parse.
+    const FORM: &'static str;
+    /// Whether the reply holds a new secret, which redaction cannot know.
+    const IS_SECRET: bool = false;
+}
+
+/// Input whose secrets must be redacted from the program's output.
+pub trait SecretInput: Sync {
+    fn to_value(&self) -> Value;
+    fn materials(&self) -> Vec<&Material>;
+}
+
+impl SecretInput for Login {
+    fn to_value(&self) -> Value {
+        json!({ "principal": self.principal, "secrets": secrets(&self.material) })
+    }
+
+    fn materials(&self) -> Vec<&Material> {
+        vec![&self.material]
+    }
+}
+
+impl SecretInput for Bundle {
+    fn to_value(&self) -> Value {
+        json!(self)
+    }
+
+    fn materials(&self) -> Vec<&Material> {
+        vec![&self.login.material, &self.named]
+    }
+}
+
+impl Program<'_> {
+    /// Runs the program with the shared and the given input. Redacts known secrets in its output.
+    pub async fn ask<T: Reply>(
+        &self,
+        asked: Value,
+        sensitive: &[(&str, &dyn SecretInput)],
+    ) -> Result<T, Fault> {
+        let input = self.input(asked, sensitive);
+        let (status, answer, errors) = self.run(&input).await?;
+        if let Ok(failed) = serde_json::from_slice::<FailureReport>(&answer) {
+            return Err(self.refused(&failed, sensitive));
+        }
+        let unclear = |message| Err(Fault { effect: Effect::Unknown, ..Fault::retryable(message) });
+        if !status.success() {
+            let errors = String::from_utf8_lossy(&errors);
+            let last = errors.lines().rfind(|line| !line.trim().is_empty());
+            let said = match last {
+                None => "it said nothing".to_owned(),
+                Some(_) if T::IS_SECRET => "what it said may hold the new value and is not shown".to_owned(),
+                Some(last) => self.redact(last.trim(), sensitive),
+            };
+            return unclear(format!("`{}` failed with {status}: {said}", self.verb));
+        }
+        let parsed = if T::IS_SECRET {
+            serde_json::from_slice(&answer)
+        } else {
+            serde_json::from_slice(&answer)
+                .and_then(|answer| serde_json::from_value(self.redact_json(answer, sensitive)))
+        };
+        // The parser's error could quote a secret from the output.
+        parsed.or_else(|_| unclear(format!("`{}` has to answer with JSON such as {}", self.verb, T::FORM)))
+    }
+
+    fn redact_json(&self, answer: Value, sensitive: &[(&str, &dyn SecretInput)]) -> Value {
+        match answer {
+            Value::String(text) => self.redact(&text, sensitive).into(),
+            Value::Array(items) => items.into_iter().map(|item| self.redact_json(item, sensitive)).collect(),
+            Value::Object(fields) => {
+                fields.into_iter().map(|(name, value)| (name, self.redact_json(value, sensitive))).collect()
+            }
+            plain @ (Value::Null | Value::Bool(_) | Value::Number(_)) => plain,
+        }
+    }
+
+    fn input(&self, asked: Value, sensitive: &[(&str, &dyn SecretInput)]) -> Zeroizing<Vec<u8>> {
+        let mut input = self.of.common.clone();
+        input.insert("verb".to_owned(), self.verb.into());
+        input.insert("access".to_owned(), secrets(&self.of.access));
+        if let Value::Object(asked) = asked {
+            input.extend(asked);
+        }
+        input.extend(sensitive.iter().map(|(name, it)| ((*name).to_owned(), it.to_value())));
+        // Shell scripts match on text, so the field order must be stable.
+        let mut input = Value::Object(input);
+        input.sort_all_objects();
+        Zeroizing::new(serde_json::to_vec(&input).expect("a map of texts can be written as JSON"))
+    }
+
+    async fn run(&self, input: &[u8]) -> Result<(ExitStatus, Zeroizing<Vec<u8>>, Vec<u8>), Fault> {
+        let mut command = Command::new(&self.path);
+        command.env_clear().env("PATH", PATH).env("LANG", "C.UTF-8").current_dir(&self.of.folder);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+        let child = command.spawn();
+        let child = child.map_err(|error| {
+            let path = self.path.display();
+            Fault::unreachable(format!("`{path}` cannot be started, see its first line: {error}"))
+        })?;
+        let mut running = ProcessGuard(child);
+        let lost = |error: io::Error| Fault::lost(format!("`{}`: {error}", self.verb));
+        let (mut stdin, stdout, stderr) = running.pipes();
+        let write = async {
+            // A program may close stdin early.
+            let _ = stdin.write_all(input).await;
+            drop(stdin);
+        };
+        let (mut answer, mut errors) = (Zeroizing::new(Vec::new()), Vec::new());
+        let ((), answered, errors_read) = tokio::join!(
+            write,
+            read(stdout, STDOUT_BYTES, &mut answer),
+            read(stderr, STDERR_BYTES, &mut errors)
+        );
+        errors_read.map_err(lost)?;
+        if !answered.map_err(lost)? {
+            return Err(Fault::lost(format!(
+                "`{}` answered more than {} KiB",
+                self.verb,
+                STDOUT_BYTES >> 10
+            )));
+        }
+        let status = running.0.wait().await.map_err(lost)?;
+        Ok((status, answer, errors))
+    }
+
+    fn refused(&self, failed: &FailureReport, sensitive: &[(&str, &dyn SecretInput)]) -> Fault {
+        let class = match failed.class {
+            Some(Class::Retryable) | None => FailureClass::Retryable,
+            Some(Class::RejectedByTarget) => FailureClass::RejectedByTarget,
+            Some(Class::WrongCredential) => FailureClass::WrongCredential,
+            Some(Class::Unreachable) => FailureClass::Unreachable,
+            Some(Class::Permanent) => FailureClass::Permanent,
+        };
+        let effect = match failed.effect {
+            ReportedEffect::None => Effect::None,
+            ReportedEffect::Unknown => Effect::Unknown,
+        };
+        Fault { effect, ..Fault::new(class, self.redact(&failed.failed, sensitive)) }
+    }
+
+    fn redact(&self, text: &str, sensitive: &[(&str, &dyn SecretInput)]) -> String {
+        hide(text, sensitive.iter().flat_map(|(_, it)| it.materials()).chain([&self.of.access]))
+    }
+}
+
+fn secrets(material: &Material) -> Value {
+    material.iter().map(|(name, secret)| (name.to_owned(), Value::from(secret.expose_secret()))).collect()
+}
+
+/// Drains the stream and keeps the first `most` bytes. Returns whether everything fitted.
+async fn read(stream: impl AsyncRead + Unpin, most: u64, into: &mut Vec<u8>) -> io::Result<bool> {
+    let mut stream = stream.take(most);
+    stream.read_to_end(into).await?;
+    let mut rest = stream.into_inner();
+    Ok(tokio::io::copy(&mut rest, &mut tokio::io::sink()).await? == 0)
+}
+
+/// Kills the program's process group on drop.
+struct ProcessGuard(Child);
+
+impl ProcessGuard {
+    fn pipes(
+        &mut self,
+    ) -> (tokio::process::ChildStdin, tokio::process::ChildStdout, tokio::process::ChildStderr) {
+        let piped = "all three were asked to be pipes";
+        (
+            self.0.stdin.take().expect(piped),
+            self.0.stdout.take().expect(piped),
+            self.0.stderr.take().expect(piped),
+        )
+    }
+}
+
+impl Drop for ProcessGuard {
+    fn drop(&mut self) {
+        // The child has an id only until it is reaped.
+        if let Some(id) = self.0.id().and_then(|id| i32::try_from(id).ok())
+            && let Err(error) = killpg(Pid::from_raw(id), Signal::SIGKILL)
+        {
+            tracing::debug!(%error, "a program had ended by itself");
+        }
+    }
+}

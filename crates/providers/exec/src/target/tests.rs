@@ -1,0 +1,150 @@
+//! Tests the `exec` target with shell scripts.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
+
+use model::{process::attempt::FailureClass, resource::target::SecretPolicy};
+use tempfile::TempDir;
+
+use super::*;
+
+fn target(params: &[(&str, &str)]) -> Target {
+    let params = [("programs", "erp")].iter().chain(params);
+    Target {
+        name: "erp".parse().unwrap(),
+        provider: "exec".into(),
+        params: params.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        admin: None,
+        secrets: SecretPolicy::default(),
+        break_glass_roles: Vec::new(),
+        network: None,
+    }
+}
+
+/// A folder with these programs, each a script of the shell.
+fn programs(scripts: &[(&str, &str)]) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir(folder.path().join("erp")).unwrap();
+    fs::set_permissions(folder.path().join("erp"), fs::Permissions::from_mode(0o755)).unwrap();
+    for (verb, script) in scripts {
+        let path = folder.path().join("erp").join(verb);
+        fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    folder
+}
+
+fn connect(folder: &Path, params: &[(&str, &str)]) -> Box<dyn Provider> {
+    let node = NodeSettings { exec_folder: Some(folder.to_owned()), ..NodeSettings::default() };
+    let access = Material::new([("token".to_owned(), "the-access".into())]);
+    Exec.connect(&target(params), access, &node).unwrap_or_else(|fault| panic!("{fault}"))
+}
+
+fn login() -> Login {
+    Login::new("app", SecretString::from("hunter2"))
+}
+
+#[tokio::test]
+async fn a_program_is_told_by_its_input_alone_and_answers_in_json() {
+    let script = r#"in=$(cat)
+        case "$*$(env)" in *hunter2*|*the-access*) exit 9;; esac
+        case "$in" in
+            *'"access":{"token":"the-access"}'*'"secrets":{"password":"hunter2"}'*'"verb":"probe"'*) echo '{"answer":"live"}';;
+            *) echo '{"answer":"refused","why":"another password"}';;
+        esac"#;
+    let folder = programs(&[("probe", script)]);
+    let provider = connect(folder.path(), &[("region", "eu")]);
+    assert_eq!(provider.probe(&login()).await, Probe::Live);
+    assert_eq!(
+        provider.verify(&login()).await.unwrap().note,
+        "`app` logged in 2 times; a wrong password was refused"
+    );
+}
+
+#[tokio::test]
+async fn the_folder_may_be_given_from_where_the_node_was_started() {
+    let folder = programs(&[("probe", "cat >/dev/null; echo '{\"answer\":\"live\"}'")]);
+    let up = "../".repeat(std::env::current_dir().unwrap().components().count());
+    let relative = Path::new(&up).join(folder.path().strip_prefix("/").unwrap());
+    assert_eq!(connect(&relative, &[]).probe(&login()).await, Probe::Live);
+}
+
+#[tokio::test]
+async fn a_failure_has_its_class_and_shows_no_secret() {
+    let failed = r#"cat >/dev/null; echo '{"failed":"no such user, not even with hunter2","class":"rejected-by-target"}'"#;
+    let folder = programs(&[("install", failed), ("retire", "cat >&2; exit 3"), ("sever", "echo nonsense")]);
+    let (provider, login) = (connect(folder.path(), &[]), login());
+    let ending = RetireRequest { login: &login, survivor: None };
+    let fault = provider.install(&InstallRequest::first(&login)).await.unwrap_err();
+    assert_eq!(fault, Fault::rejected("no such user, not even with …"));
+    let fault = provider.retire(&ending).await.unwrap_err();
+    assert!(
+        fault.message.starts_with("`retire` failed with exit status: 3: {")
+            && !fault.message.contains("hunter2"),
+        "{fault}"
+    );
+    assert_eq!((fault.class, fault.effect), (FailureClass::Retryable, provider_sdk::Effect::Unknown));
+    assert!(provider.sever(&ending).await.unwrap_err().message.contains("JSON"));
+}
+
+#[tokio::test]
+async fn what_is_answered_repeats_no_secret_and_what_is_missing_is_found_before() {
+    let probe = r#"echo '{"answer":"refused","why":"not hunter2 with the-access"}'"#;
+    let issue = r#"echo "made s3cret" >&2; exit 1"#;
+    let folder = programs(&[("probe", probe), ("issue", issue)]);
+    let provider = connect(folder.path(), &[("value", "issued")]);
+    assert_eq!(provider.probe(&login()).await, Probe::Refused("not … with …".to_owned()));
+    let fault = provider.issue("app", "key").await.unwrap_err();
+    assert!(fault.message.contains("not shown") && !fault.message.contains("s3cret"), "{fault}");
+    let missing = provider.check(Requirements::default()).await.unwrap();
+    let missing: Vec<_> = missing.iter().map(|it| it.what.split('`').nth(1).unwrap_or_default()).collect();
+    assert_eq!(missing, ["retire", "list"]);
+}
+
+#[tokio::test]
+async fn one_that_hangs_or_never_stops_talking_is_ended_with_all_that_it_started() {
+    let mark = tempfile::tempdir().unwrap();
+    let started = mark.path().join("started");
+    let hang = format!("(sleep 600 & echo $! >{}; wait)", started.display());
+    let folder = programs(&[("probe", &hang), ("install", "yes")]);
+    let provider = connect(folder.path(), &[]);
+    let probing = tokio::time::timeout(Duration::from_secs(2), provider.probe(&login())).await;
+    assert!(probing.is_err(), "{probing:?}");
+    let id = fs::read_to_string(&started).unwrap();
+    let is_there = || Path::new(&format!("/proc/{}/fd/0", id.trim())).exists();
+    for _ in 0..1_000 {
+        if !is_there() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert!(!is_there(), "what it started has ended as well");
+    let talking =
+        tokio::time::timeout(Duration::from_secs(2), provider.install(&InstallRequest::first(&login())))
+            .await;
+    assert!(talking.is_err() || talking.unwrap().is_err());
+}
+
+#[tokio::test]
+async fn a_program_that_others_could_change_is_not_run() {
+    let folder = programs(&[("probe", "echo '{\"answer\":\"live\"}'")]);
+    fs::set_permissions(folder.path().join("erp/probe"), fs::Permissions::from_mode(0o777)).unwrap();
+    let Probe::Unknown(fault) = connect(folder.path(), &[]).probe(&login()).await else {
+        panic!("it was run")
+    };
+    assert!(fault.message.contains("could be changed by others"), "{fault}");
+    let missing = connect(folder.path(), &[]).install(&InstallRequest::first(&login())).await.unwrap_err();
+    assert!(missing.message.contains("there is no program `install`"), "{missing}");
+}
+
+#[test]
+fn what_cannot_be_meant_is_refused_when_it_is_declared() {
+    for bad in [[("programs", "../bin")], [("value", "found")], [("overlap", "two")], [("api_token", "x")]] {
+        assert!(Exec.check(&target(&bad)).is_err(), "{bad:?}");
+    }
+    let lends = Target { break_glass_roles: vec!["dba".into()], ..target(&[("value", "issued")]) };
+    assert!(Exec.check(&lends).is_err());
+    assert!(
+        Exec.connect(&target(&[]), Material::default(), &NodeSettings::default()).is_err(),
+        "no folder is named"
+    );
+}

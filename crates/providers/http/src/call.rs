@@ -1,0 +1,190 @@
+//! Sends the requests of an `http` target. Escapes inserted values and redacts secrets in messages.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use provider_sdk::{
+    Effect, Fault, Material,
+    http::{Http, Reply},
+};
+use reqwest::{
+    RequestBuilder, StatusCode,
+    header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderValue},
+};
+use secrecy::ExposeSecret as _;
+use serde_json::Value;
+use tokio::time::sleep;
+use zeroize::Zeroizing;
+
+use crate::{
+    requests::{Body, Request, Verb},
+    template::{Bindings, Template, percent_encoded},
+};
+
+/// Longest wait that a busy service may ask for within one attempt; for a longer one the attempt fails and is repeated later.
+const PATIENCE_S: u64 = 5;
+/// Most waits within one attempt.
+const WAITS: u32 = 2;
+
+pub struct Caller {
+    pub http: Http,
+    /// What all paths begin with, without a `/` at its end.
+    pub url: String,
+    pub params: BTreeMap<String, String>,
+    pub access: Material,
+}
+
+impl Caller {
+    /// Sends a request, and answers what came back with a status of success.
+    pub async fn ask(&self, request: &Request, variables: &[(&'static str, &str)]) -> Result<Reply, Fault> {
+        let reply = self.send(request, variables).await?;
+        if request.succeeds(reply.status) { Ok(reply) } else { Err(self.refusal(request, variables, &reply)) }
+    }
+
+    /// Sends a request, and answers whatever came back.
+    pub async fn send(&self, request: &Request, variables: &[(&'static str, &str)]) -> Result<Reply, Fault> {
+        let within = |fault: Fault| fault.within(&format!("`{}`", request.verb.as_str()));
+        let given = self.given(variables);
+        let mut waits = 0;
+        loop {
+            let reply = self.http.send(self.built(request, &given).map_err(within)?).await.map_err(within)?;
+            let wait = reply.retry_after.filter(|wait| *wait <= PATIENCE_S && waits < WAITS);
+            let Some(wait) = wait.filter(|_| reply.status == StatusCode::TOO_MANY_REQUESTS) else {
+                return Ok(reply);
+            };
+            waits += 1;
+            sleep(Duration::from_secs(wait)).await;
+        }
+    }
+
+    /// What an answer without success means.
+    pub fn refusal(&self, request: &Request, variables: &[(&'static str, &str)], reply: &Reply) -> Fault {
+        // An error response may contain a secret that the service has just created.
+        let may_hold_new = request.verb == Verb::Issue && !reply.status.is_client_error();
+        let said = if may_hold_new {
+            "what it said may hold the new value and is not shown".to_owned()
+        } else {
+            let said = self.hidden(request, variables, &words(&reply.body));
+            if said.is_empty() {
+                reply.status.canonical_reason().unwrap_or_default().to_owned()
+            } else {
+                said
+            }
+        };
+        let mut fault = reply.fault(&said);
+        if may_hold_new {
+            fault.effect = Effect::Unknown;
+        }
+        fault.within(&format!("`{}`", request.verb.as_str()))
+    }
+
+    /// Fills a template with the verb's inputs.
+    pub fn filled(
+        &self,
+        text: &Template,
+        variables: &[(&'static str, &str)],
+    ) -> Result<Zeroizing<String>, Fault> {
+        text.fill(&self.given(variables), str::to_owned)
+    }
+
+    fn given<'a>(&'a self, variables: &'a [(&'static str, &'a str)]) -> Bindings<'a> {
+        Bindings { variables, params: &self.params, access: &self.access }
+    }
+
+    fn built(&self, request: &Request, given: &Bindings<'_>) -> Result<RequestBuilder, Fault> {
+        let path = request.path.fill(given, percent_encoded)?;
+        let mut parts = path.split('?').next().unwrap_or_default().split('/');
+        if parts.any(|part| part == "." || part == "..") {
+            return Err(Fault::permanent("the path would lead elsewhere"));
+        }
+        let url = Zeroizing::new(format!("{}{}", self.url, *path));
+        let mut headers = HeaderMap::new();
+        headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+        let mut built = self.http.request(request.method.clone(), &url);
+        if let Some(body) = &request.body {
+            let mut body = body.fill(given)?;
+            body.sort_all_objects();
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+            built = built.body(serde_json::to_vec(&body).expect("JSON can be written"));
+        }
+        for (name, template) in &request.headers {
+            let text = template.fill(given, str::to_owned)?;
+            let mut value = HeaderValue::from_str(&text).map_err(|_| {
+                Fault::permanent(format!(
+                    "the header `{name}` cannot hold a line break or a character beyond ASCII"
+                ))
+            })?;
+            value.set_sensitive(true);
+            headers.insert(name.clone(), value);
+        }
+        built = built.headers(headers);
+        if let Some((user, password)) = &request.basic {
+            let (user, password) = (user.fill(given, str::to_owned)?, password.fill(given, str::to_owned)?);
+            if user.contains(':') {
+                return Err(Fault::permanent("a user with a colon cannot log in by `basic`"));
+            }
+            built = built.basic_auth(user.as_str(), Some(password.as_str()));
+        }
+        Ok(built)
+    }
+
+    /// Redacts every secret sent to the service, in any encoding.
+    pub fn hidden(&self, request: &Request, variables: &[(&'static str, &str)], text: &str) -> String {
+        let told_secrets = variables.iter().filter(|(name, _)| ["password", "random"].contains(name));
+        let access = self.access.iter().map(|(_, secret)| secret.expose_secret());
+        let secrets =
+            told_secrets.map(|(_, secret)| *secret).chain(access).filter(|secret| !secret.is_empty());
+        let mut forms: Vec<_> = secrets
+            .flat_map(|secret| [secret.to_owned(), percent_encoded(secret)])
+            .map(Zeroizing::new)
+            .collect();
+        if let Some((user, password)) = &request.basic
+            && let (Ok(user), Ok(password)) = (self.filled(user, variables), self.filled(password, variables))
+        {
+            forms.push(Zeroizing::new(BASE64_STANDARD.encode(format!("{}:{}", *user, *password))));
+        }
+        forms.iter().fold(text.to_owned(), |text, form| text.replace(form.as_str(), "…"))
+    }
+}
+
+impl Body {
+    fn fill(&self, given: &Bindings<'_>) -> Result<Value, Fault> {
+        Ok(match self {
+            Self::Text(template) => template.fill(given, str::to_owned)?.as_str().into(),
+            Self::Plain(value) => value.clone(),
+            Self::List(items) => {
+                Value::Array(items.iter().map(|item| item.fill(given)).collect::<Result<_, _>>()?)
+            }
+            Self::Map(fields) => {
+                let fields = fields.iter().map(|(name, body)| {
+                    Ok((name.fill(given, str::to_owned)?.to_string(), body.fill(given)?))
+                });
+                Value::Object(fields.collect::<Result<_, Fault>>()?)
+            }
+        })
+    }
+}
+
+/// Extracts readable text from a response: the strings of JSON, nothing of HTML.
+fn words(body: &[u8]) -> String {
+    match serde_json::from_slice(body) {
+        Ok(value) => {
+            let mut texts = Vec::new();
+            collect(&value, &mut texts);
+            texts.join("; ")
+        }
+        Err(_) => {
+            let text = String::from_utf8_lossy(body);
+            if text.trim_start().starts_with('<') { String::new() } else { text.into_owned() }
+        }
+    }
+}
+
+fn collect<'a>(value: &'a Value, texts: &mut Vec<&'a str>) {
+    match value {
+        Value::String(text) => texts.push(text),
+        Value::Array(items) => items.iter().for_each(|item| collect(item, texts)),
+        Value::Object(fields) => fields.values().for_each(|field| collect(field, texts)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}

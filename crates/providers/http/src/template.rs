@@ -1,0 +1,156 @@
+//! Texts with placeholders: `{name}` stands for a value, `{{` and `}}` for the braces themselves.
+
+use std::{collections::BTreeMap, str::FromStr};
+
+use provider_sdk::{Fault, Material};
+use zeroize::Zeroizing;
+
+/// How placeholders begin that stand for a secret of the access.
+pub const ACCESS: &str = "access.";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Template(Vec<Part>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Part {
+    Text(String),
+    Placeholder(String),
+}
+
+impl FromStr for Template {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (mut parts, mut plain, mut rest) = (Vec::new(), String::new(), text);
+        while let Some((before, brace, after)) = next_brace(rest) {
+            plain.push_str(before);
+            if let Some(after) = after.strip_prefix(brace) {
+                plain.push(brace);
+                rest = after;
+                continue;
+            }
+            let is_known = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+            let named = after.split_once('}').filter(|(name, _)| brace == '{' && !name.is_empty());
+            let Some((name, after)) = named.filter(|(name, _)| name.chars().all(is_known)) else {
+                return Err(format!(
+                    "a `{brace}` belongs to no placeholder such as `{{account}}`: write it twice where it is meant"
+                ));
+            };
+            if plain.ends_with('$') {
+                return Err(format!("write `{{{name}}}` without `$`"));
+            }
+            if !plain.is_empty() {
+                parts.push(Part::Text(std::mem::take(&mut plain)));
+            }
+            parts.push(Part::Placeholder(name.to_owned()));
+            rest = after;
+        }
+        plain.push_str(rest);
+        if !plain.is_empty() {
+            parts.push(Part::Text(plain));
+        }
+        Ok(Self(parts))
+    }
+}
+
+/// The next brace, with what stands before and after it.
+fn next_brace(text: &str) -> Option<(&str, char, &str)> {
+    let at = text.find(['{', '}'])?;
+    let brace = if text[at..].starts_with('{') { '{' } else { '}' };
+    Some((&text[..at], brace, &text[at + 1..]))
+}
+
+impl Template {
+    pub fn placeholders(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|part| match part {
+            Part::Placeholder(name) => Some(name.as_str()),
+            Part::Text(_) => None,
+        })
+    }
+
+    /// Whether it has text of its own, beside the placeholders.
+    pub fn is_literal(&self) -> bool {
+        self.0.iter().any(|part| matches!(part, Part::Text(text) if !text.trim().is_empty()))
+    }
+
+    /// The text with each value in the place of its placeholder, in the form that `encode` gives it.
+    pub fn fill(&self, given: &Bindings<'_>, encode: fn(&str) -> String) -> Result<Zeroizing<String>, Fault> {
+        let mut text = Zeroizing::new(String::new());
+        for part in &self.0 {
+            match part {
+                Part::Text(plain) => text.push_str(plain),
+                Part::Placeholder(name) => {
+                    let value = given.get(name).filter(|value| !value.is_empty());
+                    let value = value.ok_or_else(|| Fault::permanent(format!("there is no `{name}`")))?;
+                    text.push_str(&Zeroizing::new(encode(value)));
+                }
+            }
+        }
+        Ok(text)
+    }
+}
+
+/// What placeholders stand for in one request.
+pub struct Bindings<'a> {
+    /// The verb's inputs.
+    pub variables: &'a [(&'static str, &'a str)],
+    pub params: &'a BTreeMap<String, String>,
+    pub access: &'a Material,
+}
+
+impl<'a> Bindings<'a> {
+    fn get(&self, name: &str) -> Option<&'a str> {
+        if let Some(secret) = name.strip_prefix(ACCESS) {
+            return Some(self.access.get(secret));
+        }
+        let variables = self.variables.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
+        variables.or_else(|| self.params.get(name).map(String::as_str))
+    }
+}
+
+/// Escapes a value for a path segment or query.
+pub fn percent_encoded(value: &str) -> String {
+    value.bytes().fold(String::new(), |mut text, byte| {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            text.push(char::from(byte));
+        } else {
+            text.push_str(&format!("%{byte:02X}"));
+        }
+        text
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filled(text: &str, encode: fn(&str) -> String) -> Result<String, Fault> {
+        let (params, access) =
+            ([("org".to_owned(), "a/b".to_owned())].into(), Material::new([("t".to_owned(), "s".into())]));
+        let given =
+            Bindings {
+                variables: &[("account", "x?y#z é"), ("none", "")], params: &params, access: &access
+            };
+        text.parse::<Template>().unwrap().fill(&given, encode).map(|text| text.to_string())
+    }
+
+    #[test]
+    fn values_are_put_in_as_data() {
+        assert_eq!(
+            filled("/{org}/{account}?t={access.t}", percent_encoded).unwrap(),
+            "/a%2Fb/x%3Fy%23z%20%C3%A9?t=s"
+        );
+        assert_eq!(filled("{{{org}}}", str::to_owned).unwrap(), "{a/b}");
+        assert!(filled("{none}", str::to_owned).is_err() && filled("{access.other}", str::to_owned).is_err());
+    }
+
+    #[test]
+    fn a_brace_without_a_meaning_is_refused() {
+        for bad in ["{", "}", "{}", "{a b}", "{a{b}}", "a}b", "{{}", "{a", "${a}"] {
+            assert!(bad.parse::<Template>().is_err(), "{bad}");
+        }
+        for good in ["", "a", "{{", "}}", "{a}{b}", "{{a}}"] {
+            assert!(good.parse::<Template>().is_ok(), "{good}");
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Calls to the API of Kubernetes, and what its answers mean.
+
+use std::collections::BTreeMap;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use provider_sdk::{
+    Fault, Material,
+    bundle::Bundle,
+    http::{Http, Reply},
+    secret::hide,
+};
+use reqwest::{Method, StatusCode};
+use secrecy::{ExposeSecret as _, SecretString};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use zeroize::Zeroizing;
+
+use crate::{Place, connection::Connection, settings::Settings};
+
+/// Our field manager name. Kubernetes records one for each key.
+const MANAGER: &str = "revolve";
+
+pub struct Api {
+    http: Http,
+    connection: Connection,
+    force_conflicts: bool,
+}
+
+pub struct Present {
+    /// Changes with every write of anybody.
+    pub version: String,
+    /// Its keys that are text, as a JSON object.
+    pub data: SecretString,
+}
+
+/// Whether a change is made, or only tried.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Try,
+    Make,
+}
+
+#[derive(Deserialize)]
+struct Secret {
+    metadata: Metadata,
+    #[serde(default)]
+    data: BTreeMap<String, SecretString>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    resource_version: String,
+}
+
+/// What Kubernetes says of a request that it refuses.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    message: String,
+    details: Option<Details>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Details {
+    causes: Vec<Cause>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Cause {
+    reason: String,
+    message: String,
+    field: String,
+}
+
+impl Api {
+    pub fn new(settings: &Settings) -> Result<Self, Fault> {
+        let connection = Connection::find(settings.kubeconfig.as_deref(), settings.context.as_deref())?;
+        let http = Http::over(connection.client_config()?, settings.timeout)?;
+        Ok(Self { http, connection, force_conflicts: settings.force_conflicts })
+    }
+
+    pub async fn read(&self, place: &Place<'_>) -> Result<Option<Present>, Fault> {
+        let reply = self.call(Method::GET, &place.url(), None).await?;
+        match reply.status {
+            StatusCode::OK => {
+                let Secret { metadata, data } = reply.json()?;
+                let text = |coded: &SecretString| {
+                    let bytes = BASE64_STANDARD.decode(coded.expose_secret()).ok()?;
+                    String::from_utf8(bytes).ok().map(Value::from)
+                };
+                let data: Map<_, _> =
+                    data.iter().filter_map(|(name, coded)| Some((name.clone(), text(coded)?))).collect();
+                Ok(Some(Present {
+                    version: metadata.resource_version,
+                    data: Value::from(data).to_string().into(),
+                }))
+            }
+            StatusCode::NOT_FOUND => Ok(None),
+            _ => Err(refused(&reply, None)),
+        }
+    }
+
+    /// Makes the keys that are ours those of `bundle`, or takes them away. With `version`, only if nobody has changed the Secret
+    /// since.
+    pub async fn apply(
+        &self,
+        place: &Place<'_>,
+        bundle: Option<&Bundle>,
+        version: Option<&str>,
+        mode: Mode,
+    ) -> Result<(), Fault> {
+        let mut metadata = json!({ "name": place.name, "namespace": place.namespace });
+        if let Some(version) = version {
+            metadata["resourceVersion"] = version.into();
+        }
+        let mut secret = json!({ "apiVersion": "v1", "kind": "Secret" });
+        if let Some(bundle) = bundle {
+            metadata["annotations"] = json!({
+                "revolve/credential": bundle.credential,
+                "revolve/version": bundle.version.to_string(),
+            });
+            secret["data"] = data(bundle);
+        }
+        secret["metadata"] = metadata;
+        let try_only = if mode == Mode::Try { "&dryRun=All" } else { "" };
+        let force = self.force_conflicts;
+        let url = format!("{}?fieldManager={MANAGER}&force={force}{try_only}", place.url());
+        let reply = self.call(Method::PATCH, &url, Some(&Zeroizing::new(secret.to_string()))).await?;
+        if reply.status.is_success() { Ok(()) } else { Err(refused(&reply, bundle)) }
+    }
+
+    async fn call(&self, method: Method, url: &str, applied: Option<&str>) -> Result<Reply, Fault> {
+        let mut request = self.http.request(method, &format!("{}{url}", self.connection.server));
+        if let Some(token) = self.connection.token()? {
+            request = request.bearer_auth(token.expose_secret());
+        }
+        if let Some(applied) = applied {
+            // JSON is YAML.
+            request = request.header("Content-Type", "application/apply-patch+yaml").body(applied.to_owned());
+        }
+        self.http.send(request).await
+    }
+}
+
+/// The bundle's keys, each under its own name.
+fn data(bundle: &Bundle) -> Value {
+    let Value::Object(fields) = json!(bundle) else { return Value::Null };
+    let coded = |value: Value| match value.as_str() {
+        Some(text) => BASE64_STANDARD.encode(text),
+        None => BASE64_STANDARD.encode(value.to_string()),
+    };
+    fields.into_iter().map(|(name, value)| (name, Value::from(coded(value)))).collect()
+}
+
+/// Classifies a refusal. Admission webhooks may echo the request in it.
+fn refused(reply: &Reply, bundle: Option<&Bundle>) -> Fault {
+    let Status { message, details } = reply.json().unwrap_or_default();
+    let conflicts: Vec<_> = details
+        .iter()
+        .flat_map(|details| &details.causes)
+        .filter(|cause| cause.reason == "FieldManagerConflict")
+        .map(|cause| format!("`{}`: {}", cause.field, cause.message))
+        .collect();
+    if !conflicts.is_empty() {
+        return Fault::rejected(format!(
+            "somebody else writes these keys: {}; remove them there, or declare `force_conflicts: \"true\"` to take them over",
+            conflicts.join(", ")
+        ));
+    }
+    let secrets: Vec<_> = bundle.iter().flat_map(|bundle| [&bundle.login.material, &bundle.named]).collect();
+    let coded = |(name, secret): (&str, &SecretString)| {
+        (name.to_owned(), BASE64_STANDARD.encode(secret.expose_secret()).into())
+    };
+    let coded: Vec<_> = secrets.iter().map(|secrets| Material::new(secrets.iter().map(coded))).collect();
+    let message = if message.is_empty() { "no reason is given" } else { &message };
+    let fault = reply.fault(&hide(message, secrets.into_iter().chain(&coded)));
+    match reply.status {
+        StatusCode::FORBIDDEN => {
+            fault.advised("a Role has to allow `get`, `create` and `patch` for `secrets` there")
+        }
+        _ => fault,
+    }
+}

@@ -1,0 +1,132 @@
+//! Finds the Kubernetes API server and credentials, from the pod's service account or a kubeconfig.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+use provider_sdk::{
+    Fault,
+    tls::{client_config_as, trusted},
+};
+use rustls::ClientConfig;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use secrecy::SecretString;
+use zeroize::Zeroizing;
+
+use crate::kubeconfig;
+
+/// Where every pod finds its service account.
+const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+#[derive(Debug)]
+pub struct Connection {
+    /// Without a slash at the end.
+    pub server: String,
+    /// In PEM; the system's where there are none.
+    pub authorities: Option<Vec<u8>>,
+    pub identity: Identity,
+}
+
+#[derive(Debug)]
+pub enum Identity {
+    Token(SecretString),
+    TokenFile(PathBuf),
+    /// In PEM.
+    Certificate {
+        chain: Vec<u8>,
+        key: Zeroizing<Vec<u8>>,
+    },
+}
+
+impl Connection {
+    /// Uses the kubeconfig, or else the pod's service account. An error is specific to this node.
+    pub fn find(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, Fault> {
+        match kubeconfig {
+            Some(file) => kubeconfig::read(file, context)
+                .map_err(|why| Fault::unreachable(format!("`kubeconfig` `{}`: {why}", file.display()))),
+            None => Self::of_pod(Path::new(SERVICE_ACCOUNT), |name| env::var(name).ok()),
+        }
+    }
+
+    fn of_pod(folder: &Path, variable: impl Fn(&str) -> Option<String>) -> Result<Self, Fault> {
+        let (Some(host), Some(port)) =
+            (variable("KUBERNETES_SERVICE_HOST"), variable("KUBERNETES_SERVICE_PORT"))
+        else {
+            return Err(Fault::unreachable("this node runs in no pod of Kubernetes: say `kubeconfig`"));
+        };
+        let file = folder.join("ca.crt");
+        let authorities = fs::read(&file).map_err(|error| {
+            Fault::unreachable(format!("the service account has no `{}`: {error}", file.display()))
+        })?;
+        let host = if host.contains(':') { format!("[{host}]") } else { host };
+        Ok(Self {
+            server: format!("https://{host}:{port}"),
+            authorities: Some(authorities),
+            identity: Identity::TokenFile(folder.join("token")),
+        })
+    }
+
+    /// How TLS is spoken with the cluster.
+    pub fn client_config(&self) -> Result<ClientConfig, Fault> {
+        let unusable = |what: &str| Fault::unreachable(format!("{what} is not in PEM"));
+        let certificates = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+        let authorities = match &self.authorities {
+            Some(pem) => certificates(pem).map_err(|_| unusable("the cluster's authority"))?,
+            None => trusted(None)?,
+        };
+        let own = match &self.identity {
+            Identity::Certificate { chain, key } => {
+                let chain = certificates(chain).map_err(|_| unusable("the client certificate"))?;
+                Some((chain, PrivateKeyDer::from_pem_slice(key).map_err(|_| unusable("the client key"))?))
+            }
+            Identity::Token(_) | Identity::TokenFile(_) => None,
+        };
+        client_config_as(authorities, own)
+    }
+
+    /// The bearer token, if any. Rereads a token file each time, because the token rotates before it expires.
+    pub fn token(&self) -> Result<Option<SecretString>, Fault> {
+        match &self.identity {
+            Identity::Token(token) => Ok(Some(token.clone())),
+            Identity::TokenFile(file) => {
+                let text = fs::read_to_string(file).map(Zeroizing::new);
+                let text = text.map_err(|error| {
+                    Fault::unreachable(format!("the token `{}`: {error}", file.display()))
+                })?;
+                Ok(Some(text.trim().into()))
+            }
+            Identity::Certificate { .. } => Ok(None),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use secrecy::ExposeSecret as _;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_asks_as_its_service_account_whose_token_is_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |host: &'static str| {
+            move |name: &str| match name {
+                "KUBERNETES_SERVICE_HOST" => Some(host.to_owned()),
+                "KUBERNETES_SERVICE_PORT" => Some("443".to_owned()),
+                _ => None,
+            }
+        };
+        assert!(
+            Connection::of_pod(folder.path(), |_| None).unwrap_err().message.contains("say `kubeconfig`")
+        );
+        assert!(Connection::of_pod(folder.path(), at("::1")).unwrap_err().message.contains("ca.crt"));
+        fs::write(folder.path().join("ca.crt"), "").unwrap();
+        let pod = Connection::of_pod(folder.path(), at("fd00::1")).unwrap();
+        assert_eq!(pod.server, "https://[fd00::1]:443");
+        for token in ["first", "second"] {
+            fs::write(folder.path().join("token"), format!("{token}\n")).unwrap();
+            assert_eq!(pod.token().unwrap().unwrap().expose_secret(), token);
+        }
+    }
+}

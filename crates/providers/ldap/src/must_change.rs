@@ -1,0 +1,83 @@
+//! The mark by which a directory demands a new password after an administrator has set one. A marked entry can bind, and do
+//! nothing but change its password.
+
+use std::collections::HashSet;
+
+use ldap3::{LdapResult, Mod};
+use provider_sdk::Fault;
+
+use crate::{
+    answer::{INSUFFICIENT_ACCESS, SUCCESS},
+    session::Session,
+    settings::Directory,
+};
+
+const PWD_RESET: &[u8] = b"pwdReset";
+
+/// How one kind of directory marks an entry.
+struct Mark {
+    attribute: &'static str,
+    value: &'static str,
+    /// The value that clears it. Without one, the attribute is removed.
+    cleared: Option<&'static str>,
+}
+
+const OPENLDAP: Mark = Mark { attribute: "pwdReset", value: "TRUE", cleared: None };
+const DS_389: Mark = Mark { attribute: "passwordExpirationTime", value: "19700101000000Z", cleared: None };
+const ACTIVE_DIRECTORY: Mark = Mark { attribute: "pwdLastSet", value: "0", cleared: Some("-1") };
+
+/// Changes `userPassword`. Where possible, the same request keeps OpenLDAP from marking the entry: the mark would also
+/// restrict the password that is still in use.
+pub async fn modify_password(
+    session: &mut Session,
+    dn: &str,
+    changes: &[Mod<Vec<u8>>],
+) -> Result<LdapResult, Fault> {
+    if session.has_ppolicy().await? {
+        let unmark = Mod::Replace(PWD_RESET.to_vec(), HashSet::new());
+        let result = session.modify(dn, [changes, &[unmark]].concat()).await?;
+        if result.rc == SUCCESS {
+            return Ok(result);
+        }
+    }
+    session.modify(dn, changes.to_vec()).await
+}
+
+/// The attribute that marks the entry, if it is marked.
+pub async fn marked_by(
+    session: &mut Session,
+    directory: Directory,
+    dn: &str,
+) -> Result<Option<&'static str>, Fault> {
+    Ok(find(session, directory, dn).await?.map(|mark| mark.attribute))
+}
+
+/// Clears the mark if the entry has it.
+pub async fn clear(session: &mut Session, directory: Directory, dn: &str) -> Result<(), Fault> {
+    let Some(Mark { attribute, cleared, .. }) = find(session, directory, dn).await? else { return Ok(()) };
+    let values = cleared.iter().map(|value| value.as_bytes().to_vec()).collect();
+    let result = session.modify(dn, vec![Mod::Replace(attribute.as_bytes().to_vec(), values)]).await?;
+    if result.rc == SUCCESS {
+        return Ok(());
+    }
+    let advice =
+        format!("`{dn}` must change its password before it can work: let Revolve write `{attribute}`");
+    Err(session.refused(&result).advised(&advice))
+}
+
+/// Whether the administrative entry may write OpenLDAP's mark. The server checks the right before it looks for the value,
+/// and `FALSE` means the same as no value.
+pub async fn may_clear_pwd_reset(session: &mut Session, dn: &str) -> Result<bool, Fault> {
+    let change = Mod::Delete(PWD_RESET.to_vec(), HashSet::from([b"FALSE".to_vec()]));
+    Ok(session.modify(dn, vec![change]).await?.rc != INSUFFICIENT_ACCESS)
+}
+
+async fn find(session: &mut Session, directory: Directory, dn: &str) -> Result<Option<Mark>, Fault> {
+    let mark = match directory {
+        Directory::ActiveDirectory => ACTIVE_DIRECTORY,
+        Directory::OpenLdap if session.is_389().await? => DS_389,
+        Directory::OpenLdap => OPENLDAP,
+    };
+    let filter = format!("({}={})", mark.attribute, mark.value);
+    Ok(session.entry(dn, &filter, &[mark.attribute]).await?.map(|_| mark))
+}

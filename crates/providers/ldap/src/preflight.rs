@@ -1,0 +1,102 @@
+//! Read-only checks that entries can be rotated and groups granted. Reports all problems at once.
+
+use std::collections::HashSet;
+
+use ldap3::Mod;
+use provider_sdk::{Fault, Obstacle, Password, shell::quoted};
+
+use crate::{
+    answer::{INSUFFICIENT_ACCESS, NO_SUCH_ATTRIBUTE, NO_SUCH_OBJECT},
+    groups,
+    groups::Group,
+    password,
+    session::Session,
+    settings::{Directory, Settings},
+};
+
+/// What keeps the password of an entry from being changed.
+pub async fn of_entry(
+    session: &mut Session,
+    settings: &Settings,
+    dn: &str,
+) -> Result<Option<Obstacle>, Fault> {
+    let missing = || Obstacle { mend: None, ..Obstacle::missing(format!("there is no entry `{dn}`"), "") };
+    if settings.directory == Directory::ActiveDirectory {
+        // It counts a password that is taken away and is not there as a wrong one, so the right to do so is not tried.
+        let entry = session.entry(dn, "(objectClass=*)", &["objectClass"]).await?;
+        return Ok(entry.is_none().then(missing));
+    }
+    // Removing a value that does not exist changes nothing, but the server checks the permission first.
+    let nobodys =
+        password::hashed(Password::generate(&model::resource::target::SecretPolicy::default()).expose());
+    let change = Mod::Delete(b"userPassword".to_vec(), HashSet::from([nobodys]));
+    let result = session.modify(dn, vec![change]).await?;
+    match result.rc {
+        NO_SUCH_ATTRIBUTE => Ok(None),
+        NO_SUCH_OBJECT => Ok(Some(missing())),
+        INSUFFICIENT_ACCESS => {
+            let admin = &settings.admin_user;
+            let rule =
+                format!("olcAccess: to attrs=userPassword by dn.exact=\"{admin}\" write by anonymous auth");
+            let what =
+                format!("`{admin}` may not change the password of `{dn}`; it needs a rule such as `{rule}`");
+            Ok(Some(Obstacle { mend: None, ..Obstacle::missing(what, "") }))
+        }
+        _ => Err(session.refused(&result)),
+    }
+}
+
+/// Checks that two alternating entries are in the same groups.
+pub async fn alike(
+    session: &mut Session,
+    settings: &Settings,
+    [first, second]: [&str; 2],
+) -> Result<Vec<Obstacle>, Fault> {
+    let one = groups::of(session, settings.directory, first).await?;
+    let other = groups::of(session, settings.directory, second).await?;
+    let lacking = |has: &str, lacks: &str, group: &Group| {
+        let what = format!(
+            "entries that take turns must be in the same groups: `{has}` is in `{}`, `{lacks}` is not",
+            group.dn
+        );
+        Obstacle::refused(what).mended_by(joining(settings, group, lacks))
+    };
+    let second_lacks = one.difference(&other).map(|group| lacking(first, second, group));
+    let first_lacks = other.difference(&one).map(|group| lacking(second, first, group));
+    Ok(second_lacks.chain(first_lacks).collect())
+}
+
+/// The command that puts an entry into a group.
+fn joining(settings: &Settings, group: &Group, dn: &str) -> String {
+    let attribute = group.attribute;
+    let scheme = if settings.begins_with_tls() { "ldaps" } else { "ldap" };
+    let starttls = if settings.start_tls { " -ZZ" } else { "" };
+    format!(
+        r"printf 'dn: %s\nchangetype: modify\nadd: {attribute}\n{attribute}: %s\n' {} {} | ldapmodify -x{starttls} -W -H {scheme}://{} -D {}",
+        quoted(&group.dn),
+        quoted(dn),
+        settings.network.servers[0],
+        quoted(&settings.admin_user),
+    )
+}
+
+/// Checks that a break-glass group exists and is not too privileged.
+pub async fn of_lent(
+    session: &mut Session,
+    settings: &Settings,
+    dn: &str,
+) -> Result<Result<Group, Obstacle>, Fault> {
+    let Some(group) = groups::group(session, settings.directory, dn).await? else {
+        return Ok(Err(Obstacle {
+            mend: None,
+            ..Obstacle::missing(format!("there is no group `{dn}`"), "")
+        }));
+    };
+    if groups::has_member(session, &group, &settings.admin_user).await? {
+        return Ok(Err(Obstacle::refused(format!(
+            "`{}` is in `{dn}`, which may change passwords that outlive a grant: break-glass does not hand it out",
+            settings.admin_user
+        ))));
+    }
+    Ok(Ok(group))
+}

@@ -1,0 +1,136 @@
+//! The other servers of a directory, found by asking it.
+
+use ldap3::{Scope, SearchEntry};
+use provider_sdk::{
+    Fault,
+    network::{Endpoint, is_loopback},
+};
+
+use crate::{
+    session::{Session, first, values},
+    settings::{Directory, Settings},
+};
+
+/// In `userAccountControl`, writable domain controllers have the flag 0x2000. Read-only ones, which cache passwords, have
+/// 0x4000000 (MS-ADTS 6.1.1.3). The rule matches either bit (MS-ADTS 3.1.1.3.4.4.2).
+const CONTROLLERS: &str = "(&(objectCategory=computer)(userAccountControl:1.2.840.113556.1.4.804:=67117056))";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ReplicaAddress {
+    host: String,
+    /// Its port, and whether TLS begins with the connection there.
+    port: Option<(u16, bool)>,
+}
+
+/// The servers beside those that are declared. What may not be read is not known.
+pub async fn found(session: &mut Session, settings: &Settings) -> Vec<Endpoint> {
+    let named = match settings.directory {
+        Directory::ActiveDirectory => controllers(session).await,
+        Directory::OpenLdap => match session.is_389().await {
+            Ok(true) => agreements(session).await,
+            Ok(false) => openldap(session).await,
+            Err(fault) => Err(fault),
+        },
+    };
+    let named = named.unwrap_or_else(|fault| {
+        tracing::debug!(%fault, "the directory does not tell its other servers");
+        Vec::new()
+    });
+    beside(settings, named)
+}
+
+/// Those that are not declared. Passwords never go in the clear to a server that nobody has declared.
+fn beside(settings: &Settings, named: Vec<ReplicaAddress>) -> Vec<Endpoint> {
+    let declared = &settings.network.servers;
+    let mut found: Vec<Endpoint> = Vec::new();
+    for ReplicaAddress { host, port } in named {
+        let port = port.filter(|(_, is_tls)| *is_tls == settings.begins_with_tls()).map(|(port, _)| port);
+        let one = Endpoint { host: host.to_lowercase(), port: port.unwrap_or(declared[0].port) };
+        let is_known =
+            |known: &Endpoint| known.port == one.port && known.host.eq_ignore_ascii_case(&one.host);
+        if (settings.network.tls.is_enabled() || is_loopback(&one.host))
+            && !declared.iter().chain(&found).any(is_known)
+        {
+            found.push(one);
+        }
+    }
+    found
+}
+
+async fn controllers(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
+    let own = session.root("dnsHostName").await?;
+    let mut named = Vec::new();
+    for domain in session.root("defaultNamingContext").await? {
+        let found = session.search(&domain, Scope::Subtree, CONTROLLERS, &["dNSHostName"]).await?;
+        let hosts = found.iter().filter_map(|computer| first(computer, "dNSHostName"));
+        let others = hosts.filter(|host| !own.iter().any(|own| own.eq_ignore_ascii_case(host)));
+        named.extend(others.map(|host| ReplicaAddress { host: host.to_owned(), port: None }));
+    }
+    Ok(named)
+}
+
+/// Those to which a 389 Directory Server sends changes.
+async fn agreements(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
+    const ATTRIBUTES: [&str; 3] = ["nsDS5ReplicaHost", "nsDS5ReplicaPort", "nsDS5ReplicaTransportInfo"];
+    let filter = "(objectClass=nsds5replicationagreement)";
+    let found = session.search("cn=mapping tree,cn=config", Scope::Subtree, filter, &ATTRIBUTES).await?;
+    let read = |agreement: &SearchEntry| {
+        let is_tls = first(agreement, ATTRIBUTES[2]).is_some_and(|by| ["SSL", "LDAPS"].contains(&by));
+        let port = first(agreement, ATTRIBUTES[1]).and_then(|port| port.parse().ok());
+        let host = first(agreement, ATTRIBUTES[0])?.to_owned();
+        Some(ReplicaAddress { host, port: port.map(|port| (port, is_tls)) })
+    };
+    Ok(found.iter().filter_map(read).collect())
+}
+
+/// Those that its configuration names: as members of one directory, or as the source of changes.
+async fn openldap(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
+    let filter = "(|(olcServerID=*)(olcSyncrepl=*))";
+    let found = session.search("cn=config", Scope::Subtree, filter, &["olcServerID", "olcSyncrepl"]).await?;
+    let members =
+        found.iter().flat_map(|entry| values(entry, "olcServerID")).filter_map(|text| text.split(' ').nth(1));
+    let sources =
+        found.iter().flat_map(|entry| values(entry, "olcSyncrepl")).filter_map(|text| provider(text));
+    Ok(members.chain(sources).filter_map(address).collect())
+}
+
+/// Where changes come from. The other words of such a text may be secrets.
+fn provider(text: &str) -> Option<&str> {
+    text.split_whitespace()
+        .find_map(|word| word.strip_prefix("provider="))
+        .map(|address| address.trim_matches('"'))
+}
+
+/// `ldap://host:port`
+fn address(url: &str) -> Option<ReplicaAddress> {
+    let (scheme, rest) = url.split_once("://")?;
+    let is_tls = match scheme.to_ascii_lowercase().as_str() {
+        "ldap" => false,
+        "ldaps" => true,
+        _ => return None,
+    };
+    let server = rest.split('/').next().filter(|server| !server.is_empty())?;
+    let (host, port) = match server.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
+        Some(_) | None => (server, if is_tls { 636 } else { 389 }),
+    };
+    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    Some(ReplicaAddress { host, port: Some((port, is_tls)) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn named(host: &str, port: u16, is_tls: bool) -> ReplicaAddress {
+        ReplicaAddress { host: host.into(), port: Some((port, is_tls)) }
+    }
+
+    #[test]
+    fn addresses_are_read_out_of_a_configuration_and_nothing_else() {
+        let text = "rid=001 provider=ldap://a.example:3890 bindmethod=simple credentials=ldap://y searchbase=\"dc=a\"";
+        assert_eq!(provider(text).and_then(address), Some(named("a.example", 3890, false)));
+        assert_eq!(address("ldaps://[::1]/"), Some(named("::1", 636, true)));
+        assert_eq!(address("ldapi:///"), None);
+    }
+}

@@ -1,0 +1,218 @@
+//! LDAP connections. Each operation opens and closes its own.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use ldap3::{
+    Ldap, LdapConnAsync, LdapConnSettings, LdapError, LdapResult, Mod, Scope, SearchEntry,
+    controls::RawControl, exop::PasswordModify,
+};
+use provider_sdk::{
+    Effect, Fault, Login, Material, Probe, certificate::ClientCertificate, network::Endpoint,
+};
+use rustls::ClientConfig;
+
+use crate::{
+    answer,
+    answer::{NO_SUCH_OBJECT, PASSWORD_POLICY, REFERRAL, SUCCESS},
+    settings::Settings,
+};
+
+/// Attributes with their values, as they are sent.
+pub type Attributes = Vec<(Vec<u8>, HashSet<Vec<u8>>)>;
+
+pub struct Connector {
+    settings: Settings,
+    tls: Option<Arc<ClientConfig>>,
+    shows_certificate: bool,
+}
+
+pub struct Session {
+    ldap: Ldap,
+    within: Duration,
+    place: String,
+    /// Whether the connection is safe from eavesdropping.
+    pub is_private: bool,
+    /// Whether the server has sent a change elsewhere: it is a replica that takes none.
+    pub is_replica: bool,
+    /// What the server says of itself, once it was asked.
+    root: Option<SearchEntry>,
+}
+
+impl Connector {
+    /// `access` may hold a certificate beside the password.
+    pub fn new(settings: Settings, access: &Material) -> Result<Self, Fault> {
+        let own = ClientCertificate::of(access)?;
+        let tls = settings.network.tls.client_config(own.as_ref())?.map(Arc::new);
+        Ok(Self { settings, tls, shows_certificate: own.is_some() })
+    }
+
+    pub const fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// A session of the administrative entry. Without a password the directory knows it by its certificate.
+    pub async fn administer(&self, server: &Endpoint, admin: &Login) -> Result<Session, Fault> {
+        let opened = async {
+            let mut ldap = self.open(server).await?;
+            let asked = ldap.with_timeout(self.settings.network.connect_timeout);
+            let result = match admin.password() {
+                "" if self.shows_certificate => asked.sasl_external_bind().await,
+                "" => {
+                    return Err(Fault::wrong_credential(
+                        "the administrative user has neither password nor certificate",
+                    ));
+                }
+                password => asked.simple_bind(&admin.principal, password).await,
+            };
+            let result = result.map_err(|error| answer::not_connected(&error))?;
+            match result.rc {
+                SUCCESS => Ok(ldap),
+                _ => Err(answer::admin_refused(&result, &admin.principal)),
+            }
+        };
+        let place = server.to_string();
+        let ldap = opened.await.map_err(|fault: Fault| fault.within(&place))?;
+        let network = &self.settings.network;
+        Ok(Session {
+            ldap,
+            within: network.statement_timeout,
+            place,
+            is_private: network.is_private(),
+            is_replica: false,
+            root: None,
+        })
+    }
+
+    pub async fn probe(&self, server: &Endpoint, dn: &str, password: &str) -> Probe {
+        let bound = async {
+            // The server would accept it as an unauthenticated bind (RFC 4513, section 5.1.2).
+            if password.is_empty() {
+                return Err(Fault::permanent(format!("`{dn}` cannot log in without a password")));
+            }
+            let mut ldap = self.open(server).await?;
+            let policy = RawControl { ctype: PASSWORD_POLICY.to_owned(), crit: false, val: None };
+            let asked = ldap.with_timeout(self.settings.network.connect_timeout).with_controls(vec![policy]);
+            asked.simple_bind(dn, password).await.map_err(|error| answer::not_connected(&error))
+        };
+        match bound.await {
+            Ok(result) => answer::bound(&result),
+            Err(fault) => Probe::Unknown(fault.within(&server.to_string())),
+        }
+    }
+
+    async fn open(&self, server: &Endpoint) -> Result<Ldap, Fault> {
+        let mut options = LdapConnSettings::new().set_conn_timeout(self.settings.network.connect_timeout);
+        if let Some(tls) = &self.tls {
+            options = options.set_config(Arc::clone(tls)).set_starttls(self.settings.start_tls);
+        }
+        let scheme = if self.settings.begins_with_tls() { "ldaps" } else { "ldap" };
+        let opened = LdapConnAsync::with_settings(options, &format!("{scheme}://{server}")).await;
+        let (connection, ldap) = opened.map_err(|error| answer::not_connected(&error))?;
+        // It ends with its last handle; its error reaches the pending call as well.
+        tokio::spawn(async { drop(connection.drive().await) });
+        Ok(ldap)
+    }
+}
+
+impl Session {
+    /// The caller must check the result code.
+    pub async fn modify(&mut self, dn: &str, changes: Vec<Mod<Vec<u8>>>) -> Result<LdapResult, Fault> {
+        let result = self.ldap.with_timeout(self.within).modify(dn, changes).await;
+        self.noted(result)
+    }
+
+    /// Has the server set a password and hash it by its own rules (RFC 3062). The password itself is sent.
+    pub async fn set_password(&mut self, dn: &str, password: &str) -> Result<LdapResult, Fault> {
+        let asked = PasswordModify { user_id: Some(dn), old_pass: None, new_pass: Some(password) };
+        let result = self.ldap.with_timeout(self.within).extended(asked).await;
+        self.noted(result.map(|answer| answer.1))
+    }
+
+    pub async fn add(&mut self, dn: &str, attributes: Attributes) -> Result<LdapResult, Fault> {
+        let result = self.ldap.with_timeout(self.within).add(dn, attributes).await;
+        self.noted(result)
+    }
+
+    pub async fn delete(&mut self, dn: &str) -> Result<LdapResult, Fault> {
+        let result = self.ldap.with_timeout(self.within).delete(dn).await;
+        self.noted(result)
+    }
+
+    /// One entry, if it is there, can be seen and matches.
+    pub async fn entry(
+        &mut self,
+        dn: &str,
+        filter: &str,
+        attributes: &[&str],
+    ) -> Result<Option<SearchEntry>, Fault> {
+        self.search(dn, Scope::Base, filter, attributes).await.map(|found| found.into_iter().next())
+    }
+
+    pub async fn search(
+        &mut self,
+        base: &str,
+        scope: Scope,
+        filter: &str,
+        attributes: &[&str],
+    ) -> Result<Vec<SearchEntry>, Fault> {
+        let found = self.ldap.with_timeout(self.within).search(base, scope, filter, attributes).await;
+        let found = found.map_err(|error| Fault { effect: Effect::None, ..self.lost(&error) })?;
+        match found.1.rc {
+            SUCCESS => {
+                let entries = found.0.into_iter().filter(|one| !one.is_ref() && !one.is_intermediate());
+                Ok(entries.map(SearchEntry::construct).collect())
+            }
+            NO_SUCH_OBJECT => Ok(Vec::new()),
+            _ => Err(self.refused(&found.1)),
+        }
+    }
+
+    /// What the server says of itself by an attribute of its root entry.
+    pub async fn root(&mut self, attribute: &str) -> Result<Vec<String>, Fault> {
+        if self.root.is_none() {
+            self.root = self.entry("", "(objectClass=*)", &["*", "+"]).await?;
+        }
+        Ok(self.root.as_ref().map(|root| values(root, attribute).to_vec()).unwrap_or_default())
+    }
+
+    /// Whether the server wants plain passwords and hashes them itself. It accepts hashes from few users.
+    pub async fn takes_clear(&mut self) -> Result<bool, Fault> {
+        Ok(self.is_private && self.is_389().await?)
+    }
+
+    /// Whether it is a 389 Directory Server, as FreeIPA has it.
+    pub async fn is_389(&mut self) -> Result<bool, Fault> {
+        Ok(self.root("vendorName").await?.iter().any(|vendor| vendor.contains("389 Project")))
+    }
+
+    /// Whether it has password policies in the manner of OpenLDAP's `ppolicy` overlay.
+    pub async fn has_ppolicy(&mut self) -> Result<bool, Fault> {
+        Ok(!self.is_389().await?
+            && self.root("supportedControl").await?.iter().any(|it| it == PASSWORD_POLICY))
+    }
+
+    /// The fault that a result stands for, saying where.
+    pub fn refused(&self, result: &LdapResult) -> Fault {
+        answer::fault(result).within(&self.place)
+    }
+
+    fn noted(&mut self, result: Result<LdapResult, LdapError>) -> Result<LdapResult, Fault> {
+        let result = result.map_err(|error| self.lost(&error))?;
+        self.is_replica |= result.rc == REFERRAL;
+        Ok(result)
+    }
+
+    fn lost(&self, error: &LdapError) -> Fault {
+        Fault::lost(format!("{}: the connection was lost before the answer: {error}", self.place))
+    }
+}
+
+/// The values of an attribute, which servers may spell in any case.
+pub fn values<'a>(entry: &'a SearchEntry, attribute: &str) -> &'a [String] {
+    let found = entry.attrs.iter().find(|(name, _)| name.eq_ignore_ascii_case(attribute));
+    found.map(|(_, values)| values.as_slice()).unwrap_or_default()
+}
+
+pub fn first<'a>(entry: &'a SearchEntry, attribute: &str) -> Option<&'a str> {
+    values(entry, attribute).first().map(String::as_str)
+}

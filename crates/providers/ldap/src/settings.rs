@@ -1,0 +1,216 @@
+//! The parameters of a directory.
+
+use std::collections::BTreeMap;
+
+use model::resource::target::Target;
+use provider_sdk::{
+    TEMPORARY_PREFIX,
+    certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
+    network::{
+        CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network, PASSWORD, STATEMENT_TIMEOUT,
+    },
+    params::{Description, Form, Param, ParamError, Params},
+    tls::{CA_CERT, CA_FILE, TLS},
+};
+
+use crate::names;
+
+const TLS_PORT: &str = "636";
+
+pub(super) static DESCRIPTION: Description = Description {
+    name: "ldap",
+    about: "passwords of entries in OpenLDAP, 389 Directory Server or Active Directory",
+    params: &[
+        HOST,
+        Param::default("port", Form::Port, "389", "TCP port; 636 with implicit TLS (LDAPS)"),
+        Param::default(
+            "directory",
+            Form::OneOf(&["openldap", "active-directory"]),
+            "openldap",
+            "type of directory; use `openldap` for 389 Directory Server and similar",
+        )
+        .harmless(),
+        Param::required("admin_user", Form::Text, "the DN that changes other entries").harmless(),
+        Param::optional(
+            "people",
+            Form::Text,
+            "base DN of accounts given by name only; break-glass creates its entries there, or else beside the granted group",
+        ),
+        TLS,
+        Param::default(
+            "starttls",
+            Form::OneOf(&["no", "yes"]),
+            "no",
+            "whether to connect unencrypted and upgrade with StartTLS",
+        ),
+        CA_FILE,
+        CA_CERT,
+        CONNECT_TIMEOUT,
+        STATEMENT_TIMEOUT,
+        ENDPOINTS,
+        CONSUMER_HOST,
+        CONSUMER_PORT,
+    ],
+    access: &[PASSWORD, CLIENT_CERTIFICATE, CLIENT_KEY],
+    is_open: false,
+};
+
+/// What keeps the passwords.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Directory {
+    /// In `userPassword`, as many as one likes. OpenLDAP takes hashes; 389 Directory Server makes them.
+    OpenLdap,
+    /// One password in `unicodePwd`, which can be written and not read.
+    ActiveDirectory,
+}
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub network: Network,
+    pub start_tls: bool,
+    pub directory: Directory,
+    pub admin_user: String,
+    /// Where accounts are that are given by a name alone.
+    people: Option<String>,
+    /// Where temporary entries are made.
+    lent_below: Option<String>,
+}
+
+impl Settings {
+    pub fn parse(target: &Target) -> Result<Self, ParamError> {
+        let params = Params::read(&target.params, &DESCRIPTION)?;
+        let start_tls = params.word("starttls")? == Some("yes");
+        let network = network(&target.params, start_tls)?;
+        if start_tls && !network.tls.is_enabled() {
+            return Err(ParamError::invalid("starttls", "it needs TLS: set `tls: verify-full`"));
+        }
+        if network.tls.is_enabled() && network.servers.iter().any(|server| server.host.contains(':')) {
+            return Err(ParamError::invalid("host", "with TLS it must be a name or an IPv4 address"));
+        }
+        let directory = match params.word("directory")? {
+            Some("active-directory") => Directory::ActiveDirectory,
+            Some(_) | None => Directory::OpenLdap,
+        };
+        if directory == Directory::ActiveDirectory && !network.tls.is_enabled() {
+            return Err(ParamError::invalid("tls", "Active Directory takes new passwords over TLS alone"));
+        }
+        let named = |name, dn: &str| {
+            names::check(dn).map_err(|reason| ParamError::invalid(name, reason))?;
+            Ok::<_, ParamError>(dn.to_owned())
+        };
+        let people = params.text("people")?.map(|dn| named("people", dn)).transpose()?;
+        Ok(Self {
+            start_tls,
+            directory,
+            admin_user: named("admin_user", params.required("admin_user")?)?,
+            lent_below: lent_below(people.as_deref(), &target.break_glass_roles)?,
+            people,
+            network,
+        })
+    }
+
+    /// Whether TLS begins with the connection, and not later in it.
+    pub const fn begins_with_tls(&self) -> bool {
+        self.network.tls.is_enabled() && !self.start_tls
+    }
+
+    /// The entry of an account: its DN, or its name below `people`.
+    pub fn entry(&self, account: &str) -> Result<String, String> {
+        if account.contains('=') {
+            return names::check(account).map(|()| account.to_owned());
+        }
+        let (place, lacking) = match account.starts_with(TEMPORARY_PREFIX) {
+            true => (&self.lent_below, "the place of temporary entries is not known: declare `people`"),
+            false => (&self.people, "an account is a DN, or a name where `people` is declared"),
+        };
+        let place = place.as_ref().ok_or_else(|| format!("`{account}`: {lacking}"))?;
+        Ok(names::below(self.directory.naming(), account, place))
+    }
+}
+
+impl Directory {
+    /// The attribute that names an entry among those beside it.
+    pub const fn naming(self) -> &'static str {
+        match self {
+            Self::OpenLdap => "uid",
+            Self::ActiveDirectory => "cn",
+        }
+    }
+}
+
+/// The port follows from TLS, and whether there is TLS from the host.
+fn network(given: &BTreeMap<String, String>, start_tls: bool) -> Result<Network, ParamError> {
+    let network = Network::read(Params::read(given, &DESCRIPTION)?)?;
+    if !network.tls.is_enabled() || start_tls || given.contains_key("port") {
+        return Ok(network);
+    }
+    let mut given = given.clone();
+    given.insert("port".to_owned(), TLS_PORT.to_owned());
+    Network::read(Params::read(&given, &DESCRIPTION)?)
+}
+
+fn lent_below(people: Option<&str>, roles: &[String]) -> Result<Option<String>, ParamError> {
+    let refused = |reason: String| ParamError::invalid("breakGlassRoles", reason);
+    roles.iter().try_for_each(|role| names::check(role)).map_err(refused)?;
+    if let Some(people) = people {
+        return Ok(Some(people.to_owned()));
+    }
+    let mut places = roles.iter().filter_map(|role| names::parent(role));
+    let first = places.next();
+    if places.any(|place| Some(place) != first) {
+        return Err(refused(
+            "the groups are in several places: declare `people` for temporary entries".into(),
+        ));
+    }
+    Ok(first.map(str::to_owned))
+}
+
+#[cfg(test)]
+mod tests {
+    use model::resource::target::SecretPolicy;
+
+    use super::*;
+
+    fn parse(pairs: &[(&str, &str)], roles: &[&str]) -> Result<Settings, ParamError> {
+        let given = [("host", "localhost"), ("admin_user", "cn=revolve,dc=example")].iter().chain(pairs);
+        Settings::parse(&Target {
+            name: "directory".parse().unwrap(),
+            provider: "ldap".into(),
+            params: given.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            admin: None,
+            secrets: SecretPolicy::default(),
+            break_glass_roles: roles.iter().map(|role| (*role).to_owned()).collect(),
+            network: None,
+        })
+    }
+
+    #[test]
+    fn the_port_follows_from_how_tls_begins() {
+        let port = |pairs: &[_]| parse(pairs, &[]).unwrap().network.servers[0].port;
+        assert_eq!(port(&[]), 389);
+        assert_eq!(port(&[("host", "ldap.example.com")]), 636);
+        assert_eq!(port(&[("tls", "verify"), ("starttls", "yes")]), 389);
+        assert_eq!(port(&[("tls", "verify"), ("port", "7000")]), 7000);
+    }
+
+    #[test]
+    fn active_directory_without_tls_and_names_that_are_none_are_refused() {
+        assert!(parse(&[("directory", "active-directory")], &[]).is_err());
+        assert!(parse(&[("starttls", "yes")], &[]).is_err());
+        assert!(parse(&[("host", "::1"), ("tls", "verify")], &[]).is_err());
+        assert!(parse(&[("admin_user", "revolve")], &[]).is_err());
+        assert!(parse(&[], &["operators"]).is_err());
+        assert!(parse(&[], &["cn=a,ou=one", "cn=b,ou=two"]).is_err());
+    }
+
+    #[test]
+    fn an_account_is_a_dn_or_a_name_in_a_known_place() {
+        let bare = parse(&[], &["cn=operators,ou=groups"]).unwrap();
+        assert_eq!(bare.entry("uid=app,ou=people").as_deref(), Ok("uid=app,ou=people"));
+        assert_eq!(bare.entry("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=groups"));
+        assert!(bare.entry("app").is_err());
+        let placed = parse(&[("people", "ou=people")], &["cn=operators,ou=groups"]).unwrap();
+        assert_eq!(placed.entry("a,b").as_deref(), Ok(r"uid=a\2cb,ou=people"));
+        assert_eq!(placed.entry("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=people"));
+    }
+}

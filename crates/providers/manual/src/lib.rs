@@ -1,0 +1,121 @@
+//! The `manual` target, which people change by hand. Revolve keeps schedule, values and their reports, and never contacts
+//! it.
+
+use async_trait::async_trait;
+use model::resource::{
+    credential::Strategy,
+    target::{BY_HAND, Target},
+};
+use provider_sdk::{
+    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
+    Origin, Probe, Provider, Requirements, RetireRequest, Temporary,
+    params::{Description, Form, Param, ParamError, Params},
+    target::Kind,
+};
+
+static DESCRIPTION: Description = Description {
+    name: BY_HAND,
+    about: "a system that people change: Revolve keeps schedule, values and evidence",
+    params: &[
+        Param::optional("assignee", Form::Text, "who makes the change").harmless(),
+        Param::optional("days", Form::Count(365), "days allowed for each part before a reminder"),
+        Param::optional("install", Form::Text, "instructions for installing a new value").harmless(),
+        Param::optional("retire", Form::Text, "instructions for retiring the old value").harmless(),
+        Param::optional("rollback", Form::Text, "instructions for rolling back a new value").harmless(),
+        Param::optional("host", Form::Text, "where consumers connect"),
+        Param::optional("port", Form::Port, "the port for consumers"),
+        Param::optional("engine", Form::Text, "engine name that consumers see; defaults to `manual`"),
+    ],
+    access: &[],
+    is_open: false,
+};
+
+pub struct Manual;
+
+impl Kind for Manual {
+    fn description(&self) -> &'static Description {
+        &DESCRIPTION
+    }
+
+    fn check(&self, target: &Target) -> Result<(), ParamError> {
+        if !target.break_glass_roles.is_empty() {
+            return Err(ParamError::invalid("breakGlassRoles", "nobody lends users by hand in time"));
+        }
+        self.address(target).map(drop)
+    }
+
+    fn supports(&self, _: &Target, _: &Strategy) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn capabilities(&self, _: &Target) -> Capabilities {
+        Capabilities { origin: Origin::Issued, tells_sessions_apart: true, ends_by_itself: false }
+    }
+
+    fn address(&self, target: &Target) -> Result<Address, ParamError> {
+        let params = Params::read(&target.params, &DESCRIPTION)?;
+        let text = |name| params.text(name).map(|text| text.map(str::to_owned));
+        if params.text("days")?.is_some() {
+            params.count("days")?;
+        }
+        for name in ["assignee", "install", "retire", "rollback"] {
+            params.text(name)?;
+        }
+        Ok(Address {
+            engine: text("engine")?.unwrap_or_else(|| BY_HAND.to_owned()),
+            host: text("host")?,
+            port: params.port("port")?,
+            database: None,
+        })
+    }
+
+    fn connect(&self, _: &Target, _: Material, _: &NodeSettings) -> Result<Box<dyn Provider>, Fault> {
+        Ok(Box::new(People))
+    }
+}
+
+struct People;
+
+/// No step of a worker leads here but `Prepare`, which asks for the values that nobody recorded.
+fn by_hand() -> Fault {
+    Fault::permanent("people change this target: only they can tell")
+}
+
+#[async_trait]
+impl Provider for People {
+    async fn check(&self, _: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+        Ok(vec![Obstacle::notice("people change this target: nothing can be asked of it")])
+    }
+
+    async fn preflight(&self, _: Requirements<'_>) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    async fn probe(&self, _: &Login) -> Probe {
+        Probe::Unknown(by_hand())
+    }
+
+    async fn install(&self, _: &InstallRequest<'_>) -> Result<String, Fault> {
+        Err(by_hand())
+    }
+
+    async fn issued(&self, _: &str) -> Result<Vec<String>, Fault> {
+        Ok(Vec::new())
+    }
+
+    async fn retire(&self, _: &RetireRequest<'_>) -> Result<String, Fault> {
+        Err(by_hand())
+    }
+
+    async fn sever(&self, _: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        Err(by_hand())
+    }
+
+    async fn install_temporary(&self, _: &Temporary) -> Result<String, Fault> {
+        Err(by_hand())
+    }
+
+    async fn remove(&self, _: &str, _: &str) -> Result<String, Fault> {
+        Err(by_hand())
+    }
+}

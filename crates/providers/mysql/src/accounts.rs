@@ -1,0 +1,366 @@
+//! Accounts as the server keeps them. One name has an account for each host, or pattern of hosts, that it may come from.
+
+use mysql_async::Error;
+use provider_sdk::Fault;
+use serde::Deserialize;
+
+use crate::{
+    answer,
+    method::{Method, NATIVE},
+    session::Session,
+};
+
+/// What is known of a server that accounts are changed at.
+#[derive(Clone, Debug)]
+pub struct ServerInfo {
+    pub dialect: Dialect,
+    /// The first two numbers of its version.
+    pub version: (u32, u32),
+    /// Seconds since 1970 by its clock.
+    pub now: u64,
+    /// Whether it takes no changes.
+    pub read_only: bool,
+    /// Days after which a password ends, unless its account says otherwise; 0 for never.
+    pub lifetime: i64,
+    /// Consecutive failed logins after which MariaDB blocks a user.
+    pub refusals: Option<u64>,
+    /// The plugins that check passwords and therefore let the server refuse every hash.
+    pub checkers: Option<String>,
+}
+
+impl ServerInfo {
+    /// Whether the server receives a hash instead of the password.
+    pub const fn takes_hashes(&self) -> bool {
+        matches!(self.dialect, Dialect::MariaDb) && self.checkers.is_none()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    MariaDb,
+    MySql,
+}
+
+pub async fn facts(session: &mut Session) -> Result<ServerInfo, Fault> {
+    // A reader of Amazon Aurora shows by its storage alone that it takes no changes.
+    const QUERY: &str = "SELECT VERSION(), UNIX_TIMESTAMP(), CAST(@@read_only AS CHAR), CAST(@@innodb_read_only AS CHAR), \
+        CAST(@@default_password_lifetime AS SIGNED)";
+    const CHECKERS: &str = "SELECT GROUP_CONCAT(PLUGIN_NAME) FROM information_schema.PLUGINS \
+        WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE' AND @@strict_password_validation";
+    let unsent = |error: Error| answer::unsent(&error);
+    let rows = session.rows(QUERY).await.map_err(unsent)?;
+    let (version, now, server, storage, lifetime): (String, u64, String, String, i64) =
+        rows.into_iter().next().ok_or_else(|| Fault::retryable("the server answered no row"))?;
+    let read_only = [server, storage].iter().any(|setting| !["0", "OFF"].contains(&setting.as_str()));
+    let dialect = if version.contains("MariaDB") { Dialect::MariaDb } else { Dialect::MySql };
+    let (mut checkers, mut refusals) = (None, None);
+    if dialect == Dialect::MariaDb {
+        checkers = session.rows(CHECKERS).await.map_err(unsent)?.into_iter().next().flatten();
+        refusals = session.rows("SELECT @@max_password_errors").await.map_err(unsent)?.into_iter().next();
+    }
+    let mut numbers = version.split('.').map(|text| text.parse().unwrap_or_default());
+    let version = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
+    Ok(ServerInfo { dialect, version, now, read_only, lifetime, refusals, checkers })
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Account {
+    pub host: String,
+    pub is_locked: bool,
+    /// Whether it was Revolve that ended it: it is opened again together with the one that was declared.
+    pub is_ended: bool,
+    /// Whether it requires TLS or a client certificate.
+    pub needs_tls: bool,
+    pub needs_certificate: bool,
+    /// Days after which its password ends; the server's default where there is none, 0 for never.
+    pub lifetime: Option<i64>,
+    /// Consecutive failed logins after which MySQL locks it for some days.
+    pub refusals: Option<u64>,
+    /// Authentication methods, newest first.
+    pub methods: Vec<Method>,
+}
+
+impl Account {
+    /// Whether `password` opens it, locked or not; `None` if no hash tells.
+    pub fn takes(&self, password: &str) -> Option<bool> {
+        let seen: Vec<Option<bool>> = self.methods.iter().map(|method| method.takes(password)).collect();
+        if seen.contains(&Some(true)) {
+            return Some(true);
+        }
+        (!seen.contains(&None)).then_some(false)
+    }
+
+    /// Whether this account and `other` have a password in common: hashes without a salt tell.
+    pub fn shares_with(&self, other: &Self) -> bool {
+        let has = |method: &&Method| !method.stored.is_empty() && !method.is_passwordless();
+        self.methods.iter().filter(has).any(|method| other.methods.contains(method))
+    }
+
+    /// Whether `other`, of the same name, gets and loses passwords together with this one: it has the same, or was ended with it.
+    pub fn moves_with(&self, other: &Self, current: Option<&str>) -> bool {
+        other.is_ended
+            || self.shares_with(other)
+            || current.is_some_and(|password| !other.is_locked && other.takes(password) == Some(true))
+    }
+
+    /// Its authentication plugin, if Revolve knows that hash.
+    pub fn plugin(&self) -> &str {
+        let known = self.methods.iter().find(|method| method.is_known());
+        known.map_or(NATIVE, |method| &method.plugin)
+    }
+
+    /// The first plugin whose passwords cannot be compared here.
+    pub fn unknown_plugin(&self) -> Option<&str> {
+        let unknown = self.methods.iter().find(|method| !method.is_known() && !method.is_passwordless());
+        unknown.map(|method| method.plugin.as_str())
+    }
+
+    /// Whether MariaDB lets clients in by one of several passwords. Of newer plugins most clients try one alone.
+    pub fn keeps_several(&self) -> bool {
+        self.plugin() == NATIVE
+    }
+
+    /// The methods after adding `password`. If the account can hold several, the others stay until an old one is retired. A
+    /// locked account keeps none: they were retired.
+    pub fn with(&self, password: &str) -> Vec<Method> {
+        if !self.is_locked && self.takes(password) == Some(true) {
+            return self.methods.clone();
+        }
+        let stays = !self.is_locked && self.keeps_several();
+        let mut all = vec![Method::password(self.plugin(), password)];
+        all.extend(self.methods.iter().filter(|one| stays || one.is_passwordless()).cloned());
+        all
+    }
+
+    /// The methods after removing `old` and keeping `survivor`. If the survivor is the newest, all other passwords go too,
+    /// since they are unrecorded. An older survivor means a rollback.
+    pub fn without(&self, old: &str, survivor: &str) -> Vec<Method> {
+        let newest = self.methods.iter().find(|method| !method.is_passwordless());
+        let is_newest = newest.is_some_and(|method| method.takes(survivor) == Some(true));
+        let stays = |method: &&Method| {
+            let unwanted = if is_newest {
+                method.takes(survivor) != Some(true)
+            } else {
+                method.takes(old) == Some(true)
+            };
+            method.is_passwordless() || !unwanted
+        };
+        let mut left: Vec<Method> = self.methods.iter().filter(stays).cloned().collect();
+        if left.iter().all(Method::is_passwordless) {
+            left.insert(0, Method::password(self.plugin(), survivor));
+        }
+        left
+    }
+}
+
+pub async fn named(session: &mut Session, dialect: Dialect, name: &str) -> Result<Vec<Account>, Fault> {
+    // Roles of MariaDB have no host.
+    const MARIADB: &str =
+        "SELECT Host, Priv FROM mysql.global_priv WHERE User = ? AND Host <> '' ORDER BY Host";
+    const MYSQL: &str = "SELECT Host, account_locked = 'Y', ssl_type, password_lifetime, plugin, authentication_string, \
+        User_attributes->>'$.additional_password', User_attributes->>'$.metadata.revolve' IS NOT NULL, \
+        CAST(User_attributes->>'$.Password_locking.failed_login_attempts' AS UNSIGNED) \
+        FROM mysql.user WHERE User = ? ORDER BY Host";
+    let unsent = |error: Error| answer::unsent(&error);
+    match dialect {
+        Dialect::MariaDb => {
+            let rows: Vec<(String, String)> = session.rows_for(MARIADB, (name,)).await.map_err(unsent)?;
+            rows.into_iter().map(|(host, text)| read(host, &text)).collect()
+        }
+        Dialect::MySql => {
+            let rows: Vec<InMySql> = session.rows_for(MYSQL, (name,)).await.map_err(unsent)?;
+            Ok(rows.into_iter().map(Account::from).collect())
+        }
+    }
+}
+
+/// The account of the declared host, and the others.
+pub fn declared(mut all: Vec<Account>, host: &str) -> (Option<Account>, Vec<Account>) {
+    let at = all.iter().position(|account| account.host.eq_ignore_ascii_case(host));
+    (at.map(|at| all.remove(at)), all)
+}
+
+/// Host, whether it is locked, what it needs of TLS, lifetime, plugin, hash, hash of the password before, whether Revolve ended it,
+/// refusals.
+type InMySql = (String, bool, String, Option<i64>, String, Option<String>, Option<String>, bool, Option<u64>);
+
+impl From<InMySql> for Account {
+    fn from((host, is_locked, tls, lifetime, plugin, hash, before, is_marked, refusals): InMySql) -> Self {
+        let second = before.map(|stored| Method::new(plugin.clone(), stored));
+        Self {
+            host,
+            is_locked,
+            is_ended: is_locked && is_marked,
+            needs_tls: !tls.is_empty(),
+            needs_certificate: !["", "ANY"].contains(&tls.as_str()),
+            lifetime,
+            refusals: refusals.filter(|count| *count > 0),
+            methods: [Method::new(plugin, hash.unwrap_or_default())].into_iter().chain(second).collect(),
+        }
+    }
+}
+
+/// A row of `mysql.global_priv`.
+#[derive(Debug, Deserialize)]
+struct Row {
+    #[serde(default)]
+    plugin: String,
+    #[serde(default)]
+    authentication_string: String,
+    /// Where there are several methods, all of them; one that is empty stands for the two fields above.
+    #[serde(default)]
+    auth_or: Vec<Alternative>,
+    #[serde(default)]
+    account_locked: bool,
+    /// 0 for none, 1 for TLS, more for a certificate.
+    #[serde(default)]
+    ssl_type: u8,
+    password_lifetime: Option<i64>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Alternative {
+    plugin: Option<String>,
+    #[serde(default)]
+    authentication_string: String,
+}
+
+fn read(host: String, text: &str) -> Result<Account, Fault> {
+    let row: Row = serde_json::from_str(text).map_err(|_| {
+        Fault::permanent("`mysql.global_priv` holds something else than MariaDB 10.4 to 11 write")
+    })?;
+    let plugin = if row.plugin.is_empty() { NATIVE.to_owned() } else { row.plugin };
+    let first = Method::new(plugin, row.authentication_string);
+    let mut methods: Vec<Method> = row
+        .auth_or
+        .into_iter()
+        .map(|other| match other.plugin {
+            Some(plugin) => Method::new(plugin, other.authentication_string),
+            None => first.clone(),
+        })
+        .collect();
+    if methods.is_empty() {
+        methods.push(first);
+    }
+    let is_ended = row.account_locked && methods.iter().any(Method::is_ended);
+    methods.retain(Method::is_usable);
+    Ok(Account {
+        host,
+        is_locked: row.account_locked,
+        is_ended,
+        needs_tls: row.ssl_type > 0,
+        needs_certificate: row.ssl_type > 1,
+        lifetime: row.password_lifetime.filter(|days| *days >= 0),
+        refusals: None,
+        methods,
+    })
+}
+
+/// The account's name as statements have it: between backticks nothing but the backtick is special.
+pub fn quoted(name: &str, host: &str) -> String {
+    format!("{}@{}", identifier(name), identifier(host))
+}
+
+pub fn identifier(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// A text in a statement, in a session where backslashes escape.
+pub fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As MariaDB 10.11 writes it for two passwords.
+    const TWO: &str = r#"{"access":0,"version_id":101119,"plugin":"mysql_native_password",
+        "authentication_string":"*0F9CE6C4B9C3AA1B7AAD7D7C4C1D1B8A4E3D7B7F","password_last_changed":1797777602,
+        "auth_or":[{},{"plugin":"ed25519","authentication_string":"abc"}],"password_lifetime":-1}"#;
+
+    fn account(plugin: &str, passwords: &[&str]) -> Account {
+        let methods = passwords.iter().map(|password| Method::password(plugin, password)).collect();
+        Account { methods, ..Account::default() }
+    }
+
+    /// Which of these open it.
+    fn opened(methods: Vec<Method>) -> Vec<&'static str> {
+        let account = Account { methods, ..Account::default() };
+        ["1", "2", "3"].into_iter().filter(|password| account.takes(password) == Some(true)).collect()
+    }
+
+    #[test]
+    fn all_methods_of_an_account_are_read() {
+        let two = read("%".into(), TWO).unwrap();
+        let clauses: Vec<String> = two.methods.iter().map(Method::clause).collect();
+        assert_eq!(
+            clauses,
+            [
+                "`mysql_native_password` USING '*0F9CE6C4B9C3AA1B7AAD7D7C4C1D1B8A4E3D7B7F'",
+                "`ed25519` USING 'abc'"
+            ]
+        );
+        assert_eq!((two.lifetime, two.is_locked, two.needs_tls), (None, false, false));
+        let ended =
+            r#"{"plugin":"mysql_native_password","authentication_string":"invalid","account_locked":true}"#;
+        let ended = read("%".into(), ended).unwrap();
+        assert!(ended.is_ended && ended.is_locked && ended.methods.is_empty());
+        let new =
+            read("%".into(), r#"{"plugin":"","authentication_string":"","account_locked":true}"#).unwrap();
+        assert!(new.is_locked && !new.is_ended, "an administrator locked it");
+        let certified = read("%".into(), r#"{"access":0,"ssl_type":2,"password_lifetime":3}"#).unwrap();
+        assert!(certified.needs_tls && certified.needs_certificate && certified.methods.is_empty());
+        assert!(read("%".into(), "{").is_err());
+    }
+
+    #[test]
+    fn passwords_stay_beside_the_new_one_until_an_old_one_ends() {
+        let two = account(NATIVE, &["1", "2"]);
+        let mut three = Account { methods: two.with("3"), ..two };
+        assert_eq!(opened(three.methods.clone()), ["1", "2", "3"]);
+        assert_eq!(three.with("3"), three.methods, "repeated");
+        assert_eq!(opened(three.without("2", "3")), ["3"], "nobody has recorded the other");
+        assert_eq!(opened(three.without("3", "2")), ["1", "2"], "taken back");
+        three.is_locked = true;
+        assert_eq!(opened(three.with("3")), ["3"]);
+        assert_eq!(opened(account(NATIVE, &["1"]).without("1", "2")), ["2"], "the survivor lives");
+    }
+
+    #[test]
+    fn newer_plugins_are_kept_and_have_one_password() {
+        for plugin in ["ed25519", "parsec"] {
+            let one = account(plugin, &["1"]);
+            let next = Account { methods: one.with("2"), ..one };
+            assert_eq!((next.plugin(), opened(next.methods.clone())), (plugin, vec!["2"]));
+            assert_eq!(next.without("1", "2"), next.methods);
+            assert_eq!(opened(next.without("2", "1")), ["1"], "taken back");
+        }
+    }
+
+    #[test]
+    fn what_needs_no_password_is_left_alone() {
+        let socket = Method::new("unix_socket", "");
+        let mut account = account("ed25519", &["1"]);
+        account.methods.insert(0, socket.clone());
+        account.methods = account.with("2");
+        assert_eq!((account.methods[0].plugin.as_str(), account.methods.len()), ("ed25519", 2));
+        account.methods = account.without("1", "2");
+        assert_eq!(account.methods[1..], [socket]);
+    }
+
+    #[test]
+    fn accounts_with_one_password_are_known_by_their_hashes() {
+        let [one, other] = [&["1", "2"], &["2", "3"]].map(|passwords| account("ed25519", passwords));
+        assert!(one.shares_with(&other) && !one.shares_with(&account("ed25519", &["3"])));
+        let [new, unset] = [Method::new(NATIVE, ""), Method::new(NATIVE, "")]
+            .map(|method| Account { methods: vec![method], ..Account::default() });
+        assert!(!new.shares_with(&unset), "none has a password yet");
+    }
+
+    #[test]
+    fn names_and_texts_cannot_break_out() {
+        assert_eq!(quoted("a`b", "%"), "`a``b`@`%`");
+        assert_eq!(literal(r"a'b\"), r"'a''b\\'");
+    }
+}

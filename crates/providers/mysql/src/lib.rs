@@ -1,0 +1,446 @@
+//! MariaDB and MySQL. MariaDB is given hashes computed here, so that no password stands in a statement; a login is proven by logging in;
+//! sessions are cut with `KILL CONNECTION`. Places are the servers, found by asking, and the accounts that a login opens.
+//!
+//! What the administrative user needs is in docs/guides/mysql.md; [`Provider::preflight`] names what is missing.
+
+mod accounts;
+mod activity;
+mod answer;
+mod grants;
+mod members;
+mod method;
+mod permissions;
+mod places;
+mod preflight;
+mod privileges;
+mod second_user;
+mod session;
+mod settings;
+mod sha_crypt;
+mod statistics;
+mod survey;
+mod tls;
+mod users;
+
+use std::collections::BTreeSet;
+
+use accounts::{Dialect, identifier};
+use async_trait::async_trait;
+use model::{
+    process::attempt::FailureClass,
+    resource::{
+        credential::Strategy,
+        permissions::Permissions,
+        target::{SecretPolicy, Target},
+    },
+    time::Time,
+    usage::{Right, Usage},
+};
+use permissions::TableGrant;
+use preflight::Connection;
+use provider_sdk::{
+    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
+    Origin, Password, Place, Probe, Provider, Requirements, RetireRequest, Rights, Temporary, Use,
+    Verification,
+    network::Endpoint,
+    params::{Description, ParamError},
+    preflight::pass,
+    provider::{refuses_any_password, verify},
+    target::{Kind, protect_admin, refused},
+};
+use second_user::UserComparison;
+use session::{Connector, Session};
+use settings::{DESCRIPTION, Settings};
+use users::Users;
+
+/// Longest name of a user, in characters: more than MySQL takes, and as many as every MariaDB does.
+const USER_CHARACTERS: usize = 80;
+
+pub struct MySql;
+
+impl Kind for MySql {
+    fn description(&self) -> &'static Description {
+        &DESCRIPTION
+    }
+
+    fn check(&self, target: &Target) -> Result<(), ParamError> {
+        Settings::parse(&target.params).map(drop)
+    }
+
+    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), String> {
+        supports(strategy)
+    }
+
+    fn shows_sessions(&self) -> bool {
+        true
+    }
+
+    fn capabilities(&self, _: &Target) -> Capabilities {
+        Capabilities { origin: Origin::Generated, tells_sessions_apart: false, ends_by_itself: false }
+    }
+
+    fn address(&self, target: &Target) -> Result<Address, ParamError> {
+        Settings::parse(&target.params).map(|settings| settings.address())
+    }
+
+    fn server(&self, target: &Target) -> Result<Address, ParamError> {
+        Settings::parse(&target.params).map(|settings| settings.server())
+    }
+
+    fn steps_at_once(&self, target: &Target) -> usize {
+        Settings::parse(&target.params).map_or(1, |settings| settings.max_connections)
+    }
+
+    fn connect(
+        &self,
+        target: &Target,
+        access: Material,
+        _: &NodeSettings,
+    ) -> Result<Box<dyn Provider>, Fault> {
+        let settings = Settings::parse(&target.params).map_err(|error| refused(target, &error))?;
+        let connector = Connector::new(settings, &access)?;
+        let admin = Login::new(connector.settings().admin_user.clone(), access);
+        Ok(Box::new(Server { connector, admin }))
+    }
+}
+
+fn supports(strategy: &Strategy) -> Result<(), String> {
+    if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy
+        && first == second
+    {
+        return Err(format!("alternating-users needs two users, not `{first}` twice"));
+    }
+    strategy.usernames().into_iter().try_for_each(check_user)
+}
+
+fn check_user(name: &str) -> Result<(), String> {
+    match name.chars().count() {
+        0 => Err("the name of a user is empty".into()),
+        1..=USER_CHARACTERS if !name.contains('\0') => Ok(()),
+        _ => Err(format!("`{name}` cannot be a user: at most {USER_CHARACTERS} characters and no NUL")),
+    }
+}
+
+/// One server, with those that share its accounts.
+#[derive(Debug)]
+struct Server {
+    connector: Connector,
+    admin: Login,
+}
+
+/// What the read-only checks have found.
+#[derive(Default)]
+struct Survey {
+    obstacles: Vec<Obstacle>,
+    /// The users that log in at present.
+    live: Vec<String>,
+    /// How two alternating users differ.
+    comparison: UserComparison,
+}
+
+impl Server {
+    /// The primary, as it is declared.
+    fn primary(&self) -> &Endpoint {
+        &self.connector.servers()[0]
+    }
+
+    fn user_host(&self) -> &str {
+        &self.connector.settings().user_host
+    }
+
+    async fn administer(&self) -> Result<Session, Fault> {
+        self.writer().await.map(|(_, session)| session)
+    }
+
+    async fn users(&self) -> Result<Users<'_>, Fault> {
+        let mut session = self.administer().await?;
+        let facts = accounts::facts(&mut session).await?;
+        let is_private = self.connector.settings().network.is_private();
+        Ok(Users { session, facts, host: self.user_host(), is_private })
+    }
+
+    async fn survey(&self, wanted: Requirements<'_>) -> Result<Survey, Fault> {
+        let mut session = self.administer().await?;
+        let admin = preflight::admin(&mut session).await?;
+        let mut survey = Survey { obstacles: admin.obstacles(), ..Survey::default() };
+        if !admin.reads_accounts() {
+            return Ok(survey);
+        }
+        if let Some(strategy) = wanted.strategy {
+            supports(strategy).map_err(Fault::permanent)?;
+            if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy {
+                let host = self.user_host();
+                survey.comparison =
+                    second_user::compare(&mut session, &admin, [first, second], host, wanted.current).await?;
+            }
+            self.survey_users(&mut session, &admin, strategy, wanted, &mut survey).await?;
+            survey
+                .obstacles
+                .extend(survey.comparison.obstacles(self.connector.settings().manages_second_user));
+        }
+        for role in wanted.break_glass_roles {
+            survey.obstacles.extend(preflight::of_lent(&mut session, &admin, role).await?);
+        }
+        Ok(survey)
+    }
+
+    async fn survey_users(
+        &self,
+        session: &mut Session,
+        admin: &preflight::Admin,
+        strategy: &Strategy,
+        wanted: Requirements<'_>,
+        Survey { obstacles: found, live, comparison }: &mut Survey,
+    ) -> Result<(), Fault> {
+        let network = &self.connector.settings().network;
+        let own = Connection {
+            has_tls: network.tls.is_enabled(),
+            has_certificate: self.connector.has_certificate(),
+        };
+        let (host, facts) = (self.user_host(), &admin.facts);
+        let overlaps = matches!(strategy, Strategy::Overlapping { .. });
+        found.extend(preflight::of_policy(facts, overlaps, network.is_private()));
+        for name in strategy.usernames() {
+            if name == self.admin.principal && !wanted.is_own_login {
+                return Err(Fault::permanent(format!(
+                    "`{name}` is the administrative user and cannot end itself"
+                )));
+            }
+            let all = accounts::named(session, facts.dialect, name).await?;
+            let (account, others) = accounts::declared(all, host);
+            let current = wanted.current.filter(|current| current.principal == name).map(Login::password);
+            // The comparison reports a missing second user, with everything that it needs.
+            if account.is_some() || comparison.is_equal() {
+                found.extend(preflight::of_account(name, host, account.as_ref(), own));
+                found.extend(preflight::namesakes(
+                    name,
+                    account.as_ref(),
+                    &others,
+                    current,
+                    &comparison.hosts,
+                ));
+            }
+            found.extend(admin.followed_as(name));
+            if let Some(account) = account {
+                let together = others.iter().filter(|other| account.moves_with(other, current));
+                found.extend(
+                    std::iter::once(&account)
+                        .chain(together)
+                        .filter_map(|one| preflight::of_overlap(name, one, facts, overlaps)),
+                );
+                found.extend(preflight::of_refusals(name, &account, facts, strategy));
+                found.extend(preflight::of_lifetime(name, &account, facts, wanted.lifetime));
+                live.extend((!account.is_locked).then(|| name.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    fn protect_admin(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
+        protect_admin(request, |name| name == self.admin.principal)
+    }
+
+    /// Checks that the server rejects a wrong password. It may count failed logins until one succeeds.
+    async fn refuses_any(&self, name: &str, wanted: Requirements<'_>) -> Result<(), Fault> {
+        let checked = refuses_any_password(self, &anyone(name)).await;
+        if let Some(current) = wanted.current.filter(|current| current.principal == name) {
+            self.probe(current).await;
+        }
+        checked
+    }
+
+    /// Switches a role on for a temporary user from its next login on. It does that itself: for others it would take the right to
+    /// write to the tables of accounts.
+    async fn switch_on(&self, temporary: &Temporary) -> Result<(), Fault> {
+        let login = &temporary.login;
+        let opened = self.connector.open(self.primary(), login, None).await;
+        let mut own = opened.map_err(|error| match answer::login_refused(&error) {
+            Probe::Unknown(fault) => fault,
+            Probe::Refused(why) | Probe::Admitted(why) => Fault::retryable(why),
+            Probe::Live | Probe::Unasked(_) => Fault::retryable("there is no session"),
+        })?;
+        let statement = format!("SET DEFAULT ROLE {}", identifier(&temporary.role));
+        own.run(&statement).await.map_err(|error| answer::sent(&error))
+    }
+}
+
+#[async_trait]
+impl Provider for Server {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+        let Survey { obstacles: mut found, live, .. } = self.survey(wanted).await?;
+        found.extend(self.unseen().await?.map(Obstacle::notice));
+        found.extend(self.connector.settings().network.tls.unverified_notice());
+        for name in live {
+            match self.refuses_any(&name, wanted).await {
+                Err(fault) if fault.class == FailureClass::Permanent => {
+                    found.push(Obstacle { mend: None, ..Obstacle::missing(fault.message, "") });
+                }
+                checked => checked?,
+            }
+        }
+        Ok(found)
+    }
+
+    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
+        let Survey { obstacles, live, comparison } = self.survey(wanted).await?;
+        pass(&obstacles)?;
+        for name in live {
+            self.refuses_any(&name, wanted).await?;
+        }
+        if comparison.is_equal() {
+            return Ok(());
+        }
+        // Differences pass only with `manage_second_user`.
+        let mut users = self.users().await?;
+        comparison.repair(&mut users.session, users.facts.dialect).await?;
+        drop(users);
+        pass(&self.survey(wanted).await?.comparison.obstacles(false))
+    }
+
+    async fn places(&self) -> Result<Vec<Place>, Fault> {
+        self.all_servers().await
+    }
+
+    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+        self.sessions_everywhere().await.map(Some)
+    }
+
+    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        survey::rights(&mut self.administer().await?, names).await
+    }
+
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        let grants = match TableGrant::all(may) {
+            Ok(grants) => grants,
+            Err(refused) => return Ok(refused),
+        };
+        let mut session = self.administer().await?;
+        let admin = preflight::admin(&mut session).await?;
+        let mut found = admin.obstacles();
+        if admin.reads_accounts() {
+            found.extend(permissions::obstacles(&mut session, &admin, &grants).await?);
+        }
+        found.extend(permissions::of_database(self.connector.settings().database.as_deref(), &grants));
+        Ok(found)
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        let mut session = self.administer().await?;
+        let dialect = accounts::facts(&mut session).await?.dialect;
+        privileges::granted(&mut session, dialect, principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        self.statistics(principal).await
+    }
+
+    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
+        const ON_DATA: [&str; 5] = ["SELECT", "INSERT", "UPDATE", "DELETE", "ALL PRIVILEGES"];
+        let is_global = |right: &String| {
+            let (what, on) = right.split_once(" on ").unwrap_or_default();
+            ON_DATA.contains(&what) && ["*.* ", "`%`.* ", "`mysql`."].iter().any(|it| on.starts_with(it))
+        };
+        Ok(self.rights(&[role.to_owned()].into()).await?.into_values().flatten().find(is_global))
+    }
+
+    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
+        // Roles have no host; the others are the server's own.
+        const QUERY: &str = "SELECT User FROM mysql.user WHERE Host = ? AND Host <> '' \
+            AND User <> ? AND User <> '' AND User NOT LIKE 'mysql.%' AND User <> 'mariadb.sys' ORDER BY User";
+        let mut session = self.administer().await?;
+        let names = session.rows_for(QUERY, (self.user_host(), self.admin.principal.as_str())).await;
+        names.map_err(|error| answer::unsent(&error))
+    }
+
+    async fn probe(&self, login: &Login) -> Probe {
+        self.probe_at_writer(login).await
+    }
+
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        self.probe_each(login).await
+    }
+
+    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
+        let note = verify(self, login).await?;
+        let mut places = self.followed(login).await;
+        self.mark_lagging(login, &mut places).await?;
+        Ok(Verification { note, places })
+    }
+
+    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+        self.clients_since(&login.principal, since).await
+    }
+
+    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
+        self.users().await?.install(installing).await
+    }
+
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        let closed =
+            provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal)
+                .await?;
+        self.users().await?.check_no_other_account(&stand_in.principal).await.map(|()| closed)
+    }
+
+    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        self.protect_admin(ending)?;
+        let survivor = ending.survivor.filter(|survivor| survivor.principal == ending.login.principal);
+        self.users().await?.retire(ending.login, survivor).await
+    }
+
+    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(ending)?;
+        self.cut(&ending.login.principal).await
+    }
+
+    async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(ending)?;
+        self.cut_late(&ending.login.principal, places).await
+    }
+
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        self.out_of_reach().await
+    }
+
+    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+        if let Some(may) = &temporary.may {
+            pass(&self.check_permissions(may).await?)?;
+            let grants = TableGrant::all(may).expect("what cannot be granted is an obstacle");
+            return self.users().await?.install_with_grants(temporary, &grants).await;
+        }
+        let roles = std::slice::from_ref(&temporary.role);
+        let survey =
+            self.survey(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;
+        pass(&survey.obstacles)?;
+        let mut users = self.users().await?;
+        let said = users.install_temporary(temporary).await?;
+        if users.facts.dialect == Dialect::MariaDb {
+            self.switch_on(temporary).await?;
+        }
+        Ok(said)
+    }
+
+    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {
+        self.users().await?.remove(principal, role).await
+    }
+}
+
+/// A login of a user, for its name.
+fn anyone(name: &str) -> Login {
+    Login::new(name, Password::generate(&SecretPolicy::default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_that_cannot_be_are_refused_when_they_are_declared() {
+        let twice = Strategy::AlternatingUsers { usernames: ["app".into(), "app".into()] };
+        assert!(supports(&twice).is_err());
+        for bad in ["", "a\0b", &"x".repeat(81)] {
+            assert!(supports(&Strategy::Overlapping { username: bad.into() }).is_err(), "{bad}");
+        }
+        assert_eq!(supports(&Strategy::SingleUser { username: "app`; b".into() }), Ok(()));
+    }
+}

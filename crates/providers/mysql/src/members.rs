@@ -1,0 +1,248 @@
+//! Discovers the cluster members and replicas that share accounts with the declared server.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use mysql_async::{Error, Row};
+use provider_sdk::{
+    Fault,
+    network::{Endpoint, endpoints, is_loopback},
+};
+use tokio::{net::lookup_host, time::timeout};
+
+use crate::{accounts, accounts::Dialect, answer, session::Session, settings::Settings};
+
+/// How long names of servers are looked up, to know those that have been declared.
+const LOOKUP_WITHIN: Duration = Duration::from_secs(2);
+
+/// How a member stands to its Galera cluster.
+const STATUS: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_cluster_status'";
+/// Tells whether it is in a group, as InnoDB Cluster makes one.
+const GROUP: &str = "SHOW GLOBAL VARIABLES LIKE 'group_replication_group_name'";
+
+/// The servers beside the one that answers, without those in `endpoints`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Members {
+    pub found: Vec<Endpoint>,
+    /// The number of further servers whose addresses are unknown.
+    pub nameless: usize,
+}
+
+impl Members {
+    fn add(&mut self, address: Option<Endpoint>) {
+        match address {
+            Some(address) => self.found.push(address),
+            None => self.nameless += 1,
+        }
+    }
+
+    /// Warns of servers that Revolve cannot locate.
+    pub fn nameless(&self) -> Option<String> {
+        let these = match self.nameless {
+            0 => return None,
+            1 => "1 other server follows this one or is in a cluster with it".to_owned(),
+            many => format!("{many} other servers follow this one or are in a cluster with it"),
+        };
+        Some(format!(
+            "{these}, and it does not tell their addresses: sessions there are not cut unless `endpoints` names them"
+        ))
+    }
+}
+
+/// Asks the server for all others.
+pub async fn others(session: &mut Session, dialect: Dialect, settings: &Settings) -> Result<Members, Fault> {
+    let port = settings.network.servers[0].port;
+    let mut all = galera(session, port).await?;
+    if dialect == Dialect::MySql {
+        add_group(session, &mut all).await?;
+        add_aurora(session, settings, &mut all).await?;
+    }
+    add_replicas(session, dialect, settings, &mut all).await?;
+    Ok(undeclared(all, &settings.network.servers).await)
+}
+
+/// Whether this server takes changes as the member of a cluster, which hands them to the others.
+pub async fn is_writer(session: &mut Session) -> Result<bool, Fault> {
+    const READY: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_ready'";
+    let is_ready = value(session, READY).await?.is_some_and(|ready| ready == "ON");
+    let is_member = (is_ready && value(session, STATUS).await?.is_some_and(|status| status == "Primary"))
+        || value(session, GROUP).await?.is_some_and(|name| !name.is_empty());
+    Ok(is_member && !accounts::facts(session).await?.read_only)
+}
+
+/// Whether this member of a Galera cluster is without most of the others, and so takes no changes.
+pub async fn is_cut_off(session: &mut Session) -> Result<bool, Fault> {
+    Ok(value(session, STATUS).await?.is_some_and(|status| status == "non-Primary"))
+}
+
+/// Whether this replica applies changes late on purpose. `false` if the administrative user may not see its status.
+pub async fn is_delayed(session: &mut Session) -> Result<bool, Fault> {
+    let channels: Vec<Row> = asked(session.rows("SHOW REPLICA STATUS").await)?.unwrap_or_default();
+    Ok(channels
+        .iter()
+        .any(|row| row.get_opt::<u64, _>("SQL_Delay").and_then(Result::ok).is_some_and(|it| it > 0)))
+}
+
+/// Takes away those that are declared, under whatever name.
+async fn undeclared(all: Members, servers: &[Endpoint]) -> Members {
+    let declared = servers.len() - 1;
+    let total = all.found.len() + all.nameless;
+    if total <= declared {
+        return Members::default();
+    }
+    let mut known = BTreeSet::new();
+    for server in servers {
+        known.extend(addresses(server).await);
+    }
+    let mut found = Vec::new();
+    for server in all.found {
+        if !servers.contains(&server) && known.is_disjoint(&addresses(&server).await) {
+            found.push(server);
+        }
+    }
+    let nameless = (total - declared).saturating_sub(found.len());
+    Members { found, nameless }
+}
+
+async fn addresses(server: &Endpoint) -> BTreeSet<std::net::SocketAddr> {
+    let found = timeout(LOOKUP_WITHIN, lookup_host((server.host.as_str(), server.port))).await;
+    found.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default()
+}
+
+/// The members of a Galera cluster.
+async fn galera(session: &mut Session, port: u16) -> Result<Members, Fault> {
+    const SIZE: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_cluster_size'";
+    const OWN: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_gcomm_uuid'";
+    const OTHERS: &str = "SELECT node_incoming_address FROM mysql.wsrep_cluster_members WHERE node_uuid <> ?";
+    let mut members = Members::default();
+    let size = value(session, SIZE).await?.and_then(|text| text.parse().ok()).unwrap_or(0_usize);
+    if size < 2 {
+        return Ok(members);
+    }
+    let own = value(session, OWN).await?.unwrap_or_default();
+    let others: Vec<String> = asked(session.rows_for(OTHERS, (own,)).await)?.unwrap_or_default();
+    others.iter().for_each(|text| members.add(address(text, port)));
+    members.nameless += (size - 1).saturating_sub(others.len());
+    Ok(members)
+}
+
+/// What a member of a cluster tells of itself; `AUTO` where it does not know.
+fn address(text: &str, port: u16) -> Option<Endpoint> {
+    let text = Some(text).filter(|text| !text.is_empty() && *text != "AUTO");
+    endpoints("endpoints", text, port).ok()?.pop()
+}
+
+/// The members of a group.
+async fn add_group(session: &mut Session, members: &mut Members) -> Result<(), Fault> {
+    const OTHERS: &str = "SELECT MEMBER_HOST, MEMBER_PORT FROM performance_schema.replication_group_members \
+        WHERE MEMBER_ID <> @@server_uuid AND MEMBER_STATE <> 'OFFLINE'";
+    if value(session, GROUP).await?.is_none_or(|name| name.is_empty()) {
+        return Ok(());
+    }
+    match asked(session.rows::<(String, u16)>(OTHERS).await)? {
+        Some(others) => {
+            others.into_iter().for_each(|(host, port)| members.add(Some(Endpoint { host, port })))
+        }
+        None => members.add(None),
+    }
+    Ok(())
+}
+
+/// The readers of Amazon Aurora. The rows of deleted instances linger, so old ones are ignored, as AWS's drivers do.
+async fn add_aurora(session: &mut Session, settings: &Settings, members: &mut Members) -> Result<(), Fault> {
+    const VERSION: &str = "SHOW GLOBAL VARIABLES LIKE 'aurora_version'";
+    const READERS: &str = "SELECT SERVER_ID FROM information_schema.REPLICA_HOST_STATUS \
+        WHERE SESSION_ID <> 'MASTER_SESSION_ID' AND LAST_UPDATE_TIMESTAMP >= NOW() - INTERVAL 300 SECOND";
+    if value(session, VERSION).await?.is_none() {
+        return Ok(());
+    }
+    let writer = &settings.network.servers[0];
+    for name in asked(session.rows::<String>(READERS).await)?.unwrap_or_default() {
+        let host = provider_sdk::rds_host::instance_host(&writer.host, &name);
+        members.add(host.map(|host| Endpoint { host, port: writer.port }));
+    }
+    Ok(())
+}
+
+/// The replicas that are connected.
+async fn add_replicas(
+    session: &mut Session,
+    dialect: Dialect,
+    settings: &Settings,
+    members: &mut Members,
+) -> Result<(), Fault> {
+    const READERS: &str = "SELECT HOST FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
+    let readers: Vec<String> = session.rows(READERS).await.map_err(|error| answer::unsent(&error))?;
+    if readers.is_empty() {
+        return Ok(());
+    }
+    let list = match dialect {
+        Dialect::MariaDb => "SHOW SLAVE HOSTS",
+        Dialect::MySql => "SHOW REPLICAS",
+    };
+    // Without the right to see the list, the connections tell how many there are.
+    let listed: Vec<Row> = asked(session.rows(list).await)?.unwrap_or_default();
+    let from: BTreeSet<&str> = readers.iter().map(|host| without_port(host)).collect();
+    let only = if from.len() == 1 { from.first().copied() } else { None };
+    let listed: Vec<(String, u16)> =
+        listed.iter().filter_map(|row| Some((row.get("Host")?, row.get("Port")?))).collect();
+    for (host, port) in &listed {
+        let host = if host.is_empty() { only } else { Some(host.as_str()) };
+        let server = host.map(|host| Endpoint { host: host.to_owned(), port: *port });
+        members.add(server.filter(|server| may_be_asked(server, settings)));
+    }
+    members.nameless += readers.len().saturating_sub(listed.len());
+    Ok(())
+}
+
+/// Whether to send the admin password to a replica. A replica reports its own address and needs fewer rights than an admin,
+/// so a private CA must vouch for it unless it is on this machine.
+fn may_be_asked(server: &Endpoint, settings: &Settings) -> bool {
+    is_loopback(&server.host) || settings.network.tls.ca.is_declared()
+}
+
+fn without_port(client: &str) -> &str {
+    client.rsplit_once(':').map_or(client, |(host, _)| host)
+}
+
+/// The value of one variable; `None` if there is no such variable.
+async fn value(session: &mut Session, query: &str) -> Result<Option<String>, Fault> {
+    let rows: Vec<(String, String)> = session.rows(query).await.map_err(|error| answer::unsent(&error))?;
+    Ok(rows.into_iter().next().map(|(_, value)| value))
+}
+
+/// What was answered; `None` if the server refuses to tell.
+pub fn asked<T>(answered: Result<T, Error>) -> Result<Option<T>, Fault> {
+    match answered {
+        Ok(rows) => Ok(Some(rows)),
+        Err(error @ Error::Server(_)) if !answer::ends_session(&error) => Ok(None),
+        Err(error) => Err(answer::unsent(&error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(host: &str, port: u16) -> Endpoint {
+        Endpoint { host: host.into(), port }
+    }
+
+    #[test]
+    fn members_tell_where_they_are_or_that_they_do_not_know() {
+        assert_eq!(address("10.0.0.2:3307", 3306), Some(server("10.0.0.2", 3307)));
+        assert_eq!(address("db-2", 3306), Some(server("db-2", 3306)));
+        for unknown in ["AUTO", "", "10.0.0.2:0"] {
+            assert_eq!(address(unknown, 3306), None, "{unknown}");
+        }
+    }
+
+    #[tokio::test]
+    async fn servers_that_are_declared_are_not_found_again() {
+        let all = Members { found: vec![server("127.0.0.1", 3307), server("127.0.0.1", 3308)], nameless: 0 };
+        let primary = server("localhost", 3306);
+        let one = undeclared(all.clone(), &[primary.clone(), server("localhost", 3307)]).await;
+        assert_eq!(one, Members { found: vec![server("127.0.0.1", 3308)], nameless: 0 });
+        let both = [primary, server("proxy-a", 1), server("proxy-b", 1)];
+        assert_eq!(undeclared(all, &both).await, Members::default(), "under names that only they know");
+    }
+}

@@ -1,0 +1,181 @@
+//! MySQL and MariaDB authentication methods: a plugin and its stored hash.
+
+use std::num::NonZero;
+
+use aws_lc_rs::{
+    digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA512, digest},
+    pbkdf2,
+    signature::{Ed25519KeyPair, KeyPair as _},
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD as BASE64};
+use curve25519_dalek::EdwardsPoint;
+use rand::distr::{Alphanumeric, SampleString as _};
+use zeroize::Zeroizing;
+
+use crate::{
+    accounts::{identifier, literal},
+    sha_crypt,
+};
+
+/// What MariaDB and MySQL have had in common for ever: the double SHA-1 of a password.
+pub const NATIVE: &str = "mysql_native_password";
+const ED25519: &str = "ed25519";
+const PARSEC: &str = "parsec";
+/// What MySQL has beside it.
+const CACHING_SHA2: &str = "caching_sha2_password";
+const SHA256: &str = "sha256_password";
+/// These authenticate by OS user or ticket, never by password.
+const PASSWORDLESS: [&str; 4] = ["unix_socket", "auth_socket", "gssapi", "named_pipe"];
+/// A hash that no password has.
+const NO_HASH: &str = "invalid";
+/// The same as a public key. Nobody has a private one for it.
+const NO_KEY: &[u8; 32] = b"ended by Revolve: nobody has it!";
+/// As MariaDB draws it.
+const PARSEC_SALT_LEN: usize = 18;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Method {
+    pub plugin: String,
+    /// What the plugin compares with, such as a hash.
+    pub stored: String,
+}
+
+impl Method {
+    pub fn new(plugin: impl Into<String>, stored: impl Into<String>) -> Self {
+        Self { plugin: plugin.into(), stored: stored.into() }
+    }
+
+    /// A password as the hash of MariaDB's `plugin`; of the oldest where that one cannot be computed.
+    pub fn password(plugin: &str, password: &str) -> Self {
+        match plugin {
+            ED25519 => Self::new(ED25519, ed25519(password)),
+            PARSEC => Self::new(PARSEC, parsec(password)),
+            _ => Self::new(NATIVE, native(password)),
+        }
+    }
+
+    /// The method of a retired account. It accepts no login and keeps the plugin for the next password.
+    pub fn ended(plugin: &str) -> Self {
+        let any = |length| Alphanumeric.sample_string(&mut rand::rng(), length);
+        match plugin {
+            CACHING_SHA2 => Self::new(CACHING_SHA2, format!("$A$005${}", any(63))),
+            SHA256 => Self::new(SHA256, format!("$5${}${}", any(20), any(43))),
+            ED25519 => Self::new(ED25519, BASE64.encode(NO_KEY)),
+            PARSEC => Self::new(PARSEC, format!("P0:{}:{}", any(24), BASE64.encode(NO_KEY))),
+            _ => Self::new(NATIVE, NO_HASH),
+        }
+    }
+
+    /// Whether it was Revolve that ended it, where that can be seen.
+    pub fn is_ended(&self) -> bool {
+        self.stored == NO_HASH || self.stored.ends_with(&BASE64.encode(NO_KEY))
+    }
+
+    /// Whether its passwords are compared by a hash that Revolve knows.
+    pub fn is_known(&self) -> bool {
+        [NATIVE, ED25519, PARSEC, CACHING_SHA2, SHA256].contains(&self.plugin.as_str())
+    }
+
+    /// Whether somebody may get in by it.
+    pub fn is_usable(&self) -> bool {
+        self.plugin != NATIVE || self.stored.starts_with('*')
+    }
+
+    /// Whether no password opens it, whatever it is.
+    pub fn is_passwordless(&self) -> bool {
+        PASSWORDLESS.contains(&self.plugin.as_str())
+    }
+
+    /// Whether it accepts `password`; `None` if the stored value does not show that.
+    pub fn takes(&self, password: &str) -> Option<bool> {
+        match self.plugin.as_str() {
+            // An empty text is an empty password.
+            _ if self.stored.is_empty() && !self.is_passwordless() => Some(password.is_empty()),
+            NATIVE => Some(self.stored.eq_ignore_ascii_case(&native(password))),
+            ED25519 => Some(self.stored == ed25519(password)),
+            PARSEC => parsec_takes(&self.stored, password),
+            CACHING_SHA2 | SHA256 => sha_crypt::takes(&self.stored, password),
+            _ => self.is_passwordless().then_some(false),
+        }
+    }
+
+    /// As it stands behind `IDENTIFIED VIA`.
+    pub fn clause(&self) -> String {
+        match self.stored.as_str() {
+            "" => identifier(&self.plugin),
+            stored => format!("{} USING {}", identifier(&self.plugin), literal(stored)),
+        }
+    }
+}
+
+/// What `mysql_native_password` stores: one cannot log in with it.
+fn native(password: &str) -> String {
+    let once = digest(&SHA1_FOR_LEGACY_USE_ONLY, password.as_bytes());
+    let twice = digest(&SHA1_FOR_LEGACY_USE_ONLY, once.as_ref());
+    let mut text = String::from("*");
+    text.extend(twice.as_ref().iter().map(|byte| format!("{byte:02X}")));
+    text
+}
+
+/// A public key, of which the password is the seed however long it is.
+fn ed25519(password: &str) -> String {
+    let mut secret = Zeroizing::new([0; 32]);
+    secret.copy_from_slice(&digest(&SHA512, password.as_bytes()).as_ref()[..32]);
+    BASE64.encode(EdwardsPoint::mul_base_clamped(*secret).compress().as_bytes())
+}
+
+fn parsec(password: &str) -> String {
+    let salt: [u8; PARSEC_SALT_LEN] = rand::random();
+    let key = parsec_key(password, &salt, 0).expect("the fewest rounds are allowed");
+    format!("P0:{}:{key}", BASE64.encode(salt))
+}
+
+/// `P`, how often the rounds are doubled, the salt, and the public key: separated by colons.
+fn parsec_takes(stored: &str, password: &str) -> Option<bool> {
+    let (doubled, rest) = stored.strip_prefix('P')?.split_once(':')?;
+    let (salt, key) = rest.split_once(':')?;
+    let salt = BASE64.decode(salt.trim_end_matches('=')).ok()?;
+    Some(parsec_key(password, &salt, doubled.parse().ok()?)? == key.trim_end_matches('='))
+}
+
+fn parsec_key(password: &str, salt: &[u8], doubled: u32) -> Option<String> {
+    // More would take longer than a login may.
+    let rounds = (doubled < 10).then(|| NonZero::new(1024 << doubled)).flatten()?;
+    let mut seed = Zeroizing::new([0; 32]);
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, rounds, salt, password.as_bytes(), &mut *seed);
+    let pair = Ed25519KeyPair::from_seed_unchecked(&*seed).ok()?;
+    Some(BASE64.encode(pair.public_key()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_are_hashed_as_the_server_does() {
+        assert_eq!(Method::password("", "old").stored, "*CD02AC33DE7D3D2AFEDF5F2BAB51B07CDB499E79");
+        // Written by MariaDB 10.11.
+        let stored = "zEMMxm6eBmvwqwpG6Za+UbBThIaCve1fevlKP+INIKM";
+        assert_eq!(Method::password(ED25519, "in-use").stored, stored);
+        // Written by MariaDB 11.8, with a salt.
+        let stored = "P0:VvoTCz/da5T0iV/5trWzwuQe:bR11gnkq+AzHUD9sUTyc9cjrU2NxyPO7mjz3MPK8LII";
+        assert_eq!(Method::new(PARSEC, stored).takes("in-use"), Some(true));
+    }
+
+    #[test]
+    fn a_method_knows_its_password_and_no_other() {
+        for plugin in [NATIVE, ED25519, PARSEC] {
+            let method = Method::password(plugin, "mine");
+            assert_eq!((method.plugin.as_str(), method.takes("mine")), (plugin, Some(true)));
+            assert_eq!((method.takes("yours"), method.takes("")), (Some(false), Some(false)), "{plugin}");
+        }
+        for plugin in [NATIVE, ED25519, PARSEC, CACHING_SHA2, SHA256] {
+            let method = Method::ended(plugin);
+            assert_eq!((method.plugin.as_str(), method.takes("")), (plugin, Some(false)), "{method:?}");
+            assert_eq!(method.is_ended(), [NATIVE, ED25519, PARSEC].contains(&plugin));
+        }
+        assert_eq!(Method::new("pam", "service").takes("mine"), None);
+        assert_eq!(Method::new("unix_socket", "").takes(""), Some(false));
+        assert_eq!(Method::new("caching_sha2_password", "").takes("mine"), Some(false));
+    }
+}

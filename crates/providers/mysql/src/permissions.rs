@@ -1,0 +1,281 @@
+//! Turns `may` into table and column grants, and finds what would give a login more than that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::resource::permissions::Permissions;
+use provider_sdk::{Fault, Obstacle};
+
+use crate::{
+    accounts::{Dialect, identifier, literal, quoted},
+    answer,
+    preflight::Admin,
+    privileges,
+    privileges::{Privilege, unsent},
+    session::Session,
+};
+
+/// They hold password hashes, or the statements and settings of other accounts.
+const SYSTEM_DATABASES: [&str; 5] =
+    ["information_schema", "mysql", "mysql_innodb_cluster_metadata", "performance_schema", "sys"];
+/// Longest name of a database, table or column.
+const NAME_CHARACTERS: usize = 64;
+
+/// What a login gets on one table or view.
+#[derive(Debug, PartialEq, Eq)]
+pub struct TableGrant<'a> {
+    database: &'a str,
+    table: &'a str,
+    verbs: Vec<&'static str>,
+    /// Empty for all.
+    columns: Vec<&'a str>,
+}
+
+impl<'a> TableGrant<'a> {
+    /// The grants for `may`, or why no server gives them.
+    pub fn all(may: &'a Permissions) -> Result<Vec<Self>, Vec<Obstacle>> {
+        let (mut grants, mut refused) = (Vec::new(), Vec::new());
+        for object in may.read.union(&may.write) {
+            match Self::new(may, object) {
+                Ok(grant) => grants.push(grant),
+                Err(why) => refused.push(Obstacle::refused(why)),
+            }
+        }
+        refused.extend(may.rows.keys().map(|object| {
+            Obstacle::refused(format!(
+                "MariaDB and MySQL cannot limit the `rows` of `{object}`: create a view of these rows `WITH CHECK OPTION`, and name \
+                 the view instead"
+            ))
+        }));
+        if refused.is_empty() { Ok(grants) } else { Err(refused) }
+    }
+
+    fn new(may: &'a Permissions, object: &'a str) -> Result<Self, String> {
+        let parts = object.split_once('.').filter(|(database, table)| is_name(database) && is_name(table));
+        let (database, table) =
+            parts.ok_or_else(|| format!("`{object}` is not one table: name each as `database.table`"))?;
+        if SYSTEM_DATABASES.contains(&database.to_lowercase().as_str()) {
+            return Err(format!(
+                "`{object}` belongs to the server, which keeps password hashes and other accounts' statements there: name your own tables"
+            ));
+        }
+        let limit = may.columns.get(object);
+        if limit.is_some_and(|columns| columns.is_empty() || !columns.iter().all(|it| is_name(it))) {
+            return Err(format!("`columns` of `{object}` must name each column"));
+        }
+        let (reads, writes) = (may.read.contains(object), may.write.contains(object));
+        // Deleting a row would change the other columns too.
+        let verbs = [
+            ("SELECT", reads),
+            ("INSERT", writes),
+            ("UPDATE", writes),
+            ("DELETE", writes && limit.is_none()),
+        ];
+        Ok(Self {
+            database,
+            table,
+            verbs: verbs.into_iter().filter_map(|(verb, is_given)| is_given.then_some(verb)).collect(),
+            columns: limit.into_iter().flatten().map(String::as_str).collect(),
+        })
+    }
+
+    pub fn statement(&self, account: &str) -> String {
+        let columns: Vec<String> = self.columns.iter().map(|column| identifier(column)).collect();
+        let columns = if columns.is_empty() { String::new() } else { format!(" ({})", columns.join(", ")) };
+        let verbs: Vec<String> = self.verbs.iter().map(|verb| format!("{verb}{columns}")).collect();
+        format!("GRANT {} ON {} TO {account}", verbs.join(", "), self.name())
+    }
+
+    pub fn privileges(&self) -> Vec<Privilege> {
+        let columns = if self.columns.is_empty() { &[""][..] } else { &self.columns };
+        let of = |verb| columns.iter().map(move |it| Privilege::new(self.database, self.table, it, verb));
+        self.verbs.iter().copied().flat_map(of).collect()
+    }
+
+    fn name(&self) -> String {
+        qualified(self.database, self.table)
+    }
+
+    /// Whether it has all of a grant such as ``SELECT, INSERT ON `shop`.`orders` ``.
+    fn includes(&self, grant: &str) -> bool {
+        let verbs = grant.strip_suffix(&format!(" ON {}", self.name())).filter(|_| self.columns.is_empty());
+        verbs.is_some_and(|verbs| verbs.split(", ").all(|verb| self.verbs.contains(&verb)))
+    }
+}
+
+/// Lists why a login cannot get exactly these grants at this server.
+pub async fn obstacles(
+    session: &mut Session,
+    admin: &Admin,
+    grants: &[TableGrant<'_>],
+) -> Result<Vec<Obstacle>, Fault> {
+    let dialect = admin.facts.dialect;
+    let held = privileges::effective(session, dialect, vec![admin.holder.clone()]).await?;
+    let account = quoted(&admin.holder.0, &admin.holder.1);
+    let mut found = of_everybody(session, dialect, grants).await?;
+    for grant in grants {
+        if may_give(session, &held, grant).await? {
+            found.extend(of_table(session, grant, &account).await?);
+        } else {
+            let name = grant.name();
+            let mend = format!("GRANT {} ON {name} TO {account} WITH GRANT OPTION", grant.verbs.join(", "));
+            found.push(Obstacle::missing(format!("{account} may not hand out {name}"), mend));
+        }
+    }
+    Ok(found)
+}
+
+/// The server would refuse a login that asks for a database in which it has nothing.
+pub fn of_database(database: Option<&str>, grants: &[TableGrant<'_>]) -> Option<Obstacle> {
+    let database = database.filter(|name| grants.iter().all(|grant| grant.database != *name))?;
+    Some(Obstacle::notice(format!(
+        "`may` names no table in `{database}`, the `database` of the target: the login must connect without it"
+    )))
+}
+
+async fn may_give(
+    session: &mut Session,
+    held: &BTreeSet<Privilege>,
+    grant: &TableGrant<'_>,
+) -> Result<bool, Fault> {
+    let patterns: BTreeSet<&str> =
+        held.iter().filter(|it| it.table.is_empty()).map(|it| it.database.as_str()).collect();
+    let mut matching = BTreeSet::from([""]);
+    for pattern in patterns {
+        let query = format!("SELECT {} LIKE {}", literal(grant.database), literal(pattern));
+        if session.rows::<bool>(&query).await.map_err(unsent)? == [true] {
+            matching.insert(pattern);
+        }
+    }
+    let covers = |it: &&Privilege| match it.table.as_str() {
+        "" => matching.contains(it.database.as_str()),
+        table => it.database == grant.database && table == grant.table && it.column.is_empty(),
+    };
+    let verbs: BTreeSet<&str> = held.iter().filter(covers).map(|it| it.verb.as_str()).collect();
+    Ok(verbs.contains("GRANT") && grant.verbs.iter().all(|verb| verbs.contains(verb)))
+}
+
+async fn of_table(
+    session: &mut Session,
+    grant: &TableGrant<'_>,
+    admin: &str,
+) -> Result<Option<Obstacle>, Fault> {
+    const TYPE: &str =
+        "SELECT TABLE_TYPE FROM information_schema.TABLES WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
+    const COLUMNS: &str =
+        "SELECT LOWER(COLUMN_NAME) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
+    let (name, place) = (grant.name(), (grant.database, grant.table));
+    let absent = |what: String| {
+        let what = format!("there is no {what}: create it first, or correct `may`");
+        Some(Obstacle { mend: None, ..Obstacle::missing(what, "") })
+    };
+    let types: Vec<String> = session.rows_for(TYPE, place).await.map_err(unsent)?;
+    if types.is_empty() {
+        return Ok(absent(format!("table {name}")));
+    }
+    let columns: Vec<String> = session.rows_for(COLUMNS, place).await.map_err(unsent)?;
+    if let Some(column) = grant.columns.iter().find(|it| !columns.contains(&it.to_lowercase())) {
+        return Ok(absent(format!("column {} in {name}", identifier(column))));
+    }
+    if types == ["VIEW"] { of_view(session, name, admin).await } else { Ok(None) }
+}
+
+/// A view reads with the rights of its definer. Follows the views that the administrative user sees.
+async fn of_view(session: &mut Session, name: String, admin: &str) -> Result<Option<Obstacle>, Fault> {
+    const VIEWS: &str =
+        "SELECT TABLE_SCHEMA, TABLE_NAME, COALESCE(VIEW_DEFINITION, '') FROM information_schema.VIEWS";
+    let views: Vec<(String, String, String)> = session.rows(VIEWS).await.map_err(unsent)?;
+    let mut views: BTreeMap<String, String> =
+        views.into_iter().map(|(database, view, text)| (qualified(&database, &view), text)).collect();
+    let mut open = vec![name.clone()];
+    while let Some(view) = open.pop() {
+        let Some(text) = views.remove(&view) else { continue };
+        if text.is_empty() {
+            let mend = format!("GRANT SELECT, SHOW VIEW ON {view} TO {admin}");
+            return Ok(Some(Obstacle::missing(format!("{admin} may not see what {view} reads"), mend)));
+        }
+        // The server writes each table with its database, and both in backticks.
+        let lower = text.to_lowercase();
+        if lower.contains("load_file(")
+            || SYSTEM_DATABASES.iter().any(|it| lower.contains(&format!("`{it}`.")))
+        {
+            return Ok(Some(Obstacle::refused(format!(
+                "the view {name} reads files or the server's own tables: name a view of your own tables"
+            ))));
+        }
+        open.extend(views.keys().filter(|other| text.contains(other.as_str())).cloned());
+    }
+    Ok(None)
+}
+
+/// What every account has, and these grants do not. It cannot be taken from one account alone.
+async fn of_everybody(
+    session: &mut Session,
+    dialect: Dialect,
+    grants: &[TableGrant<'_>],
+) -> Result<Vec<Obstacle>, Fault> {
+    const ANONYMOUS: &str = "SELECT DISTINCT Db FROM mysql.db WHERE User = ''";
+    let beyond = |what: String, mend: String| {
+        Obstacle::missing(format!("every account has {what}, which `may` does not name"), mend)
+    };
+    let mut found = Vec::new();
+    for database in session.rows::<String>(ANONYMOUS).await.map_err(unsent)? {
+        let mend =
+            format!("DELETE FROM mysql.db WHERE User = '' AND Db = {}; FLUSH PRIVILEGES", literal(&database));
+        found.push(beyond(format!("rights in {}", identifier(&database)), mend));
+    }
+    if dialect == Dialect::MySql {
+        let roles = privileges::mandatory_roles(session).await?;
+        let roles: BTreeSet<String> = roles.iter().map(|(role, host)| quoted(role, host)).collect();
+        if !roles.is_empty() {
+            let what = format!("the mandatory role {}", Vec::from_iter(roles).join(", "));
+            found.push(beyond(what, "SET PERSIST mandatory_roles = ''".to_owned()));
+        }
+        return Ok(found);
+    }
+    let lines: Vec<String> = match session.rows("SHOW GRANTS FOR PUBLIC").await {
+        // MariaDB has it from 10.11.
+        Err(error) if answer::code(&error) == Some(answer::NO_SUCH_GRANT) => Vec::new(),
+        lines => lines.map_err(unsent)?,
+    };
+    for line in &lines {
+        let public = line.strip_prefix("GRANT ").and_then(|rest| rest.rsplit_once(" TO PUBLIC"));
+        let Some((public, _)) = public else { continue };
+        if public != "USAGE ON *.*" && !grants.iter().any(|grant| grant.includes(public)) {
+            found.push(beyond(public.to_owned(), format!("REVOKE {public} FROM PUBLIC")));
+        }
+    }
+    Ok(found)
+}
+
+fn is_name(text: &str) -> bool {
+    (1..=NAME_CHARACTERS).contains(&text.chars().count()) && text != "*" && !text.contains(char::is_control)
+}
+
+fn qualified(database: &str, table: &str) -> String {
+    format!("{}.{}", identifier(database), identifier(table))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_single_tables_outside_the_server_s_own_are_granted() {
+        for object in ["orders", "shop.*", "*.*", ".orders", "shop.a\nb", "mysql.user", "MySQL.db", "sys.x"] {
+            let may = Permissions { read: [object.to_owned()].into(), ..Permissions::default() };
+            assert!(TableGrant::all(&may).is_err(), "{object}");
+        }
+    }
+
+    #[test]
+    fn names_stay_text_and_a_limit_of_columns_takes_deleting_away() {
+        let object = "s.t` TO x; --".to_owned();
+        let mut may = Permissions { write: [object.clone()].into(), ..Permissions::default() };
+        let statement = |may: &Permissions| TableGrant::all(may).unwrap()[0].statement("u");
+        assert_eq!(statement(&may), "GRANT INSERT, UPDATE, DELETE ON `s`.`t`` TO x; --` TO u");
+        may.columns.insert(object.clone(), ["a`".to_owned()].into());
+        assert_eq!(statement(&may), "GRANT INSERT (`a```), UPDATE (`a```) ON `s`.`t`` TO x; --` TO u");
+        may.columns.insert(object, BTreeSet::new());
+        assert!(TableGrant::all(&may).is_err(), "no column is not every column");
+    }
+}

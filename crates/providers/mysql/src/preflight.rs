@@ -1,0 +1,447 @@
+//! Read-only checks of the admin's rights and of the accounts to rotate or grant. Reports all problems at once.
+
+use std::collections::BTreeSet;
+
+use model::{resource::credential::Strategy, time::Span};
+use provider_sdk::{Fault, Obstacle};
+
+use crate::{
+    accounts,
+    accounts::{Account, Dialect, ServerInfo, identifier, quoted},
+    answer,
+    grants::GrantSet,
+    privileges::Holder,
+    session::Session,
+};
+
+/// Rights with which one can make logins, or reach the files of the server.
+const POWERS: [&str; 10] = [
+    "ALL PRIVILEGES",
+    "CREATE USER",
+    "FILE",
+    "INSERT",
+    "ROLE_ADMIN",
+    "SET USER",
+    "SET_ANY_DEFINER",
+    "SET_USER_ID",
+    "SUPER",
+    "UPDATE",
+];
+/// The same on the tables that hold the accounts.
+const POWERS_OVER_ACCOUNTS: [&str; 3] = ["ALL PRIVILEGES", "INSERT", "UPDATE"];
+
+/// The server, and what the administrative user may do there.
+pub struct Admin {
+    pub facts: ServerInfo,
+    pub holder: Holder,
+    /// Its account, quoted.
+    account: String,
+    grants: Grants,
+    /// The users as whom replicas read the server's log of changes.
+    followers: Vec<String>,
+    /// Whether there is the procedure by which Amazon RDS cuts the sessions of others.
+    has_rds_kill: bool,
+}
+
+pub async fn admin(session: &mut Session) -> Result<Admin, Fault> {
+    const FOLLOWERS: &str =
+        "SELECT DISTINCT USER FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
+    const RDS_KILL: &str = "SELECT COUNT(*) FROM information_schema.ROUTINES \
+        WHERE ROUTINE_SCHEMA = 'mysql' AND ROUTINE_NAME = 'rds_kill'";
+    let facts = accounts::facts(session).await?;
+    let name: Vec<String> =
+        session.rows("SELECT CURRENT_USER()").await.map_err(|error| answer::unsent(&error))?;
+    let (name, host) = name.first().and_then(|name| name.rsplit_once('@')).unwrap_or_default();
+    let grants = session.rows("SHOW GRANTS").await.map_err(|error| answer::unsent(&error))?;
+    let followers = session.rows(FOLLOWERS).await.map_err(|error| answer::unsent(&error))?;
+    let procedures: Vec<u64> = session.rows(RDS_KILL).await.map_err(|error| answer::unsent(&error))?;
+    Ok(Admin {
+        facts,
+        holder: (name.to_owned(), host.to_owned()),
+        account: quoted(name, host),
+        grants: Grants(grants),
+        followers,
+        has_rds_kill: procedures.first().is_some_and(|count| *count > 0),
+    })
+}
+
+/// Without `PROCESS` the server lists only the user's own sessions.
+pub async fn sees_sessions(session: &mut Session) -> Result<bool, Fault> {
+    let grants = session.rows("SHOW GRANTS").await.map_err(|error| answer::unsent(&error))?;
+    Ok(Grants(grants).has("*.*", &["PROCESS", "ALL PRIVILEGES"]))
+}
+
+/// What `SHOW GRANTS` answers.
+#[derive(Debug, Default)]
+struct Grants(Vec<String>);
+
+impl Grants {
+    /// The rights on `object`, such as `*.*`.
+    fn on<'a>(&'a self, object: &'a str) -> impl Iterator<Item = &'a str> {
+        let rights = move |line: &'a String| {
+            let (rights, rest) = line.strip_prefix("GRANT ")?.split_once(" ON ")?;
+            // MariaDB sets a blank behind each comma, and MySQL not behind all.
+            rest.strip_prefix(object)?.starts_with(" TO ").then(|| rights.split(',').map(str::trim))
+        };
+        self.0.iter().filter_map(rights).flatten()
+    }
+
+    fn has(&self, object: &str, any: &[&str]) -> bool {
+        self.on(object).any(|right| any.contains(&right))
+    }
+
+    /// Whether the admin may grant the role.
+    fn may_lend(&self, role: &str) -> bool {
+        let name = identifier(role);
+        let names = [name.clone(), format!("{name}@`%`")];
+        let is_lent = |line: &String| {
+            let roles = line.strip_prefix("GRANT ").and_then(|line| line.split_once(" TO "));
+            line.ends_with("WITH ADMIN OPTION")
+                && roles.is_some_and(|(roles, _)| {
+                    roles.split(',').any(|one| names.iter().any(|name| name == one.trim()))
+                })
+        };
+        self.has("*.*", &["ROLE_ADMIN"]) || self.0.iter().any(is_lent)
+    }
+}
+
+impl Admin {
+    pub fn grant_set(&self) -> GrantSet {
+        GrantSet::parse(&self.grants.0)
+    }
+
+    pub fn reads_accounts(&self) -> bool {
+        let any = ["SELECT", "ALL PRIVILEGES"];
+        self.grants.has("*.*", &any) || self.grants.has("`mysql`.*", &any)
+    }
+
+    fn cuts_sessions(&self, right: &str) -> bool {
+        // It held all others in MariaDB before 11.
+        let is_super = self.facts.dialect == Dialect::MySql || self.facts.version.0 < 11;
+        self.grants.has("*.*", &[right, "ALL PRIVILEGES"])
+            || (is_super && self.grants.has("*.*", &["SUPER"]))
+            || self.has_rds_kill
+    }
+
+    /// What keeps the server from being changed at all, and what the administrative user lacks.
+    pub fn obstacles(&self) -> Vec<Obstacle> {
+        let mut found = Vec::new();
+        if self.facts.read_only {
+            let what = "the server is read-only and takes no changes: name the primary as `host`";
+            found.push(Obstacle { mend: None, ..Obstacle::missing(what, "") });
+        }
+        let cut = match self.facts.dialect {
+            Dialect::MariaDb if self.facts.version < (10, 5) => "SUPER",
+            Dialect::MariaDb => "CONNECTION ADMIN",
+            Dialect::MySql => "CONNECTION_ADMIN",
+        };
+        let has = |right| self.grants.has("*.*", &[right, "ALL PRIVILEGES"]);
+        let needed = [
+            ("CREATE USER", "change accounts", has("CREATE USER")),
+            ("PROCESS", "see the sessions of others", has("PROCESS")),
+            (cut, "cut the sessions of others", self.cuts_sessions(cut)),
+        ];
+        for (right, what, _) in needed.into_iter().filter(|(.., may)| !may) {
+            found.push(self.lacks(what, format!("GRANT {right} ON *.* TO {}", self.account)));
+        }
+        if !self.reads_accounts() {
+            let grant = format!("GRANT SELECT ON mysql.* TO {}", self.account);
+            found.push(self.lacks("look at accounts", grant));
+        }
+        found
+    }
+
+    /// Says that replicas log in as a user that is to be rotated.
+    pub fn followed_as(&self, name: &str) -> Option<Obstacle> {
+        self.followers.iter().any(|follower| follower == name).then(|| {
+            Obstacle::notice(format!(
+                "replicas log in as `{name}`: they stop at their next connection unless they are told each new password, so give them \
+                 a user of their own"
+            ))
+        })
+    }
+
+    fn lacks(&self, what: &str, grant: String) -> Obstacle {
+        Obstacle::missing(format!("{} may not {what}", self.account), grant)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct Connection {
+    pub has_tls: bool,
+    pub has_certificate: bool,
+}
+
+/// Checks how an account authenticates, and whether a refused login would prove anything.
+pub fn of_account(name: &str, host: &str, account: Option<&Account>, own: Connection) -> Vec<Obstacle> {
+    let quoted = quoted(name, host);
+    let Some(account) = account else {
+        let what = format!("there is no user {quoted}: create it with its grants first");
+        return vec![Obstacle::missing(what, format!("CREATE USER {quoted} ACCOUNT LOCK"))];
+    };
+    if account.needs_certificate && !own.has_certificate {
+        let what = format!(
+            "{quoted} requires a client certificate: give the target one, as `client_certificate` and `client_key` in `access`"
+        );
+        return vec![Obstacle::refused(what)];
+    }
+    if account.needs_tls && !own.has_tls {
+        // Without TLS the server refuses the right password as it does a wrong one.
+        return vec![Obstacle::refused(format!(
+            "{quoted} requires TLS: declare `tls: verify-full` or `tls: verify-ca`"
+        ))];
+    }
+    Vec::new()
+}
+
+/// Whether an account can have an old password beside the new one.
+pub fn of_overlap(name: &str, account: &Account, facts: &ServerInfo, overlaps: bool) -> Option<Obstacle> {
+    let is_able = facts.dialect == Dialect::MySql || account.keeps_several();
+    (overlaps && !is_able).then(|| {
+        Obstacle::refused(format!(
+            "of several passwords for `{}`, which {} has, most clients try one: use alternating-users",
+            account.plugin(),
+            quoted(name, &account.host)
+        ))
+    })
+}
+
+/// Refused logins in a row that Revolve itself may cause: it tries a wrong password, and those that have ended.
+const OWN_REFUSALS: u64 = 4;
+
+/// What follows where the server shuts a user out after some refused logins in a row, whatever its next password.
+pub fn of_refusals(
+    name: &str,
+    account: &Account,
+    facts: &ServerInfo,
+    strategy: &Strategy,
+) -> Option<Obstacle> {
+    let quoted = quoted(name, &account.host);
+    let (limit, mend) = match account.refusals {
+        Some(limit) => (limit, format!("ALTER USER {quoted} FAILED_LOGIN_ATTEMPTS 10")),
+        None => (facts.refusals?, "SET GLOBAL max_password_errors = 100".to_owned()),
+    };
+    let after = format!("after {limit} refused logins in a row the server locks out {quoted}");
+    if limit <= OWN_REFUSALS {
+        let what = format!("{after}, and Revolve tries wrong and ended passwords on purpose");
+        return Some(Obstacle::missing(what, mend));
+    }
+    let is_shared = !matches!(strategy, Strategy::AlternatingUsers { .. });
+    (is_shared && limit <= FEW_REFUSALS).then(|| {
+        Obstacle::notice(format!(
+            "{after}: one program that keeps an old password shuts out all others, unless users take turns (alternating-users)"
+        ))
+    })
+}
+
+/// A program that tries again and again soon has as many; above it the server is as good as without a limit.
+const FEW_REFUSALS: u64 = 10_000;
+
+/// What follows where passwords end by themselves before the next one is made.
+pub fn of_lifetime(
+    name: &str,
+    account: &Account,
+    facts: &ServerInfo,
+    needed: Option<Span>,
+) -> Option<Obstacle> {
+    const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+    let days = u64::try_from(account.lifetime.unwrap_or(facts.lifetime)).ok().filter(|days| *days > 0)?;
+    let needed = needed?.0.div_ceil(DAY_MS);
+    (!account.is_locked && days < needed).then(|| {
+        let quoted = quoted(name, &account.host);
+        Obstacle::notice(format!(
+            "passwords of {quoted} end after {days} days, before the next rotation: new ones are given {needed}, the one in use is not"
+        ))
+    })
+}
+
+/// Whether the server lets two passwords stand side by side, and any be set at all.
+pub fn of_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option<Obstacle> {
+    const MEND: &str = "SET GLOBAL strict_password_validation = OFF";
+    let plugins = facts.checkers.as_ref();
+    if facts.dialect == Dialect::MySql {
+        let what = "MySQL takes new passwords unhashed, so they need TLS: declare `tls: verify-full` or `tls: verify-ca`";
+        return (!is_private).then(|| Obstacle::refused(what));
+    }
+    let plugins = plugins?;
+    let takes = format!("the server checks passwords itself (`{plugins}`) and takes no hash");
+    if overlaps {
+        let what =
+            format!("{takes}, so that it cannot keep the old one beside the new: use alternating-users");
+        return Some(Obstacle::refused(what).mended_by(MEND));
+    }
+    if !is_private {
+        let what = format!("{takes}, and without TLS anyone on the way could read the password");
+        return Some(Obstacle::refused(what).mended_by(MEND));
+    }
+    Some(Obstacle::notice(format!("{takes}: new passwords may show in its log of queries")))
+}
+
+/// Other accounts of the same name; or one of them is meant. At `shared_hosts`, either alternating user gets new passwords.
+pub fn namesakes(
+    name: &str,
+    declared: Option<&Account>,
+    others: &[Account],
+    current: Option<&str>,
+    shared_hosts: &BTreeSet<String>,
+) -> Vec<Obstacle> {
+    let quoted = |account: &Account| quoted(name, &account.host);
+    let Some(declared) = declared else {
+        let there: Vec<String> = others.iter().map(quoted).collect();
+        let refused = |other: &Account| {
+            Obstacle::refused(format!(
+                "there is {}: declare `user_host: {}` to rotate it",
+                there.join(", "),
+                other.host
+            ))
+        };
+        return others.first().map(refused).into_iter().collect();
+    };
+    let notice = |other: &Account| {
+        let what = match (declared.moves_with(other, current), other.is_locked) {
+            (true, _) => "has the same password and gets the new ones with it",
+            (false, _) if shared_hosts.contains(&other.host.to_lowercase()) => {
+                "gets the new passwords too, like the other user's account for this host"
+            }
+            (false, true) => "is locked and stays so",
+            (false, false) => {
+                "keeps its password, and refuses the new ones to whoever comes from there; its sessions are cut as well, for the server tells \
+                 users apart by name alone"
+            }
+        };
+        Obstacle::notice(format!("{} {what}", quoted(other)))
+    };
+    others.iter().map(notice).collect()
+}
+
+/// Splits a `SHOW GRANTS` line around the user and its authentication clause.
+pub fn right(line: &str, user: &str) -> (String, String) {
+    let (before, behind) = line.split_once(user).unwrap_or((line, ""));
+    let Some((_, secret)) = behind.split_once(" IDENTIFIED ") else {
+        return (before.to_owned(), behind.to_owned());
+    };
+    let ends = [" REQUIRE ", " WITH "].iter().filter_map(|word| secret.find(word)).min();
+    (before.to_owned(), ends.map_or_else(String::new, |at| secret[at..].to_owned()))
+}
+
+/// Checks that a break-glass role exists, can be granted and is not too privileged.
+pub async fn of_lent(session: &mut Session, admin: &Admin, role: &str) -> Result<Vec<Obstacle>, Fault> {
+    let name = identifier(role);
+    let grants = match session.rows(&format!("SHOW GRANTS FOR {name}")).await {
+        Ok(lines) => Grants(lines),
+        Err(error) if answer::code(&error) == Some(answer::NO_SUCH_GRANT) => {
+            let what = format!("there is no role {name}: create it with its grants first");
+            return Ok(vec![Obstacle::missing(what, format!("CREATE ROLE {name}"))]);
+        }
+        Err(error) => return Err(answer::unsent(&error)),
+    };
+    if grants.has("*.*", &POWERS) || grants.has("`mysql`.*", &POWERS_OVER_ACCOUNTS) {
+        return Ok(vec![Obstacle::refused(format!(
+            "{name} may make logins that outlive a grant, or reach the files of the server: break-glass does not hand it out"
+        ))]);
+    }
+    let grant = format!("GRANT {name} TO {} WITH ADMIN OPTION", admin.account);
+    let may_lend = admin.grants.may_lend(role);
+    Ok((!may_lend).then(|| admin.lacks(&format!("hand out {name}"), grant)).into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use provider_sdk::Weight;
+
+    use super::*;
+    use crate::method::Method;
+
+    /// As MariaDB 10.11 answers.
+    fn grants() -> Grants {
+        let lines = [
+            "GRANT `shop` TO `revolve`@`%` WITH ADMIN OPTION",
+            "GRANT `other` TO `revolve`@`%`",
+            "GRANT PROCESS, CREATE USER, CONNECTION ADMIN ON *.* TO `revolve`@`%` IDENTIFIED BY PASSWORD '*9F'",
+            "GRANT SELECT ON `mysql`.* TO `revolve`@`%`",
+        ];
+        Grants(lines.map(str::to_owned).to_vec())
+    }
+
+    #[test]
+    fn grants_are_read_as_the_server_writes_them() {
+        let grants = grants();
+        assert!(grants.has("*.*", &["CREATE USER"]) && grants.has("`mysql`.*", &["SELECT"]));
+        assert!(!grants.has("*.*", &["SELECT"]) && !grants.has("*.*", &["USER"]));
+        assert!(grants.may_lend("shop") && !grants.may_lend("other") && !grants.may_lend("sho"));
+    }
+
+    /// As MySQL 9.7 answers: without a blank between what it calls dynamic privileges, and between roles.
+    #[test]
+    fn grants_of_mysql_are_read_as_well() {
+        let lines = [
+            "GRANT SELECT, CREATE USER, PROCESS ON *.* TO `revolve`@`%` WITH GRANT OPTION",
+            "GRANT BACKUP_ADMIN,CONNECTION_ADMIN,XA_RECOVER_ADMIN ON *.* TO `revolve`@`%` WITH GRANT OPTION",
+            "GRANT `orders`@`%`,`shop`@`%` TO `revolve`@`%` WITH ADMIN OPTION",
+        ];
+        let grants = Grants(lines.map(str::to_owned).to_vec());
+        for right in ["CREATE USER", "PROCESS", "CONNECTION_ADMIN"] {
+            assert!(grants.has("*.*", &[right]), "{right}");
+        }
+        assert!(grants.may_lend("shop") && grants.may_lend("orders") && !grants.may_lend("other"));
+    }
+
+    #[test]
+    fn a_server_that_shuts_users_out_is_told_before_it_does() {
+        let facts = |refusals| ServerInfo {
+            dialect: Dialect::MySql,
+            version: (9, 7),
+            now: 0,
+            read_only: false,
+            lifetime: 0,
+            refusals,
+            checkers: None,
+        };
+        let found = |refusals, strategy: &Strategy| {
+            of_refusals("app", &Account { refusals, ..Account::default() }, &facts(None), strategy)
+                .map(|one| (one.weight, one.mend.is_some()))
+        };
+        let one = Strategy::Overlapping { username: "app".into() };
+        let two = Strategy::AlternatingUsers { usernames: ["app".into(), "b".into()] };
+        assert_eq!(found(Some(3), &two), Some((Weight::Missing, true)));
+        assert_eq!(found(Some(10), &one), Some((Weight::Notice, false)));
+        assert_eq!((found(Some(10), &two), found(None, &one)), (None, None));
+        let by_server = of_refusals("app", &Account::default(), &facts(Some(2)), &two).unwrap();
+        assert!(by_server.mend.unwrap().contains("max_password_errors"));
+        assert_eq!(of_refusals("app", &Account::default(), &facts(Some(u64::from(u32::MAX))), &one), None);
+    }
+
+    #[test]
+    fn other_accounts_of_a_name_are_told_with_what_becomes_of_them() {
+        let account = |host: &str, password: &str| Account {
+            host: host.into(),
+            methods: vec![Method::password("ed25519", password)],
+            ..Account::default()
+        };
+        let others = [account("10.%", "leaked"), account("localhost", "its own")];
+        let reported = namesakes("app", Some(&account("%", "leaked")), &others, None, &BTreeSet::new());
+        assert!(
+            reported[0].what.contains("gets the new ones") && reported[1].what.contains("keeps its password"),
+            "{reported:?}"
+        );
+        let reported = namesakes("app", None, &others, None, &BTreeSet::new());
+        assert!(reported.len() == 1 && reported[0].what.contains("`user_host: 10.%`"), "{reported:?}");
+    }
+
+    #[test]
+    fn rights_are_compared_without_user_and_password() {
+        let user = "`a`@`%`";
+        let line = |text: &str| right(text, user);
+        assert_eq!(
+            line(
+                "GRANT USAGE ON *.* TO `a`@`%` IDENTIFIED BY PASSWORD '*9F' REQUIRE SSL WITH MAX_USER_CONNECTIONS 5"
+            ),
+            ("GRANT USAGE ON *.* TO ".to_owned(), " REQUIRE SSL WITH MAX_USER_CONNECTIONS 5".to_owned())
+        );
+        assert_eq!(
+            line("GRANT USAGE ON *.* TO `a`@`%` IDENTIFIED BY PASSWORD '*9F'"),
+            line("GRANT USAGE ON *.* TO `a`@`%`")
+        );
+        assert_eq!(line("GRANT SELECT ON `s`.* TO `a`@`%` WITH GRANT OPTION").1, " WITH GRANT OPTION");
+    }
+}

@@ -1,0 +1,394 @@
+//! Compares two alternating users, and builds the statements that make them equal. With `manage_second_user`, Revolve runs
+//! those that bring the second user in line with the first.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use provider_sdk::{Fault, Login, Obstacle, network::MANAGE_SECOND_USER_HINT};
+
+use crate::{
+    accounts,
+    accounts::{Account, Dialect, identifier, literal, quoted},
+    answer,
+    grants::{GLOBAL, GrantSet},
+    method::Method,
+    preflight::Admin,
+    privileges,
+    privileges::unsent,
+    session::Session,
+};
+
+const FIRST_USER: &str = "`manage_second_user` never changes the first user";
+const IN_USE: &str = "`manage_second_user` does not restrict a user that may be in use";
+const NO_RIGHT: &str = "the administrative user lacks the right to fix this";
+
+/// The result of a comparison.
+#[derive(Default)]
+pub struct UserComparison {
+    /// The host patterns whose accounts get the credential's passwords.
+    pub hosts: BTreeSet<String>,
+    differences: Vec<Difference>,
+    lacks_account: bool,
+}
+
+struct Difference {
+    message: String,
+    statement: String,
+    /// Why Revolve does not run the statement itself.
+    blocker: Option<&'static str>,
+}
+
+/// What an account may do after logging in.
+struct Profile {
+    /// The quoted account.
+    account: String,
+    grants: GrantSet,
+    /// Quoted roles that are active only because they are this account's default.
+    default_roles: BTreeSet<String>,
+    /// What follows `REQUIRE`.
+    tls: String,
+    /// Resource limits by their keywords, without those that are 0.
+    limits: BTreeMap<&'static str, String>,
+}
+
+/// The server's settings that give roles to every account.
+#[derive(Default)]
+struct RoleSettings {
+    mandatory: BTreeSet<String>,
+    activates_all: bool,
+    activates_mandatory: bool,
+}
+
+/// Compares the accounts of `users` for the declared host, and for every other host that shares their passwords.
+pub async fn compare(
+    session: &mut Session,
+    admin: &Admin,
+    users: [&str; 2],
+    declared_host: &str,
+    current: Option<&Login>,
+) -> Result<UserComparison, Fault> {
+    let dialect = admin.facts.dialect;
+    let first = accounts::named(session, dialect, users[0]).await?;
+    let second = accounts::named(session, dialect, users[1]).await?;
+    if at_host(&first, declared_host).is_none() {
+        return Ok(UserComparison::default());
+    }
+    let mut hosts = BTreeSet::from([declared_host.to_lowercase()]);
+    for (name, all) in users.into_iter().zip([&first, &second]) {
+        let Some(declared) = at_host(all, declared_host) else { continue };
+        let password = current.filter(|login| login.principal == name).map(Login::password);
+        let sharing = all.iter().filter(|other| declared.moves_with(other, password));
+        hosts.extend(sharing.map(|other| other.host.to_lowercase()));
+    }
+    let roles = RoleSettings::read(session, dialect).await?;
+    let is_first_current = current.is_some_and(|login| login.principal == users[0]);
+    let (mut differences, mut lacks_account) = (Vec::new(), false);
+    for host in &hosts {
+        let (one, other) = (at_host(&first, host), at_host(&second, host));
+        let is_in_use = !is_first_current && other.is_some_and(|account| !account.is_locked);
+        // If the first user lacks an account that the second has, the second is the model.
+        let is_reversed = one.is_none();
+        let [model, copy] = if is_reversed { [users[1], users[0]] } else { users };
+        let Some(existing) = one.or(other) else { continue };
+        let model = Profile::read(session, dialect, (model, host), &roles).await?;
+        let mut diff = Diff { dialect, admin: admin.grant_set(), is_in_use, found: Vec::new() };
+        let copy = if one.and(other).is_some() {
+            Profile::read(session, dialect, (copy, host), &roles).await?
+        } else {
+            lacks_account = true;
+            diff.create(&model, quoted(copy, host), existing)
+        };
+        diff.compare(&model, &copy);
+        if is_reversed {
+            diff.found.iter_mut().for_each(|difference| difference.blocker = Some(FIRST_USER));
+        }
+        differences.append(&mut diff.found);
+    }
+    Ok(UserComparison { hosts, differences, lacks_account })
+}
+
+fn at_host<'a>(all: &'a [Account], host: &str) -> Option<&'a Account> {
+    all.iter().find(|account| account.host.eq_ignore_ascii_case(host))
+}
+
+impl UserComparison {
+    /// The differences, in the order in which their statements must run. They are only notices if Revolve will repair all.
+    pub fn obstacles(&self, is_managed: bool) -> Vec<Obstacle> {
+        let will_repair =
+            is_managed && self.differences.iter().all(|difference| difference.blocker.is_none());
+        let mut hint = self
+            .differences
+            .iter()
+            .any(|it| it.blocker != Some(FIRST_USER))
+            .then_some(MANAGE_SECOND_USER_HINT);
+        let obstacle = |Difference { message, statement, blocker }: &Difference| {
+            if will_repair {
+                return Obstacle::notice(format!("{message}; the next rotation will run: {statement}"));
+            }
+            let remark = if is_managed { *blocker } else { hint.take() };
+            let message = remark.map_or_else(|| message.clone(), |remark| format!("{message} ({remark})"));
+            // An account can still be created after the credential is declared.
+            match self.lacks_account {
+                true => Obstacle::missing(message, statement),
+                false => Obstacle::refused(message).mended_by(statement),
+            }
+        };
+        self.differences.iter().map(obstacle).collect()
+    }
+
+    pub fn is_equal(&self) -> bool {
+        self.differences.is_empty()
+    }
+
+    /// Runs the statements that Revolve may run.
+    pub async fn repair(&self, session: &mut Session, dialect: Dialect) -> Result<(), Fault> {
+        if dialect == Dialect::MariaDb {
+            // Otherwise `GRANT` would recreate a user that was dropped meanwhile, without a password.
+            session.run("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'").await.map_err(unsent)?;
+        }
+        for Difference { statement, .. } in self.differences.iter().filter(|it| it.blocker.is_none()) {
+            let advice = format!("to repair the second user, run: {statement}");
+            session.run(statement).await.map_err(|error| answer::sent(&error).advised(&advice))?;
+            tracing::info!(statement, "repaired the second user");
+        }
+        Ok(())
+    }
+}
+
+/// Collects the differences between two accounts for one host.
+struct Diff {
+    dialect: Dialect,
+    admin: GrantSet,
+    /// Whether applications may be logging in with the second account.
+    is_in_use: bool,
+    found: Vec<Difference>,
+}
+
+impl Diff {
+    fn add(&mut self, message: String, statement: String, blocker: Option<&'static str>) {
+        self.found.push(Difference { message, statement, blocker });
+    }
+
+    /// Adds the creation of a locked account with the plugin of `like`, and returns its profile. It is marked as retired, so
+    /// that it gets the next password whatever its host.
+    fn create(&mut self, model: &Profile, account: String, like: &Account) -> Profile {
+        let options = match self.dialect {
+            Dialect::MariaDb => {
+                let method = Method::ended(like.plugin());
+                format!("IDENTIFIED VIA {} ACCOUNT LOCK", method.clause())
+            }
+            Dialect::MySql => {
+                let known = like.methods.iter().find(|method| method.is_known());
+                let plugin = known.map(|it| format!("WITH {} ", identifier(&it.plugin))).unwrap_or_default();
+                format!(
+                    "IDENTIFIED {plugin}BY RANDOM PASSWORD ACCOUNT LOCK ATTRIBUTE '{{\"revolve\": \"ended\"}}'"
+                )
+            }
+        };
+        let message = format!("there is no user {account} to alternate with {}", model.account);
+        self.add(message, format!("CREATE USER IF NOT EXISTS {account} {options}"), None);
+        Profile {
+            account,
+            grants: GrantSet::default(),
+            default_roles: BTreeSet::new(),
+            tls: "NONE".to_owned(),
+            limits: BTreeMap::new(),
+        }
+    }
+
+    fn compare(&mut self, first: &Profile, second: &Profile) {
+        self.missing_grants(first, second, None);
+        self.missing_grants(second, first, Some(FIRST_USER));
+        self.partial_revokes(first, second);
+        if first.default_roles != second.default_roles {
+            match first.default_roles.is_subset(&second.default_roles) {
+                true => self.default_roles(second, first, Some(FIRST_USER)),
+                false => self.default_roles(first, second, None),
+            }
+        }
+        let (one, other) = (&first.account, &second.account);
+        let in_use = self.is_in_use.then_some(IN_USE);
+        if first.tls != second.tls {
+            let message = format!("{one} has REQUIRE {}, but {other} has REQUIRE {}", first.tls, second.tls);
+            self.add(message, format!("ALTER USER {other} REQUIRE {}", first.tls), in_use);
+        }
+        let limits: BTreeSet<_> = first.limits.keys().chain(second.limits.keys()).collect();
+        for limit in limits {
+            let [wanted, actual] = [first, second].map(|it| it.limits.get(limit).map_or("0", String::as_str));
+            if wanted != actual {
+                let message = format!("{one} has {limit} {wanted}, but {other} has {actual}");
+                self.add(message, format!("ALTER USER {other} WITH {limit} {wanted}"), in_use);
+            }
+        }
+    }
+
+    fn missing_grants(&mut self, has: &Profile, lacks: &Profile, blocker: Option<&'static str>) {
+        let (one, other) = (&has.account, &lacks.account);
+        let mut by_object = BTreeMap::<_, Vec<_>>::new();
+        for (privilege, is_grantable) in &has.grants.privileges {
+            if !lacks.grants.has(&privilege.object, &privilege.name, *is_grantable) {
+                by_object.entry((&privilege.object, *is_grantable)).or_default().push(privilege);
+            }
+        }
+        for ((object, is_grantable), privileges) in by_object {
+            let names = privileges.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ");
+            let option = if is_grantable { " WITH GRANT OPTION" } else { "" };
+            let is_allowed = privileges.iter().all(|privilege| self.admin.can_grant(privilege));
+            self.add(
+                format!("{other} lacks {names} ON {object}{option}, which {one} has"),
+                format!("GRANT {names} ON {object} TO {other}{option}"),
+                blocker.or((!is_allowed).then_some(NO_RIGHT)),
+            );
+        }
+        for (role, is_admin) in &has.grants.roles {
+            if lacks.grants.roles.get(role).is_none_or(|is_admin_too| *is_admin && !is_admin_too) {
+                let option = if *is_admin { " WITH ADMIN OPTION" } else { "" };
+                let is_allowed = self.admin.can_grant_role(role);
+                self.add(
+                    format!("{other} lacks the role {role}{option}, which {one} has"),
+                    format!("GRANT {role} TO {other}{option}"),
+                    blocker.or((!is_allowed).then_some(NO_RIGHT)),
+                );
+            }
+        }
+    }
+
+    fn partial_revokes(&mut self, first: &Profile, second: &Profile) {
+        let (one, other) = (&first.account, &second.account);
+        for privilege in first.grants.revoked.symmetric_difference(&second.grants.revoked) {
+            let (name, object) = (&privilege.name, &privilege.object);
+            let no_right = (!self.admin.can_grant(privilege)).then_some(NO_RIGHT);
+            if first.grants.revoked.contains(privilege) {
+                let message = format!("{name} ON {object} is revoked from {one}, but not from {other}");
+                let blocker = no_right.or(self.is_in_use.then_some(IN_USE));
+                self.add(message, format!("REVOKE {name} ON {object} FROM {other}"), blocker);
+            } else if first.grants.has(GLOBAL, name, false) {
+                let message = format!("{name} ON {object} is revoked from {other}, but not from {one}");
+                self.add(message, format!("GRANT {name} ON {object} TO {other}"), no_right);
+            }
+        }
+    }
+
+    fn default_roles(&mut self, has: &Profile, lacks: &Profile, blocker: Option<&'static str>) {
+        let (one, other) = (&has.account, &lacks.account);
+        let roles = has.default_roles.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let (statement, is_allowed) = match self.dialect {
+            Dialect::MySql => (format!("ALTER USER {other} DEFAULT ROLE {roles}"), true),
+            Dialect::MariaDb => (
+                format!("SET DEFAULT ROLE {roles} FOR {other}"),
+                [GLOBAL, "`mysql`.*"].iter().any(|object| self.admin.has(object, "UPDATE", false)),
+            ),
+        };
+        let is_restricting = self.is_in_use && !lacks.default_roles.is_subset(&has.default_roles);
+        let blocker = blocker.or((!is_allowed).then_some(NO_RIGHT)).or(is_restricting.then_some(IN_USE));
+        self.add(
+            format!("{one} logs in with the default role {roles}, but {other} does not"),
+            statement,
+            blocker,
+        );
+    }
+}
+
+impl Profile {
+    async fn read(
+        session: &mut Session,
+        dialect: Dialect,
+        (name, host): (&str, &str),
+        roles: &RoleSettings,
+    ) -> Result<Self, Fault> {
+        let account = quoted(name, host);
+        let lines: Vec<String> = session.rows(&format!("SHOW GRANTS FOR {account}")).await.map_err(unsent)?;
+        let mut grants = GrantSet::parse(&lines);
+        grants.roles.retain(|role, is_admin| *is_admin || !roles.mandatory.contains(role));
+        let mut default_roles = read_default_roles(session, dialect, (name, host)).await?;
+        default_roles.retain(|role| match roles.mandatory.contains(role) {
+            _ if roles.activates_all => false,
+            true => !roles.activates_mandatory,
+            false => grants.roles.contains_key(role),
+        });
+        let tls = read_tls_requirement(session, (name, host)).await?;
+        let limits = read_limits(session, dialect, (name, host)).await?;
+        Ok(Self { account, grants, default_roles, tls, limits })
+    }
+}
+
+async fn read_default_roles(
+    session: &mut Session,
+    dialect: Dialect,
+    account: (&str, &str),
+) -> Result<BTreeSet<String>, Fault> {
+    let query = match dialect {
+        Dialect::MariaDb => "SELECT default_role, '' FROM mysql.user WHERE User = ? AND Host = ?",
+        Dialect::MySql => {
+            "SELECT DEFAULT_ROLE_USER, DEFAULT_ROLE_HOST FROM mysql.default_roles WHERE USER = ? AND HOST = ?"
+        }
+    };
+    let roles: Vec<(String, String)> = session.rows_for(query, account).await.map_err(unsent)?;
+    let quote = |(name, host): &(String, String)| match dialect {
+        Dialect::MariaDb => identifier(name),
+        Dialect::MySql => quoted(name, host),
+    };
+    Ok(roles.iter().map(quote).collect())
+}
+
+async fn read_tls_requirement(session: &mut Session, account: (&str, &str)) -> Result<String, Fault> {
+    const QUERY: &str =
+        "SELECT ssl_type, ssl_cipher, x509_issuer, x509_subject FROM mysql.user WHERE User = ? AND Host = ?";
+    type Requirement = (String, Vec<u8>, Vec<u8>, Vec<u8>);
+    let rows: Vec<Requirement> = session.rows_for(QUERY, account).await.map_err(unsent)?;
+    let (kind, cipher, issuer, subject) = rows.into_iter().next().unwrap_or_default();
+    Ok(match kind.as_str() {
+        "" => "NONE".to_owned(),
+        "ANY" => "SSL".to_owned(),
+        "X509" => kind,
+        _ => {
+            let parts = [("CIPHER", cipher), ("ISSUER", issuer), ("SUBJECT", subject)];
+            let given = parts.iter().filter(|(_, value)| !value.is_empty());
+            let clauses =
+                given.map(|(word, value)| format!("{word} {}", literal(&String::from_utf8_lossy(value))));
+            clauses.collect::<Vec<_>>().join(" AND ")
+        }
+    })
+}
+
+async fn read_limits(
+    session: &mut Session,
+    dialect: Dialect,
+    account: (&str, &str),
+) -> Result<BTreeMap<&'static str, String>, Fault> {
+    const KEYWORDS: [&str; 5] = [
+        "MAX_QUERIES_PER_HOUR",
+        "MAX_UPDATES_PER_HOUR",
+        "MAX_CONNECTIONS_PER_HOUR",
+        "MAX_USER_CONNECTIONS",
+        "MAX_STATEMENT_TIME",
+    ];
+    let statement_time = if dialect == Dialect::MariaDb { "max_statement_time" } else { "0" };
+    let query = format!(
+        "SELECT CONCAT_WS(' ', max_questions, max_updates, max_connections, max_user_connections, {statement_time}) \
+         FROM mysql.user WHERE User = ? AND Host = ?"
+    );
+    let rows: Vec<String> = session.rows_for(&query, account).await.map_err(unsent)?;
+    let values = rows.iter().flat_map(|row| row.split(' ')).map(str::to_owned);
+    Ok(KEYWORDS
+        .into_iter()
+        .zip(values)
+        .filter(|(_, value)| value.contains(|c| !matches!(c, '0' | '.')))
+        .collect())
+}
+
+impl RoleSettings {
+    async fn read(session: &mut Session, dialect: Dialect) -> Result<Self, Fault> {
+        if dialect == Dialect::MariaDb {
+            return Ok(Self::default());
+        }
+        let variables: Vec<(String, String)> =
+            session.rows("SHOW GLOBAL VARIABLES LIKE 'activate%roles%'").await.map_err(unsent)?;
+        let is_on = |wanted: &str| variables.iter().any(|(name, value)| name == wanted && value == "ON");
+        let mandatory = privileges::mandatory_roles(session).await?;
+        Ok(Self {
+            mandatory: mandatory.iter().map(|(name, host)| quoted(name, host)).collect(),
+            activates_all: is_on("activate_all_roles_on_login"),
+            activates_mandatory: is_on("activate_mandatory_roles"),
+        })
+    }
+}

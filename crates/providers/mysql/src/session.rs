@@ -1,0 +1,154 @@
+//! MySQL connections. Each operation opens and closes its own.
+
+use std::{fmt, future::Future, io, time::Duration};
+
+use mysql_async::{
+    Conn, Error, IoError, Opts, OptsBuilder, Params, SslOpts,
+    prelude::{FromRow, Queryable as _},
+};
+use provider_sdk::{Fault, Login, Material, Probe, certificate::ClientCertificate, network::Endpoint};
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use crate::{answer, settings::Settings, tls::ssl_options};
+
+/// What the client would ask the server for on each connection, although no statement here comes near it.
+const PACKET_BYTES: usize = 4 * 1024 * 1024;
+const IDLE_SECONDS: usize = 60 * 60;
+
+/// Opens sessions at the servers of one target.
+pub struct Connector {
+    settings: Settings,
+    tls: Option<SslOpts>,
+    has_certificate: bool,
+}
+
+impl Connector {
+    /// A connector to the servers that `settings` describe, which shows them the certificate that `access` may hold.
+    pub fn new(settings: Settings, access: &Material) -> Result<Self, Fault> {
+        let own = ClientCertificate::of(access)?;
+        let has_certificate = own.is_some();
+        let tls = ssl_options(&settings.network.tls, own.as_ref())?;
+        Ok(Self { settings, tls, has_certificate })
+    }
+
+    pub const fn has_certificate(&self) -> bool {
+        self.has_certificate
+    }
+
+    pub const fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// The primary, then its replicas.
+    pub fn servers(&self) -> &[Endpoint] {
+        &self.settings.network.servers
+    }
+
+    pub async fn administer(&self, server: &Endpoint, admin: &Login) -> Result<Session, Fault> {
+        let within = |fault: Fault| fault.within(&server.to_string());
+        let opened = self.open(server, admin, None).await;
+        let mut session = opened.map_err(|error| within(answer::admin_refused(&error, &admin.principal)))?;
+        // Force backslash escapes and bound lock waits.
+        let seconds = self.settings.network.statement_timeout.as_secs().max(1);
+        let setup = format!("SET SESSION sql_mode = '', lock_wait_timeout = {seconds}");
+        session.run(&setup).await.map_err(|error| within(answer::unsent(&error)))?;
+        Ok(session)
+    }
+
+    /// Logs in and runs a query: a proxy may accept a login that the server refuses.
+    pub async fn probe(&self, server: &Endpoint, login: &Login) -> Probe {
+        match self.open(server, login, self.settings.database.as_deref()).await {
+            Ok(mut session) => match session.run("SELECT 1").await {
+                Ok(()) => Probe::Live,
+                Err(error) if answer::code(&error) == Some(answer::NOT_READY) => {
+                    Probe::Unknown(answer::unsent(&error))
+                }
+                Err(_) => Probe::Admitted("no row could be read".into()),
+            },
+            Err(error) => answer::login_refused(&error),
+        }
+    }
+
+    pub async fn open(
+        &self,
+        server: &Endpoint,
+        login: &Login,
+        database: Option<&str>,
+    ) -> Result<Session, Error> {
+        let network = &self.settings.network;
+        let options = OptsBuilder::default()
+            .ip_or_hostname(server.host.as_str())
+            .tcp_port(server.port)
+            .user(Some(login.principal.as_str()))
+            .pass(Some(login.password()))
+            .db_name(database)
+            .ssl_opts(self.tls.clone())
+            // Over a socket in the file system another account may match, and no password be asked for.
+            .prefer_socket(false)
+            .max_allowed_packet(Some(PACKET_BYTES))
+            .wait_timeout(Some(IDLE_SECONDS));
+        let conn = within(network.connect_timeout, Conn::new(Opts::from(options))).await?;
+        Ok(Session { conn: Some(conn), limit: network.statement_timeout })
+    }
+}
+
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.settings.fmt(f)
+    }
+}
+
+/// One session, in which every statement has to be answered in time.
+pub struct Session {
+    /// Taken only when it is dropped.
+    conn: Option<Conn>,
+    limit: Duration,
+}
+
+impl Session {
+    pub async fn run(&mut self, statement: &str) -> Result<(), Error> {
+        let limit = self.limit;
+        within(limit, self.conn().query_drop(statement)).await
+    }
+
+    /// The same where the text holds a secret.
+    pub async fn run_secret(&mut self, statement: Zeroizing<String>) -> Result<(), Error> {
+        self.run(&statement).await
+    }
+
+    pub async fn rows<T: FromRow + Send + 'static>(&mut self, query: &str) -> Result<Vec<T>, Error> {
+        let limit = self.limit;
+        within(limit, self.conn().query(query)).await
+    }
+
+    /// The same with values for its question marks.
+    pub async fn rows_for<T: FromRow + Send + 'static>(
+        &mut self,
+        query: &str,
+        values: impl Into<Params> + Send,
+    ) -> Result<Vec<T>, Error> {
+        let (limit, values) = (self.limit, values.into());
+        within(limit, self.conn().exec(query, values)).await
+    }
+
+    fn conn(&mut self) -> &mut Conn {
+        self.conn.as_mut().expect("it is open until it is dropped")
+    }
+}
+
+impl Drop for Session {
+    /// Disconnects cleanly, or the server would log a warning.
+    fn drop(&mut self) {
+        if let (Some(conn), Ok(runtime)) = (self.conn.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn(async { drop(conn.disconnect().await) });
+        }
+    }
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    timeout(limit, work).await.unwrap_or_else(|_| {
+        let message = format!("no answer within {} ms", limit.as_millis());
+        Err(Error::Io(IoError::Io(io::Error::new(io::ErrorKind::TimedOut, message))))
+    })
+}

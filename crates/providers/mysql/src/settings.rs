@@ -1,0 +1,116 @@
+//! The parameters of a MySQL target.
+
+use std::collections::BTreeMap;
+
+use provider_sdk::{
+    Address,
+    certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
+    network::{
+        ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, MANAGE_SECOND_USER,
+        Network, PASSWORD, STATEMENT_TIMEOUT,
+    },
+    params::{Description, Form, Param, ParamError, Params},
+    tls::{CA_CERT, CA_FILE, TLS},
+};
+
+pub(super) static DESCRIPTION: Description = Description {
+    name: "mysql",
+    about: "MariaDB 10.4 or later, and MySQL 8",
+    params: &[
+        HOST,
+        Param::default("port", Form::Port, "3306", "TCP port"),
+        Param::optional(
+            "database",
+            Form::Text,
+            "database to log in to, if any; the users must have rights on it",
+        )
+        .harmless(),
+        ADMIN_USER,
+        Param::default(
+            "user_host",
+            Form::Text,
+            "%",
+            "the host part of every account, as in `'app'@'%'`; it must match the nodes of the cluster",
+        ),
+        TLS,
+        CA_FILE,
+        CA_CERT,
+        CONNECT_TIMEOUT,
+        STATEMENT_TIMEOUT,
+        ENDPOINTS,
+        CONSUMER_HOST,
+        CONSUMER_PORT,
+        MANAGE_SECOND_USER,
+        // Enough to keep a server busy, and few enough to leave its other clients their connections.
+        Param::default(
+            "max_connections",
+            Form::Count(100),
+            "4",
+            "most concurrent steps per node, each with one connection",
+        ),
+    ],
+    access: &[PASSWORD, CLIENT_CERTIFICATE, CLIENT_KEY],
+    is_open: false,
+};
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The primary, then its replicas.
+    pub network: Network,
+    pub database: Option<String>,
+    pub admin_user: String,
+    /// The host part of every account.
+    pub user_host: String,
+    /// Most connections that one node opens at a time.
+    pub max_connections: usize,
+    pub manages_second_user: bool,
+}
+
+impl Settings {
+    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(given, &DESCRIPTION)?;
+        let network = Network::read(params)?;
+        let admin_user = params.required("admin_user")?;
+        crate::check_user(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
+        Ok(Self {
+            network,
+            database: params.text("database")?.map(str::to_owned),
+            admin_user: admin_user.to_owned(),
+            user_host: params.required("user_host")?.to_owned(),
+            max_connections: params.count("max_connections")?,
+            manages_second_user: params.flag(MANAGE_SECOND_USER.name)?,
+        })
+    }
+
+    /// Where consumers connect.
+    #[must_use]
+    pub fn address(&self) -> Address {
+        self.network.address(DESCRIPTION.name, self.database.as_deref())
+    }
+
+    #[must_use]
+    pub fn server(&self) -> Address {
+        self.network.server(DESCRIPTION.name, self.database.as_deref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+        let pairs = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Settings::parse(&pairs.collect())
+    }
+
+    #[test]
+    fn what_is_not_given_has_a_default() {
+        let all = parse(&[("host", "db"), ("admin_user", "revolve"), ("endpoints", "db-2")]).unwrap();
+        assert_eq!((all.user_host.as_str(), all.max_connections, &all.database), ("%", 4, &None));
+        assert_eq!(all.network.servers[1].port, 3306);
+        assert_eq!(all.address().engine, "mysql");
+        let long = "x".repeat(81);
+        assert!(parse(&[("host", "db"), ("admin_user", &long)]).is_err());
+        assert_eq!(parse(&[("host", "db")]).unwrap_err(), ParamError::Missing("admin_user"));
+    }
+}

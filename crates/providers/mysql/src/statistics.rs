@@ -1,0 +1,222 @@
+//! What an account did, by `performance_schema` or MariaDB's user statistics. Both count statements by account and tables by
+//! server, so a table is named only where the account has no other.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use model::usage::{Action, Coverage, Right, Usage, counted};
+use provider_sdk::{Fault, TEMPORARY_PREFIX, network::Endpoint};
+
+use crate::{
+    Server, accounts, accounts::Dialect, members::asked, privileges, privileges::unsent, session::Session,
+};
+
+const BY_ACCOUNT: &str =
+    "the server counts an account's statements until it restarts, and only its audit log names their tables";
+
+/// The counters of one account at one server.
+#[derive(Debug, Default)]
+struct Counters {
+    source: &'static str,
+    /// Statements. Those of `reads` that name no table, such as a driver's greeting, are left out as far as that shows.
+    reads: u64,
+    writes: u64,
+    /// Executions of prepared statements that may be either.
+    prepared: u64,
+    /// Even a write that fails may have read rows.
+    has_tried_writing: bool,
+    /// Accesses to rows of any table.
+    rows: u64,
+    /// Only at MySQL: MariaDB counts them together with wrong passwords, which Revolve tries itself.
+    refused: u64,
+}
+
+/// The name of a kind of statement, how many ran and failed, and how many rows they sent and changed.
+type StatementEvents = (String, u64, u64, u64, u64);
+
+impl Server {
+    pub(super) async fn statistics(&self, name: &str) -> Result<Usage, Fault> {
+        let members = self.members().await?;
+        let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&members.found).collect();
+        let (mut told, mut gaps) = (Vec::new(), Vec::new());
+        for answer in join_all(all.iter().map(|server| self.counters_at(server, name))).await {
+            match answer {
+                Ok(counters) => told.push(counters),
+                Err(fault) => gaps.push(fault.message),
+            }
+        }
+        if members.nameless > 0 {
+            gaps.push("other servers were not asked: name them in `endpoints`".to_owned());
+        }
+        if told.is_empty() {
+            return Ok(Usage::unmeasured(gaps.join("; ")));
+        }
+        // The rights of a standing user may have changed since the counting began.
+        let mut granted = BTreeSet::new();
+        if name.starts_with(TEMPORARY_PREFIX) {
+            let mut session = self.administer().await?;
+            let dialect = accounts::facts(&mut session).await?.dialect;
+            granted = privileges::granted(&mut session, dialect, name).await?;
+        }
+        gaps.insert(0, BY_ACCOUNT.to_owned());
+        let sources: BTreeSet<&str> = told.iter().map(|it| it.source).collect();
+        let refused = told.iter().map(|it| (Right::new(Action::Other, "statements"), it.refused));
+        Ok(Usage {
+            coverage: Coverage::Partial,
+            source: Vec::from_iter(sources).join(", "),
+            gap: gaps.join("; "),
+            used: counted(told.iter().flat_map(|it| it.used(&granted))),
+            refused: counted(refused.filter(|(_, count)| *count > 0)),
+        })
+    }
+
+    /// Fails, with what would help, where nothing counts.
+    async fn counters_at(&self, server: &Endpoint, name: &str) -> Result<Counters, Fault> {
+        let mut session = self.connector.administer(server, &self.admin).await?;
+        let dialect = accounts::facts(&mut session).await?.dialect;
+        let mut counters = performance_schema(&mut session, dialect, name).await?;
+        if counters.is_none() && dialect == Dialect::MariaDb {
+            counters = user_statistics(&mut session, name).await?;
+        }
+        let advice = match dialect {
+            Dialect::MariaDb => "SET GLOBAL userstat = ON",
+            Dialect::MySql => "turn `performance_schema` on and grant the administrative user SELECT on it",
+        };
+        counters.ok_or_else(|| Fault::rejected(format!("{server} counts nothing by account: {advice}")))
+    }
+}
+
+impl Counters {
+    fn used(&self, granted: &BTreeSet<Right>) -> Vec<(Right, u64)> {
+        let only = |action| {
+            let mut rights = granted.iter().filter(|right| right.action == action);
+            rights.next().filter(|right| !right.object.ends_with(".*") && rights.next().is_none()).cloned()
+        };
+        // `SELECT 1` reads no table, and the rows may be those of a write.
+        let may_have_written = self.has_tried_writing && granted.iter().any(|it| it.action == Action::Write);
+        let read = only(Action::Read).filter(|_| self.rows > 0 && !may_have_written);
+        let write = only(Action::Write).filter(|_| self.rows > 0);
+        let all = [
+            (read.unwrap_or_else(|| Right::new(Action::Other, "reading statements")), self.reads),
+            (write.unwrap_or_else(|| Right::new(Action::Other, "writing statements")), self.writes),
+            (Right::new(Action::Other, "prepared statements"), self.prepared),
+        ];
+        all.into_iter().filter(|(_, count)| *count > 0).collect()
+    }
+
+    /// `table_locks` is how often the account's statements have opened a table, if the server counts that.
+    fn of_statements(events: &[StatementEvents], table_locks: Option<u64>) -> Self {
+        let mut counters = Self { source: "performance_schema", ..Self::default() };
+        let (mut has_sent_rows, mut has_changed_rows) = (false, false);
+        for (name, count, errors, rows_sent, rows_changed) in events {
+            let succeeded = count.saturating_sub(*errors);
+            match name.to_ascii_lowercase().split('_').next() {
+                Some("select") => counters.reads += succeeded,
+                Some("insert" | "update" | "delete" | "replace") => {
+                    counters.writes += succeeded;
+                    counters.has_tried_writing = true;
+                }
+                Some("execute" | "bulk") => {
+                    counters.prepared += succeeded;
+                    counters.has_tried_writing = true;
+                    has_sent_rows |= *rows_sent > 0;
+                    has_changed_rows |= *rows_changed > 0;
+                }
+                Some("fetch") => has_sent_rows |= *rows_sent > 0,
+                Some(_) | None => {}
+            }
+        }
+        // Prepared statements are counted without their verb, so only their rows tell what they were.
+        let (reads, writes) = match (has_sent_rows, has_changed_rows) {
+            (true, false) => (counters.prepared, 0),
+            (false, true) => (0, counters.prepared),
+            (true, true) => (1, 1),
+            (false, false) => (0, 0),
+        };
+        counters.reads += reads;
+        counters.writes += writes;
+        counters.prepared = counters.prepared.saturating_sub(reads + writes);
+        if let Some(locks) = table_locks {
+            let left = locks.saturating_sub(counters.writes);
+            counters.prepared = counters.prepared.min(left);
+            counters.reads = counters.reads.min(left - counters.prepared);
+        }
+        counters
+    }
+}
+
+async fn performance_schema(
+    session: &mut Session,
+    dialect: Dialect,
+    name: &str,
+) -> Result<Option<Counters>, Fault> {
+    const ENABLED: &str = "SELECT COUNT(*) FROM performance_schema.setup_instruments \
+        WHERE NAME = 'statement/sql/select' AND ENABLED = 'YES'";
+    const STATEMENTS: &str = "SELECT SUBSTRING_INDEX(EVENT_NAME, '/', -1), COUNT_STAR, SUM_ERRORS, SUM_ROWS_SENT, SUM_ROWS_AFFECTED \
+        FROM performance_schema.events_statements_summary_by_account_by_event_name WHERE USER = ? AND COUNT_STAR > 0";
+    const ROWS: &str = "SELECT COUNT_STAR FROM performance_schema.events_waits_summary_by_account_by_event_name \
+        WHERE USER = ? AND EVENT_NAME = 'wait/io/table/sql/handler'";
+    const TABLE_LOCKS: &str = "SELECT COALESCE((SELECT CAST(SUM(COUNT_STAR) AS UNSIGNED) \
+            FROM performance_schema.events_waits_summary_by_account_by_event_name WHERE USER = ? AND EVENT_NAME = NAME), 0) \
+        FROM performance_schema.setup_instruments WHERE NAME = 'wait/lock/table/sql/handler' AND ENABLED = 'YES'";
+    // A table, a column, an administrative statement, a routine.
+    const REFUSED: &str = "SELECT SUM_ERROR_RAISED FROM performance_schema.events_errors_summary_by_account_by_error \
+        WHERE USER = ? AND ERROR_NUMBER IN (1142, 1143, 1227, 1370)";
+    if asked(session.rows::<u64>(ENABLED).await)? != Some(vec![1]) {
+        return Ok(None);
+    }
+    let Some(statements) = asked(session.rows_for::<StatementEvents>(STATEMENTS, (name,)).await)? else {
+        return Ok(None);
+    };
+    let table_locks =
+        asked(session.rows_for::<u64>(TABLE_LOCKS, (name,)).await)?.into_iter().flatten().next();
+    let mut counters = Counters::of_statements(&statements, table_locks);
+    counters.rows = asked(session.rows_for::<u64>(ROWS, (name,)).await)?.into_iter().flatten().sum();
+    if dialect == Dialect::MySql {
+        counters.refused =
+            asked(session.rows_for::<u64>(REFUSED, (name,)).await)?.into_iter().flatten().sum();
+    }
+    Ok(Some(counters))
+}
+
+async fn user_statistics(session: &mut Session, name: &str) -> Result<Option<Counters>, Fault> {
+    const QUERY: &str = "SELECT SELECT_COMMANDS, UPDATE_COMMANDS, ROWS_READ, ROWS_INSERTED + ROWS_UPDATED + ROWS_DELETED \
+        FROM information_schema.USER_STATISTICS WHERE BINARY USER = ?";
+    if session.rows::<bool>("SELECT @@userstat").await.map_err(unsent)? != [true] {
+        return Ok(None);
+    }
+    let rows: Vec<(u64, u64, u64, u64)> = session.rows_for(QUERY, (name,)).await.map_err(unsent)?;
+    let (reads, writes, read, changed) = rows.into_iter().next().unwrap_or_default();
+    let (has_tried_writing, rows) = (writes > 0, read + changed);
+    // It counts refused statements among the others.
+    let writes = if changed > 0 { writes } else { 0 };
+    // A driver's greeting and Revolve's own probes read no row.
+    let reads = reads.min(read);
+    let source = "USER_STATISTICS";
+    Ok(Some(Counters { source, reads, writes, has_tried_writing, rows, ..Counters::default() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prepared_statements_are_told_by_their_rows_and_greetings_are_left_out() {
+        let greetings = ("select", 2, 0, 2, 0);
+        for (event, table_locks, expected) in [
+            (("Quit", 1, 0, 0, 0), Some(0), (0, 0, 0)),
+            (("insert", 4, 1, 0, 3), Some(3), (0, 3, 0)),
+            (("Execute", 3, 0, 0, 3), Some(3), (0, 3, 0)),
+            (("Bulk_execute", 1, 0, 0, 9), Some(1), (0, 1, 0)),
+            (("Execute", 3, 0, 3, 0), Some(3), (3, 0, 0)),
+            (("Execute", 5, 0, 2, 3), Some(5), (1, 1, 3)),
+            (("execute_sql", 2, 0, 0, 0), Some(2), (0, 0, 2)),
+            (("Execute", 3, 0, 0, 3), None, (2, 3, 0)),
+        ] {
+            let events = [greetings, event]
+                .map(|(name, count, errors, sent, changed)| (name.to_owned(), count, errors, sent, changed));
+            let counters = Counters::of_statements(&events, table_locks);
+            assert_eq!((counters.reads, counters.writes, counters.prepared), expected, "{event:?}");
+        }
+    }
+}

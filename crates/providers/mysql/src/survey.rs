@@ -1,0 +1,115 @@
+//! Lists MySQL sessions and the rights of users and roles.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use model::{time::Span, watch};
+use provider_sdk::{Fault, Rights, network::Endpoint, provider::from_all_that_answer};
+
+use crate::{
+    Server,
+    accounts::{identifier, quoted},
+    activity::address,
+    answer,
+    preflight::{right, sees_sessions},
+    session::Session,
+};
+
+impl Server {
+    pub(super) async fn sessions_everywhere(&self) -> Result<Vec<watch::Session>, Fault> {
+        let found = self.members().await?.found;
+        let all = self.connector.servers().iter().chain(&found);
+        from_all_that_answer(join_all(all.map(|server| self.sessions_at(server))).await)
+    }
+
+    async fn sessions_at(&self, server: &Endpoint) -> Result<Vec<watch::Session>, Fault> {
+        const OPEN: &str = "SELECT USER, HOST, CAST(IF(COMMAND = 'Sleep', GREATEST(TIME, 0), 0) AS UNSIGNED) \
+            FROM information_schema.PROCESSLIST WHERE HOST <> ''";
+        let mut session = self.connector.administer(server, &self.admin).await?;
+        if !sees_sessions(&mut session).await? {
+            return Err(Fault::rejected("the administrative user lacks `PROCESS`"));
+        }
+        let rows: Vec<(String, String, u64)> =
+            session.rows(OPEN).await.map_err(|error| answer::unsent(&error))?;
+        let sessions = rows.into_iter().map(|(user, client, idle)| watch::Session {
+            user,
+            client: address(&client).to_owned(),
+            idle: Span::seconds(idle),
+        });
+        Ok(sessions.collect())
+    }
+}
+
+/// Of every account with one of these names, whatever its host: a further account is a further way in.
+pub async fn rights(session: &mut Session, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+    let accounts: Vec<(String, String)> =
+        session.rows("SELECT User, Host FROM mysql.user").await.map_err(|error| answer::unsent(&error))?;
+    let mut rights = Rights::new();
+    for (name, host) in accounts.into_iter().filter(|(name, _)| names.contains(name)) {
+        // Roles of MariaDB have no host.
+        let account = if host.is_empty() { identifier(&name) } else { quoted(&name, &host) };
+        let held = rights.entry(name).or_default();
+        let (mut open, mut seen) = (vec![account.clone()], BTreeSet::from([account]));
+        while let Some(account) = open.pop() {
+            let lines: Vec<String> = session
+                .rows(&format!("SHOW GRANTS FOR {account}"))
+                .await
+                .map_err(|error| answer::unsent(&error))?;
+            for line in &lines {
+                held.extend(single_rights(line, &account));
+                open.extend(roles(line).into_iter().filter(|role| seen.insert(role.clone())));
+            }
+        }
+    }
+    Ok(rights)
+}
+
+/// The roles that a line of `SHOW GRANTS` gives, as statements name them.
+fn roles(line: &str) -> Vec<String> {
+    let list = line.strip_prefix("GRANT ").filter(|rest| rest.starts_with('`')).unwrap_or_default();
+    let mut is_quoted = false;
+    let parts = list.split_inclusive(|c| {
+        is_quoted ^= c == '`';
+        !is_quoted && matches!(c, ',' | ' ')
+    });
+    parts
+        .take_while(|part| part.starts_with('`'))
+        .map(|part| part.trim_end_matches([',', ' ']).to_owned())
+        .collect()
+}
+
+/// A line of `SHOW GRANTS`, right by right: one that is taken away must not make the others look new.
+fn single_rights(line: &str, account: &str) -> Vec<String> {
+    let given = roles(line);
+    if !given.is_empty() {
+        return given.iter().map(|role| format!("role {role}")).collect();
+    }
+    let (before, behind) = right(line, &format!(" TO {account}"));
+    // The line of another account comes again when that one is asked.
+    let own = before.strip_prefix("GRANT ").filter(|_| before != line);
+    let Some((privileges, object)) = own.and_then(|it| it.split_once(" ON ")) else { return Vec::new() };
+    let mut is_in_list = false;
+    let each = privileges.split(|c| {
+        is_in_list = c == '(' || is_in_list && c != ')';
+        c == ',' && !is_in_list
+    });
+    let each = each.map(str::trim).chain(behind.contains("GRANT OPTION").then_some("GRANT OPTION"));
+    // `USAGE` stands for the account itself, and is left out where it has more.
+    let rights = each.filter(|it| *it != "USAGE").map(|it| format!("{it} on {object} for {account}"));
+    rights.chain([format!("account {account}")]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grants_are_read_right_by_right_and_without_the_password() {
+        let line = "GRANT SELECT (`a`, `b`), INSERT ON `s`.`t` TO `u`@`%` IDENTIFIED BY PASSWORD '*9F' WITH GRANT OPTION";
+        let rights =
+            ["SELECT (`a`, `b`)", "INSERT", "GRANT OPTION"].map(|it| format!("{it} on `s`.`t` for `u`@`%`"));
+        assert_eq!(single_rights(line, "`u`@`%`")[..3], rights);
+        assert_eq!(single_rights(line, "`other`@`%`"), [""; 0]);
+        assert_eq!(roles("GRANT `a, b`@`%`,`c``d`@`%` TO `u`@`%`"), ["`a, b`@`%`", "`c``d`@`%`"]);
+    }
+}

@@ -1,0 +1,125 @@
+//! The limits here are the services' own, not the constants that are tested.
+
+use model::time::Time;
+use provider_sdk::notify::{
+    Kind as _, Note,
+    text::{cut, cut_escaped},
+};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use serde_json::Value;
+
+use super::*;
+use crate::{pagerduty, slack, smtp, teams, webhook};
+
+const LINK: &str = "https://revolve.example:7800/ui/findings";
+/// What grows when it is escaped or encoded.
+const LETTERS: [char; 12] = ['a', ' ', '&', '<', '>', '"', '\\', '\u{1}', '\n', 'ä', '語', '🔑'];
+
+#[test]
+fn a_text_is_cut_between_characters_and_escapes() {
+    let escape = |c| (c == '&').then_some("&amp;");
+    assert_eq!([cut("abcdef", 6), cut("abcdefg", 6), cut("äääää", 8)], ["abcdef", "abc…", "ää…"]);
+    assert_eq!([cut_escaped("a&&", 11, escape), cut_escaped("a&&", 8, escape)], ["a&amp;&amp;", "a…"]);
+}
+
+#[test]
+fn slack_takes_every_message() {
+    for (seed, message) in messages() {
+        let body = slack::body(&message);
+        let blocks = body["blocks"].as_array().unwrap();
+        assert!(blocks.len() <= 50 && body.to_string().len() <= 12_000, "seed {seed}");
+        let contexts: Vec<&Vec<Value>> = blocks.iter().filter_map(|it| it["elements"].as_array()).collect();
+        assert!(contexts.iter().all(|elements| (1..=10).contains(&elements.len())), "seed {seed}");
+        let objects = blocks.iter().map(|it| &it["text"]).chain(contexts.iter().copied().flatten());
+        for object in objects.filter(|it| it["type"] == "plain_text").chain([&body]) {
+            let text = object["text"].as_str().unwrap();
+            assert!((1..=3_000).contains(&text.len()), "seed {seed}");
+            let bare = text.replace("&amp;", "").replace("&lt;", "").replace("&gt;", "");
+            assert!(!bare.contains(['&', '<', '>']), "seed {seed}: {text}");
+        }
+        assert_complete(&message, &body["blocks"].to_string(), seed);
+    }
+}
+
+#[test]
+fn teams_takes_every_message() {
+    for (seed, message) in messages() {
+        let body = teams::body(&message);
+        assert!(body.to_string().encode_utf16().count() * 2 <= 28_000, "seed {seed}");
+        let card = &body["attachments"][0]["content"];
+        assert_complete(&message, &format!("{}{}", card["body"], card["actions"]), seed);
+    }
+}
+
+#[test]
+fn pagerduty_takes_every_event() {
+    for (seed, message) in messages() {
+        let events = pagerduty::events(&message, "error");
+        let keys: std::collections::BTreeSet<_> = events.iter().map(|it| it["dedup_key"].as_str()).collect();
+        assert_eq!(keys.len(), message.notes.len(), "seed {seed}: keys that are cut stay apart");
+        for event in &events {
+            assert!(event["dedup_key"].as_str().unwrap().len() <= 255, "seed {seed}");
+            assert!(event["payload"]["summary"].as_str().unwrap().len() <= 1_024, "seed {seed}");
+            assert!(event.to_string().len() <= 512_000, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_mail_is_short_and_has_no_long_line() {
+    for (seed, message) in messages() {
+        let ada = || "ada@example.com".parse().unwrap();
+        let mail = smtp::mail(ada(), [ada()], &message).unwrap().formatted();
+        assert!(mail.len() <= 102_000 && mail.is_ascii(), "seed {seed}");
+        assert!(mail.split(|byte| *byte == b'\n').all(|line| line.len() < 1_000), "seed {seed}");
+        assert_complete(&message, &smtp::text(&message), seed);
+    }
+}
+
+#[test]
+fn a_webhook_gets_as_many_as_a_usual_server_takes() {
+    for (seed, mut message) in messages() {
+        let taken = webhook::Webhook.takes(&message);
+        message.notes.truncate(taken);
+        assert!(taken > 0 && webhook::body(&message).to_string().len() <= 102_400, "seed {seed}");
+    }
+}
+
+/// The first notes are written out, and the others are counted and linked.
+fn assert_complete(message: &Message, body: &str, seed: u64) {
+    let is_shown = |number: &usize| body.contains(&format!("#{number}#"));
+    let shown = (0..message.notes.len()).take_while(is_shown).count();
+    assert!(shown > 0 && !(shown..message.notes.len()).any(|it| is_shown(&it)), "seed {seed}");
+    let rest = message.notes.len() - shown;
+    assert_eq!(body.contains(LINK), rest > 0, "seed {seed}");
+    assert!(rest == 0 || body.contains(&format!("and {rest} other")), "seed {seed}");
+}
+
+fn messages() -> impl Iterator<Item = (u64, Message)> {
+    (0..u64::from(fuzzing::cases(12))).map(|seed| {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let mut message = Message::test(&"ops".parse().unwrap(), "c".into(), Time(0));
+        let (plain, long_key) = (message.notes.remove(0), text(random));
+        for number in 0..[1, 2, 21, 40][random.random_range(0..4)] {
+            let owners = vec![text(random); [0, 1, 4, 300][random.random_range(0..4)]];
+            message.notes.push(Note {
+                key: format!("{long_key} {number}"),
+                text: format!("#{number}#{}", text(random)),
+                object: text(random),
+                cause: text(random),
+                next: text(random),
+                owners,
+                ..plain.clone()
+            });
+        }
+        (seed, Message { over: Vec::new(), link: Some(LINK.to_owned()), ..message })
+    })
+}
+
+/// Mixed, or one letter throughout.
+fn text(random: &mut StdRng) -> String {
+    let first = random.random_range(0..LETTERS.len());
+    let letters = if random.random() { &LETTERS[..] } else { &LETTERS[first..=first] };
+    let length = [0, 7, 60, 250, 3_100][random.random_range(0..5)];
+    (0..length).map(|_| letters[random.random_range(0..letters.len())]).collect()
+}

@@ -1,0 +1,47 @@
+//! Notifications by mail, chat, pager or webhook. Text from users is never interpreted as markup.
+
+mod fit;
+pub mod pagerduty;
+pub mod slack;
+pub mod smtp;
+pub mod teams;
+pub mod webhook;
+
+use std::time::Duration;
+
+use model::process::attempt::FailureClass;
+use provider_sdk::{
+    Fault, Material,
+    http::{Http, check_url, shortened},
+};
+use reqwest::Method;
+use serde_json::Value;
+
+/// Longest time for one request over HTTP.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Posts JSON, and returns what was answered.
+async fn post(http: &Http, url: &str, body: &Value, headers: &[(&str, String)]) -> Result<String, Fault> {
+    let mut request = http.request(Method::POST, url).header("content-type", "application/json");
+    for (name, value) in headers {
+        request = request.header(*name, value);
+    }
+    let reply = http.send(request.body(body.to_string())).await?;
+    let said = String::from_utf8_lossy(&reply.body);
+    if reply.status.is_success() {
+        return Ok(format!("HTTP {} {}", reply.status.as_u16(), shortened(&said)).trim_end().to_owned());
+    }
+    let fault = reply.fault(&said);
+    // A firewall answers 403 to a text that looks like an attack.
+    let is_about_content = matches!(reply.status.as_u16(), 400 | 403 | 413 | 422);
+    let is_about_address = fault.class == FailureClass::RejectedByTarget && !is_about_content;
+    Err(if is_about_address { Fault::permanent(fault.message) } else { fault })
+}
+
+/// A secret that is an address.
+fn check_secret_url(access: &Material) -> Result<(), String> {
+    check_url(access.get("url").trim()).map_err(|reason| format!("`url` is refused: {reason}"))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,77 @@
+//! Gets the token for XOAUTH2 by client credentials (RFC 6749 section 4.4).
+
+use std::time::Duration;
+
+use provider_sdk::{
+    Fault, Material,
+    http::{Http, check_url},
+    params::{ParamError, Params},
+    secret::hide,
+};
+use reqwest::Method;
+use secrecy::SecretString;
+use serde::Deserialize;
+
+pub(super) struct Client {
+    token_url: String,
+    id: String,
+    scope: String,
+}
+
+#[derive(Deserialize)]
+struct Granted {
+    access_token: SecretString,
+}
+
+#[derive(Deserialize)]
+struct Refused {
+    error: String,
+    #[serde(default)]
+    error_description: String,
+}
+
+impl Client {
+    /// `None` if the login is by password.
+    pub(super) fn read(params: Params<'_>) -> Result<Option<Self>, ParamError> {
+        let (token_url, id) = match (params.text("token_url")?, params.text("client_id")?) {
+            (None, None) => return Ok(None),
+            (None, Some(_)) => return Err(ParamError::Missing("token_url")),
+            (Some(_), None) => return Err(ParamError::Missing("client_id")),
+            (Some(token_url), Some(id)) => (token_url.to_owned(), id.to_owned()),
+        };
+        check_url(&token_url).map_err(|reason| ParamError::invalid("token_url", reason))?;
+        params.text("user")?.ok_or(ParamError::Missing("user"))?;
+        Ok(Some(Self { token_url, id, scope: params.required("scope")?.to_owned() }))
+    }
+
+    pub(super) async fn token(&self, access: &Material, within: Duration) -> Result<SecretString, Fault> {
+        let secret = access.get("client_secret").trim();
+        if secret.is_empty() {
+            return Err(Fault::permanent("give `client_secret` under `access`"));
+        }
+        let form = [
+            ("grant_type", "client_credentials"),
+            ("client_id", &self.id),
+            ("client_secret", secret),
+            ("scope", &self.scope),
+        ];
+        let form = serde_urlencoded::to_string(form).expect("pairs of texts are a form");
+        let http = Http::new(None, within)?;
+        let request = http.request(Method::POST, &self.token_url);
+        let request = request.header("content-type", "application/x-www-form-urlencoded").body(form);
+        let reply = http.send(request).await?;
+        if reply.status.is_success() {
+            return Ok(reply.json::<Granted>()?.access_token);
+        }
+        let said = match reply.json() {
+            Ok(Refused { error, error_description }) => format!("{error} {error_description}"),
+            Err(_) => "no error of OAuth".to_owned(),
+        };
+        let fault = reply.fault(&hide(&said, [access]));
+        Err(match reply.status.as_u16() {
+            429 | 500..=599 => fault,
+            _ => Fault::wrong_credential(fault.message)
+                .advised("check `client_id`, `client_secret` and `scope`"),
+        })
+    }
+}

@@ -1,0 +1,216 @@
+//! One conversation with a mail server, directly or through the node's proxy.
+
+use std::{
+    fmt::Display,
+    io,
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use lettre::{
+    Message as Mail,
+    transport::smtp::{
+        Error,
+        authentication::{Credentials, DEFAULT_MECHANISMS, Mechanism},
+        client::{AsyncSmtpConnection, AsyncTokioStream, Certificate, CertificateStore, TlsParameters},
+        commands,
+        extension::{ClientId, Extension, MailBodyParameter, MailParameter},
+        response::Response,
+    },
+};
+use provider_sdk::{
+    Fault,
+    outbound::Outbound,
+    tls::{client_config, trusted},
+};
+use rustls::{RootCertStore, pki_types::ServerName};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+    time::timeout,
+};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use zeroize::Zeroizing;
+
+use super::{Protection, Settings};
+
+/// The reply that asks for the next line of a login.
+const GO_ON: u16 = 334;
+
+pub(super) struct Session {
+    connection: AsyncSmtpConnection,
+    within: Duration,
+}
+
+/// TLS from the first byte on, over a connection that may be a tunnel.
+#[derive(Debug)]
+struct Encrypted(TlsStream<TcpStream>);
+
+impl Session {
+    pub(super) async fn open(settings: &Settings) -> Result<Self, Fault> {
+        let (hello, within) = (ClientId::default(), settings.timeout);
+        let stream = connect(settings).await?;
+        let stream: Box<dyn AsyncTokioStream> = match settings.tls {
+            Protection::Implicit => Box::new(encrypt(settings, stream).await?),
+            Protection::Disable | Protection::Starttls => Box::new(stream),
+        };
+        let mut connection =
+            timed(within, AsyncSmtpConnection::connect_with_transport(stream, &hello)).await?;
+        if settings.tls == Protection::Starttls {
+            let parameters = parameters(settings)?;
+            timed(within, connection.starttls(parameters, &hello)).await?;
+        }
+        Ok(Self { connection, within })
+    }
+
+    pub(super) async fn log_in(&mut self, user: &str, password: &str) -> Result<(), Fault> {
+        let credentials = Credentials::new(user.to_owned(), password.to_owned());
+        timed(self.within, self.connection.auth(DEFAULT_MECHANISMS, &credentials)).await.map(drop)
+    }
+
+    /// The token has a line of its own, because it is longer than a command may be (RFC 4954 section 4).
+    pub(super) async fn log_in_by_token(&mut self, user: &str, token: &str) -> Result<(), Fault> {
+        if !self.connection.server_info().supports_auth_mechanism(Mechanism::Xoauth2) {
+            return Err(Fault::permanent("the mail server offers no XOAUTH2: log in with `password`"));
+        }
+        self.command("AUTH XOAUTH2\r\n").await?;
+        let proof = Zeroizing::new(format!("user={user}\x01auth=Bearer {token}\x01\x01"));
+        let mut line = Zeroizing::new(BASE64_STANDARD.encode(proof.as_bytes()));
+        line.push_str("\r\n");
+        let mut answer = self.command(line.as_str()).await;
+        if answer.as_ref().is_ok_and(|it| it.has_code(GO_ON)) {
+            // Some servers explain a refusal first, and give its code after an empty line.
+            answer = self.command("\r\n").await;
+        }
+        answer.map(drop).map_err(|fault| {
+            let said = fault.message.replace(line.trim_end(), "…").replace(token, "…");
+            Fault { message: said, ..fault }.advised("check that the client may send as `user`")
+        })
+    }
+
+    /// Sends to every recipient that the server accepts: a mailbox that is gone must not keep the mail from the others.
+    pub(super) async fn send(mut self, mail: &Mail) -> Result<String, Fault> {
+        let (envelope, content) = (mail.envelope(), mail.formatted());
+        let mut options = Vec::new();
+        if !content.is_ascii() {
+            if !self.connection.server_info().supports_feature(Extension::SmtpUtfEight) {
+                return Err(Fault::permanent("the mail server takes only addresses in ASCII"));
+            }
+            options = vec![MailParameter::SmtpUtfEight, MailParameter::Body(MailBodyParameter::EightBitMime)];
+        }
+        self.command(commands::Mail::new(envelope.from().cloned(), options)).await?;
+        let mut refused = Vec::new();
+        for to in envelope.to() {
+            let asked = self.connection.command(commands::Rcpt::new(to.clone(), Vec::new()));
+            match timeout(self.within, asked).await.map_err(|_| late(self.within))? {
+                Ok(_) => {}
+                Err(error) if error.is_permanent() => refused.push(format!("`{to}` is refused: {error}")),
+                Err(error) => return Err(fault(&error)),
+            }
+        }
+        if refused.len() == envelope.to().len() {
+            return Err(Fault::permanent(refused.join("; ")));
+        }
+        self.command(commands::Data).await?;
+        let sent = timeout(self.within, self.connection.message(&content)).await;
+        let answer = sent.map_err(|_| late(self.within))?.map_err(|error| match error.is_permanent() {
+            true => Fault::rejected(error.to_string()),
+            false => fault(&error),
+        })?;
+        // The mail is accepted, however the server takes leave.
+        drop(timeout(Duration::from_secs(1), self.connection.quit()).await);
+        if !refused.is_empty() {
+            tracing::warn!(why = refused.join("; "), "a mail has not reached every recipient");
+        }
+        let said = format!("{} {}", answer.code(), answer.message().collect::<Vec<_>>().join(" "));
+        Ok([vec![said], refused].concat().join("; "))
+    }
+
+    async fn command(&mut self, command: impl Display) -> Result<Response, Fault> {
+        timed(self.within, self.connection.command(command)).await
+    }
+}
+
+async fn connect(settings: &Settings) -> Result<TcpStream, Fault> {
+    let (host, port, within) = (settings.host.as_str(), settings.port, settings.timeout);
+    let proxy = Outbound::installed().proxy.clone();
+    if let Some(proxy) = proxy.filter(|proxy| settings.tls != Protection::Disable && proxy.carries(host)) {
+        return proxy.tunnel(host, port, None, within).await;
+    }
+    let connected = timeout(within, TcpStream::connect((host, port))).await.map_err(|_| late(within))?;
+    connected.map_err(|error| Fault::unreachable(format!("no connection: {error}")))
+}
+
+async fn encrypt(settings: &Settings, stream: TcpStream) -> Result<Encrypted, Fault> {
+    let connector = TlsConnector::from(Arc::new(client_config(settings.ca_file.as_deref())?));
+    let name = ServerName::try_from(settings.host.clone());
+    let name = name.map_err(|_| Fault::permanent("`host` is no host name or address"))?;
+    let shaken = timeout(settings.timeout, connector.connect(name, stream)).await;
+    let shaken = shaken.map_err(|_| late(settings.timeout))?;
+    shaken.map(Encrypted).map_err(|error| Fault::unreachable(format!("no TLS: {error}")))
+}
+
+fn parameters(settings: &Settings) -> Result<TlsParameters, Fault> {
+    let mut parameters =
+        TlsParameters::builder(settings.host.clone()).certificate_store(CertificateStore::None);
+    for authority in trusted(settings.ca_file.as_deref())? {
+        // One unreadable certificate would fail the whole set.
+        if RootCertStore::empty().add(authority.clone()).is_ok() {
+            let authority = Certificate::from_der(authority.to_vec()).map_err(|error| fault(&error))?;
+            parameters = parameters.add_root_certificate(authority);
+        }
+    }
+    parameters.build_rustls().map_err(|error| fault(&error))
+}
+
+async fn timed<T>(within: Duration, step: impl Future<Output = Result<T, Error>>) -> Result<T, Fault> {
+    timeout(within, step).await.map_err(|_| late(within))?.map_err(|error| fault(&error))
+}
+
+fn late(within: Duration) -> Fault {
+    Fault::lost(format!("no answer of the mail server within {within:?}"))
+}
+
+fn fault(error: &Error) -> Fault {
+    let why = error.to_string();
+    match error.status().map(|code| code.to_string()) {
+        Some(code) if code == "535" || code == "530" => Fault::wrong_credential(why),
+        Some(_) if error.is_transient() => Fault::retryable(why),
+        Some(_) => Fault::permanent(why),
+        None => Fault::unreachable(why),
+    }
+}
+
+impl AsyncTokioStream for Encrypted {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        self.0.get_ref().0.peer_addr()
+    }
+}
+
+impl AsyncRead for Encrypted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, into)
+    }
+}
+
+impl AsyncWrite for Encrypted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}

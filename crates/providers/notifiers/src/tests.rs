@@ -1,0 +1,43 @@
+use std::time::Duration;
+
+use model::{process::attempt::FailureClass, time::Time};
+use provider_sdk::{
+    Material,
+    notify::{Kind, Message, Params, check_access, send},
+};
+
+use crate::{pagerduty::PagerDuty, slack::Slack, smtp::Smtp, teams::Teams, webhook::Webhook};
+
+fn material(pairs: &[(&str, &str)]) -> Material {
+    Material::new(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).into())))
+}
+
+#[test]
+fn a_declaration_has_the_secrets_that_its_kind_needs_and_no_others() {
+    let check = |kind: &dyn Kind, pairs: &[(&str, &str)]| check_access(kind, &material(pairs));
+    assert!(check(&Slack, &[("url", "https://hooks.slack.com/services/T/B/x")]).is_ok());
+    assert!(check(&Smtp, &[]).is_ok());
+    for (kind, pairs) in [
+        (&Slack as &dyn Kind, &[][..]),
+        (&Slack, &[("url", "http://hunter2.example.com/")]),
+        (&Teams, &[("url", "hunter2")]),
+        (&PagerDuty, &[("key", "hunter2")]),
+        (&Webhook, &[("secret", "hunter2!")]),
+    ] {
+        let error = check(kind, pairs).unwrap_err();
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_is_away_is_a_fault_that_names_no_secret() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/hunter2", listener.local_addr().unwrap());
+    drop(listener);
+    let (slack, message) = (&Slack, Message::test(&"ops".parse().unwrap(), "c".into(), Time(0)));
+    let access = material(&[("url", &url)]);
+    let sent = send(slack, &Params::new(), &access, &message, Duration::from_secs(5)).await;
+    let fault = sent.unwrap_err();
+    assert_eq!(fault.class, FailureClass::Unreachable);
+    assert!(!fault.message.contains("hunter2"), "{fault}");
+}

@@ -1,0 +1,105 @@
+//! The conditions that `credential check` and the preflight of a rotation have in common.
+
+use model::{process::attempt::FailureClass, resource::credential::Strategy};
+use provider_sdk::{
+    Fault, Login, Obstacle, Password, Requirements, preflight::pass, provider::refuses_any_password,
+};
+
+use crate::{
+    Server, anyone, outlook, preflight,
+    second_user::{RepairMode, UserPair},
+    supports,
+    topology::{Primary, Topology},
+};
+
+impl Server {
+    /// Reports a split brain, and consumers that are sent to a former primary.
+    pub fn topology_problems(&self, topology: &Topology) -> Result<Option<Obstacle>, Fault> {
+        let primary = topology.primary()?.connector.place();
+        if let Err(fault) = topology.require_one_primary() {
+            return Ok(Some(Obstacle { mend: None, ..Obstacle::missing(fault.message, "") }));
+        }
+        let host = self.connector.place();
+        let is_misdirected =
+            primary != host && self.connector.settings().consumer_endpoint().to_string() == host;
+        Ok(is_misdirected.then(|| {
+            Obstacle::notice(format!(
+                "the primary is now {primary}, and consumers are still sent to {host}: unless they find the primary \
+                 themselves, set `consumer_host` to an address that follows it"
+            ))
+        }))
+    }
+
+    /// Returns what blocks a strategy, and those of its roles that exist.
+    pub async fn survey(
+        &self,
+        primary: &Primary,
+        strategy: &Strategy,
+        wanted: &Requirements<'_>,
+        mode: RepairMode,
+    ) -> Result<(Vec<Obstacle>, Vec<preflight::Role>), Fault> {
+        let client = &*primary.session;
+        supports(strategy).map_err(Fault::permanent)?;
+        let names = strategy.usernames();
+        let current = wanted.current.map(|login| login.principal.as_str());
+        if !wanted.is_own_login && names.contains(&self.admin.principal.as_str()) {
+            let message =
+                format!("`{}` is the administrative user and cannot end itself", self.admin.principal);
+            return Err(Fault::permanent(message));
+        }
+        let admin = preflight::admin(client).await?;
+        let mut found = preflight::of_server(&admin);
+        found.extend(outlook::followers_by(client, strategy, current).await?);
+        let database =
+            preflight::login_database(client, &self.connector.settings().consumer_database).await?;
+        let first = preflight::role(client, names[0]).await?;
+        found.extend(preflight::of_rotated(&admin, names[0], first.as_ref(), &database));
+        let mut roles = Vec::from_iter(first);
+        if let Strategy::AlternatingUsers { usernames } = strategy {
+            // A rotation that is going to stop changes nothing.
+            let mode = if pass(&found).is_ok() { mode } else { RepairMode::DryRun };
+            let pair =
+                UserPair { server: self, primary, admin: &admin, usernames, current, database: &database };
+            let mut problems = pair.check(mode).await?;
+            // The rights that the administrative user lacks are often the same for both.
+            problems.retain(|it| it.mend.is_none() || !found.iter().any(|known| known.mend == it.mend));
+            found.extend(problems);
+            roles.extend(preflight::role(client, &usernames[1]).await?);
+        }
+        Ok((found, roles))
+    }
+
+    /// The same, with what could go wrong between now and the next rotations.
+    pub async fn look_ahead(
+        &self,
+        primary: &Primary,
+        strategy: &Strategy,
+        wanted: &Requirements<'_>,
+    ) -> Result<Vec<Obstacle>, Fault> {
+        let client = &*primary.session;
+        let current = wanted.current.map(|login| login.principal.as_str());
+        let (mut found, roles) = self.survey(primary, strategy, wanted, RepairMode::DryRun).await?;
+        for role in roles.iter().filter(|role| role.can_login) {
+            match refuses_any_password(self, &anyone(&role.name)).await {
+                Err(fault) if fault.class == FailureClass::Permanent => {
+                    found.push(Obstacle { mend: None, ..Obstacle::missing(fault.message, "") });
+                }
+                checked => checked?,
+            }
+        }
+        if pass(&found).is_ok() {
+            for role in &roles {
+                let login = Login::new(&role.name, Password::generate(&self.secrets));
+                let form = self.connector.settings().password_form;
+                found.extend(outlook::refused_password(client, &login, form).await?);
+            }
+        }
+        if let Some(name) = current {
+            found.extend(outlook::lack_of_room(client, name).await?);
+            if let Some(lifetime) = wanted.lifetime {
+                found.extend(outlook::early_end(client, name, lifetime).await?);
+            }
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,203 @@
+//! Reads what `pg_stat_statements` has counted for a login at one server, and finds what it may have missed.
+
+pub mod rollbacks;
+
+use postgres_protocol::escape::escape_identifier;
+use provider_sdk::Fault;
+
+use crate::{admin_session::AdminSession, answer, catalog::query, label::Label, statement::Statement};
+
+pub const OTHER_DATABASE_GAP: &str = "it ran statements in another database";
+/// Most statements of one login that are read, and most characters of each.
+const MOST_STATEMENTS: usize = 2000;
+const LONGEST_STATEMENT: usize = 16_384;
+
+const PRELOAD: &str = "add `pg_stat_statements` to `shared_preload_libraries` and restart the server";
+
+/// The extension at one server.
+pub struct Extension {
+    /// Quoted. `None` if it is not created in this database.
+    schema: Option<String>,
+    /// What to do so that it counts and can be read; `None` if it does.
+    pub advice: Option<String>,
+    has_history: bool,
+    counts_utility: bool,
+    /// The administrative user has a `track` of its own, which hides that of the server.
+    is_track_hidden: bool,
+    pub now_ms: i64,
+}
+
+pub struct History {
+    pub evictions: i64,
+    reset_ms: i64,
+}
+
+#[derive(Default)]
+pub struct Counters {
+    pub is_measured: bool,
+    /// With how often each ran.
+    pub statements: Vec<(Statement, u64)>,
+    pub gaps: Vec<String>,
+    pub has_used_other_database: bool,
+    /// Why there may be statements that never ended normally, and so were not counted.
+    pub possible_loss: Option<&'static str>,
+}
+
+impl Extension {
+    pub async fn find(client: &AdminSession) -> Result<Self, Fault> {
+        const QUERY: &str = "SELECT nspname::text, (extract(epoch FROM clock_timestamp()) * 1000)::bigint, \
+                current_user::text, pg_has_role('pg_read_all_stats', 'USAGE'), has_schema_privilege(extnamespace, 'USAGE'), \
+                track.setting, track.source IN ('user', 'database user'), \
+                current_setting('pg_stat_statements.track_utility', true) = 'on', \
+                current_setting('compute_query_id', true) = 'off', \
+                EXISTS (SELECT FROM pg_class WHERE relnamespace = extnamespace AND relname = 'pg_stat_statements_info' \
+                    AND has_table_privilege(oid, 'SELECT') AND EXISTS (SELECT FROM pg_depend \
+                        WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid AND deptype = 'e' AND refobjid = extension.oid)), \
+                EXISTS (SELECT FROM pg_class WHERE relnamespace = extnamespace AND relname = 'pg_stat_statements' \
+                    AND has_table_privilege(oid, 'SELECT')) \
+            FROM (SELECT) AS one LEFT JOIN pg_extension AS extension ON extname = 'pg_stat_statements' \
+                LEFT JOIN pg_namespace ON pg_namespace.oid = extnamespace \
+                LEFT JOIN pg_settings AS track ON track.name = 'pg_stat_statements.track'";
+        let row = client.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+        let is = |at: usize| row.get::<_, Option<bool>>(at) == Some(true);
+        let schema = row.get::<_, Option<&str>>(0).map(escape_identifier);
+        let (admin, track) = (escape_identifier(row.get(2)), row.get::<_, Option<&str>>(5));
+        let place = schema.as_deref().unwrap_or_default();
+        let steps = [
+            (track.is_none(), PRELOAD.to_owned()),
+            (schema.is_none(), "run `CREATE EXTENSION pg_stat_statements` in the target's database".into()),
+            (track == Some("none") && !is(6), "set `pg_stat_statements.track = top`".into()),
+            (is(8), "set `compute_query_id = auto`".into()),
+            (!is(3), format!("run `GRANT pg_read_all_stats TO {admin}`")),
+            (schema.is_some() && !is(4), format!("run `GRANT USAGE ON SCHEMA {place} TO {admin}`")),
+            (
+                schema.is_some() && !is(10),
+                format!("run `GRANT SELECT ON {place}.pg_stat_statements TO {admin}`"),
+            ),
+        ];
+        let steps: Vec<String> =
+            steps.into_iter().filter_map(|(is_due, step)| is_due.then_some(step)).collect();
+        Ok(Self {
+            advice: (!steps.is_empty())
+                .then(|| format!("what logins do is not counted: {}", steps.join(", then "))),
+            schema,
+            has_history: is(9),
+            counts_utility: is(7),
+            is_track_hidden: is(6),
+            now_ms: row.get(1),
+        })
+    }
+
+    /// `None` before version 1.9 of the extension, which came with PostgreSQL 14.
+    pub async fn history(&self, client: &AdminSession) -> Result<Option<History>, Fault> {
+        let Some(schema) = self.readable().filter(|_| self.has_history) else { return Ok(None) };
+        let text = format!(
+            "SELECT dealloc, (extract(epoch FROM stats_reset) * 1000)::bigint FROM {schema}.pg_stat_statements_info"
+        );
+        let rows = query(client, &text, &[]).await?;
+        Ok(rows.first().map(|row| History { evictions: row.get(0), reset_ms: row.get(1) }))
+    }
+
+    fn readable(&self) -> Option<&str> {
+        self.schema.as_deref().filter(|_| self.advice.is_none())
+    }
+}
+
+/// The texts are taken apart here and dropped, with whatever literals they hold.
+pub async fn read(client: &AdminSession, login: &str, label: Option<Label>) -> Result<Counters, Fault> {
+    let extension = Extension::find(client).await?;
+    let Some(schema) = extension.readable() else {
+        return Ok(Counters { gaps: extension.advice.into_iter().collect(), ..Counters::default() });
+    };
+    let text = format!(
+        "SELECT CASE WHEN length(query) <= {LONGEST_STATEMENT} THEN query END, calls, \
+            dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) FROM {schema}.pg_stat_statements \
+         WHERE userid = (SELECT oid FROM pg_roles WHERE rolname = $1) AND calls > 0 ORDER BY calls DESC LIMIT {MOST_STATEMENTS}"
+    );
+    let rows = query(client, &text, &[&login]).await?;
+    let mut counters = Counters { is_measured: true, ..Counters::default() };
+    if rows.len() == MOST_STATEMENTS {
+        counters.gaps.push(format!("only its {MOST_STATEMENTS} most frequent statements were read"));
+    }
+    for row in &rows {
+        let calls = u64::try_from(row.get::<_, i64>(1)).unwrap_or_default();
+        match (row.get::<_, Option<&str>>(0).map(Statement::read), row.get::<_, bool>(2)) {
+            (Some(statement), true) => counters.statements.push((statement, calls)),
+            (Some(_), false) => {
+                counters.has_used_other_database = true;
+                counters.gaps.push(OTHER_DATABASE_GAP.into());
+            }
+            (None, _) => counters.gaps.push("the text of a statement is lost or too long".into()),
+        }
+    }
+    counters.gaps.extend(lost(client, &extension, label).await?.map(str::to_owned));
+    counters.gaps.extend(uncounted(client, &extension, schema, login).await?);
+    // The database does not count rollbacks to a savepoint.
+    counters.possible_loss = if counters.statements.iter().any(|(it, _)| it.is_rollback) {
+        Some("the login has rolled back")
+    } else {
+        rollbacks::possible_loss(client, login, label).await?
+    };
+    Ok(counters)
+}
+
+/// Why entries may be gone. The label has the evictions of the primary.
+async fn lost(
+    client: &AdminSession,
+    extension: &Extension,
+    label: Option<Label>,
+) -> Result<Option<&'static str>, Fault> {
+    Ok(match extension.history(client).await? {
+        None => Some(
+            "`pg_stat_statements_info` is needed to know of dropped entries: from PostgreSQL 14 on, run `ALTER EXTENSION pg_stat_statements UPDATE`",
+        ),
+        Some(history) if label.is_some_and(|label| history.reset_ms > label.created_ms) => {
+            Some("the counters were reset after the login was made")
+        }
+        Some(history)
+            if history.evictions > 0 && label.is_none_or(|label| label.evictions != history.evictions) =>
+        {
+            Some(
+                "entries were dropped for lack of room: raise `pg_stat_statements.max`, and reset the counters",
+            )
+        }
+        Some(_) => None,
+    })
+}
+
+/// Why statements may not have been counted, or not for this login.
+async fn uncounted(
+    client: &AdminSession,
+    extension: &Extension,
+    schema: &str,
+    login: &str,
+) -> Result<Vec<String>, Fault> {
+    let text = format!(
+        "WITH users AS MATERIALIZED (SELECT DISTINCT userid FROM {schema}.pg_stat_statements) \
+         SELECT (SELECT min(role.rolname::text) FROM users JOIN pg_roles AS role ON role.oid = userid \
+                WHERE role.oid <> login.oid AND pg_has_role(login.oid, role.oid, 'MEMBER')), \
+            EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS setting \
+                WHERE setting ~ '^(pg_stat_statements[.]track(_utility)?|compute_query_id)=(?!(on|top|all|auto)$)' \
+                    AND setrole IN (0, login.oid) AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))), \
+            EXISTS (SELECT FROM users) \
+         FROM pg_roles AS login WHERE login.rolname = $1"
+    );
+    let rows = query(client, &text, &[&login]).await?;
+    let Some(row) = rows.first() else { return Ok(vec!["the server has no such role".into()]) };
+    let mut gaps = Vec::new();
+    if let Some(role) = row.get::<_, Option<&str>>(0) {
+        gaps.push(format!(
+            "what it does after `SET ROLE` is counted for `{role}`, together with that role's other users"
+        ));
+    }
+    if row.get(1) {
+        gaps.push("a setting of the role or the database turns counting off: reset it".into());
+    }
+    if extension.is_track_hidden && !row.get::<_, bool>(2) {
+        gaps.push("nothing was counted for anybody: see that `pg_stat_statements.track` is `top`".into());
+    }
+    if !extension.counts_utility {
+        gaps.push("`COPY` and `DO` are not counted: set `pg_stat_statements.track_utility = on`".into());
+    }
+    Ok(gaps)
+}

@@ -1,0 +1,55 @@
+//! Changes grants while other leases do the same. All grants on a table are one row of the catalogue, which PostgreSQL does not lock.
+
+use std::time::Duration;
+
+use provider_sdk::Fault;
+use tokio_postgres::Error;
+use zeroize::Zeroizing;
+
+use crate::{admin_session::AdminSession, answer, catalog::query};
+
+/// Waits for the other sessions of Revolve. The key of the lock is `revolve` in ASCII.
+const QUEUE: &str = "SET LOCAL lock_timeout = 2000; SELECT pg_advisory_xact_lock(32199706694940261); ";
+/// A policy needs its table alone, and the table's users wait behind it.
+const PATIENCE: &str = "SET LOCAL lock_timeout = 500; ";
+const MOST_CONFLICTS: u32 = 10;
+const MOST_LOCK_TIMEOUTS: u32 = 3;
+const LONGEST_PAUSE_MS: u64 = 100;
+
+/// Runs the statements as one transaction, again if another one came between.
+pub async fn change(client: &AdminSession, statements: &str) -> Result<(), Error> {
+    let (mut conflicts, mut timeouts) = (0, 0);
+    loop {
+        // Any login can hold the advisory lock, so after a timeout it goes on without.
+        let queue = if timeouts == 0 { QUEUE } else { "" };
+        let text = Zeroizing::new(format!("{queue}{PATIENCE}{statements}"));
+        match client.batch_execute(&text).await {
+            Err(error) if answer::is_conflict(&error) && conflicts < MOST_CONFLICTS => conflicts += 1,
+            Err(error) if answer::is_locked(&error) && timeouts < MOST_LOCK_TIMEOUTS => timeouts += 1,
+            outcome => return outcome,
+        }
+        tokio::time::sleep(Duration::from_millis(rand::random_range(1..=LONGEST_PAUSE_MS))).await;
+    }
+}
+
+/// Statements that take a login's policies and the grants that Revolve made. `DROP OWNED` alone revokes as one grantor, and
+/// each privilege may have another.
+pub async fn revocations(client: &AdminSession, login: &str) -> Result<String, Fault> {
+    const QUERY: &str = "WITH traces AS (SELECT classid, objid, objsubid, refobjid FROM pg_shdepend \
+            WHERE refclassid = 'pg_authid'::regclass AND refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) \
+                AND deptype IN ('a', 'r') AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())), \
+        acl(turn, object, items, login) AS ( \
+            SELECT 1, CASE relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END || oid::regclass::text, \
+                    coalesce(attacl, relacl), refobjid \
+                FROM traces JOIN pg_class ON classid = 'pg_class'::regclass AND oid = objid \
+                LEFT JOIN pg_attribute ON attrelid = objid AND attnum = objsubid \
+            UNION ALL SELECT 2, 'SCHEMA ' || quote_ident(nspname), nspacl, refobjid \
+                FROM traces JOIN pg_namespace ON classid = 'pg_namespace'::regclass AND oid = objid) \
+        SELECT turn, format('REVOKE %s ON %s FROM %I CASCADE; ', privilege_type, object, $1) \
+            FROM acl, aclexplode(nullif(items, '{}')) WHERE grantee = login AND pg_has_role(grantor, 'USAGE') \
+        UNION SELECT 0, format('DROP POLICY IF EXISTS %I ON %s; ', polname, polrelid::regclass) \
+            FROM traces JOIN pg_policy ON classid = 'pg_policy'::regclass AND oid = objid \
+            WHERE polroles = ARRAY[refobjid] AND pg_has_role((SELECT relowner FROM pg_class WHERE oid = polrelid), 'USAGE') \
+        ORDER BY 1, 2";
+    Ok(query(client, QUERY, &[&login]).await?.iter().map(|row| row.get::<_, &str>(1)).collect())
+}

@@ -1,0 +1,142 @@
+//! Tries logins at the primary, at standbys that may lag behind it, and where consumers connect.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use model::process::attempt::FailureClass;
+use provider_sdk::{Fault, Login, Probe, certificate::ClientCertificate, network::is_loopback};
+use tokio::time::{Instant, sleep};
+
+use crate::{Server, answer, session::Connector, topology::SessionSource};
+
+/// How long one attempt waits for a standby to replay a change.
+const REPLAY_WAIT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Server {
+    pub async fn probe_at_primary(&self, login: &Login) -> Probe {
+        let settings = self.connector.settings();
+        if settings.standbys.is_empty() && !settings.verifies_host() {
+            return self.connector.probe(login).await;
+        }
+        let topology = self.topology(SessionSource::Cached).await;
+        let mut fault = match topology.primary() {
+            Ok(primary) => return primary.connector.probe(login).await,
+            // A standby's response may be out of date.
+            Err(fault) if fault.class == FailureClass::Unreachable && !topology.is_admin_refused() => {
+                return Probe::Unknown(fault);
+            }
+            Err(fault) => fault,
+        };
+        // A login can be tried without the admin login, which does not work while it is itself being rotated.
+        for server in self.declared() {
+            match server.probe(login).await {
+                Probe::Unknown(failed) if failed.class == FailureClass::Unreachable => fault = failed,
+                probe @ (Probe::Live
+                | Probe::Admitted(_)
+                | Probe::Refused(_)
+                | Probe::Unknown(_)
+                | Probe::Unasked(_)) => return probe,
+            }
+        }
+        Probe::Unknown(fault)
+    }
+
+    /// Tries a new login, which the primary accepts, at each server if there are several. Fails while consumers are sent to
+    /// one that has not replayed it.
+    pub async fn verify_at_standbys(&self, login: &Login) -> Result<Vec<(String, Probe)>, Fault> {
+        let settings = self.connector.settings();
+        if settings.standbys.is_empty() && !settings.verifies_host() {
+            return Ok(Vec::new());
+        }
+        let topology = self.topology(SessionSource::Cached).await;
+        let mut servers = topology.servers();
+        if servers.len() == 1 {
+            return Ok(Vec::new());
+        }
+        let mut places = Vec::new();
+        if !topology.primaries.is_empty() {
+            places.push((servers.remove(0).place(), Probe::Live));
+        }
+        let probes = servers
+            .iter()
+            .map(|server| async move { (server.place(), self.await_replay(server, login).await) });
+        places.extend(join_all(probes).await);
+        let consumers = settings.consumer_endpoint().to_string();
+        if places.iter().any(|(place, probe)| *place == consumers && probe.is_lagging()) {
+            return Err(Fault::unreachable(format!(
+                "waiting for the standby {consumers}, where consumers connect, to replay the password of `{}`",
+                login.principal
+            )));
+        }
+        Ok(places)
+    }
+
+    pub async fn probe_consumer_address(&self, login: &Login) -> Option<(String, Probe)> {
+        let settings = self.connector.settings();
+        let (place, there) = settings.for_consumers()?;
+        if is_loopback(&there.host) && !is_loopback(&settings.host) {
+            return Some((place, Probe::Unasked("it is on the machine of each consumer".into())));
+        }
+        let is_host = there.endpoint() == settings.endpoint();
+        let own = ClientCertificate::of(&self.admin.material);
+        let connector = match own.and_then(|own| Connector::new(there, own.as_ref())) {
+            Ok(connector) => connector,
+            Err(fault) => return Some((place, Probe::Unknown(fault))),
+        };
+        let probe = match connector.probe_for_consumers(login).await {
+            // The address may be a load balancer in front of standbys that the target does not declare.
+            (Probe::Refused(why), true) if self.has_lagging_follower().await => Probe::lagging(&why),
+            // After a failover the old primary may never return, and must not hold up new logins.
+            (Probe::Unknown(fault), _)
+                if is_host && fault.class == FailureClass::Unreachable && !settings.standbys.is_empty() =>
+            {
+                Probe::Unasked(fault.message)
+            }
+            (probe, _) => probe,
+        };
+        Some((place, probe))
+    }
+
+    /// A standby has the roles of its primary, so it refuses a valid login only until it has replayed the change.
+    async fn await_replay(&self, standby: &Connector, login: &Login) -> Probe {
+        let deadline = Instant::now() + REPLAY_WAIT;
+        let why = loop {
+            let probe = standby.probe(login).await;
+            let Probe::Refused(why) = probe else { return probe };
+            if Instant::now() > deadline {
+                break why;
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+        let serves_consumers = standby.settings().endpoint() == self.connector.settings().consumer_endpoint();
+        if !serves_consumers && self.is_delayed_on_purpose(standby).await {
+            return Probe::Refused(why);
+        }
+        Probe::lagging(&why)
+    }
+
+    /// Some standbys are kept hours behind, to recover from mistakes. Rotations do not wait for them.
+    async fn is_delayed_on_purpose(&self, standby: &Connector) -> bool {
+        const QUERY: &str =
+            "SELECT current_setting('recovery_min_apply_delay')::interval > interval '5 minutes'";
+        let is_delayed = async {
+            let session = self.open_session(standby, SessionSource::Cached).await?;
+            let row = session.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+            Ok::<bool, Fault>(row.get(0))
+        };
+        is_delayed.await.inspect_err(|fault| tracing::debug!(%fault, "failed to read a standby's delay"))
+            == Ok(true)
+    }
+
+    async fn has_lagging_follower(&self) -> bool {
+        const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_stat_replication WHERE replay_lsn < sent_lsn)";
+        let is_lagging = async {
+            let session = self.administer().await?;
+            let row = session.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+            Ok::<bool, Fault>(row.get(0))
+        };
+        is_lagging.await.inspect_err(|fault| tracing::debug!(%fault, "failed to read the replication lag"))
+            == Ok(true)
+    }
+}

@@ -1,0 +1,307 @@
+//! Turns `may` into the grants and row policies of one login, and finds what is in the way.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::resource::permissions::Permissions;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use provider_sdk::{Fault, Obstacle};
+use tokio_postgres::Row;
+
+use crate::{
+    admin_session::AdminSession,
+    answer, catalog,
+    catalog::{BEHIND, query},
+    public,
+    settings::Settings,
+};
+
+/// What gives a login exactly its permissions.
+#[derive(Default)]
+pub struct Plan {
+    pub obstacles: Vec<Obstacle>,
+    /// What everybody has beyond the permissions, in words.
+    pub beyond: Vec<String>,
+    /// Such as `SELECT ON TABLE "shop"."orders"`. One privilege in each, because each may have another grantor.
+    grants: BTreeSet<String>,
+    /// Tables, and the condition that their rows must meet.
+    policies: Vec<(String, String)>,
+}
+
+/// A table or view that the permissions name.
+pub struct Table {
+    pub oid: u32,
+    pub name: String,
+    pub schema: u32,
+    quoted: String,
+    kind: String,
+    is_system: bool,
+    owner: String,
+    is_owned: bool,
+    has_row_security: bool,
+    columns: Vec<String>,
+    /// The privileges that the administrative user may pass on.
+    grantable: Vec<String>,
+}
+
+impl Plan {
+    pub async fn new(client: &AdminSession, settings: &Settings, may: &Permissions) -> Result<Self, Fault> {
+        let mut plan = Self { obstacles: malformed(may), ..Self::default() };
+        if !plan.obstacles.is_empty() {
+            return Ok(plan);
+        }
+        let admin = settings.admin_user.as_str();
+        let tables = plan.find_tables(client, settings, may).await?;
+        for table in &tables {
+            plan.grant_table(admin, table, may);
+            plan.limit_rows(client, admin, table, may.rows.get(&table.name)).await?;
+        }
+        plan.grant_surroundings(client, admin, &tables, may).await?;
+        let open = public::beyond(client, &tables, may).await?;
+        plan.obstacles.extend(open.obstacles);
+        plan.beyond = open.rights;
+        Ok(plan)
+    }
+
+    /// The statements for the login of this name.
+    pub fn statements(&self, login: &str) -> String {
+        let user = escape_identifier(login);
+        let grants = self.grants.iter().map(|grant| format!("GRANT {grant} TO {user}; "));
+        // The permissive policy opens the rows, the restrictive one keeps the policies for everybody from opening more.
+        let policies = self.policies.iter().flat_map(|(table, condition)| {
+            [("PERMISSIVE", "rows"), ("RESTRICTIVE", "only")].map(|(kind, word)| {
+                let name = escape_identifier(&format!("{word}_{login}"));
+                format!("CREATE POLICY {name} ON {table} AS {kind} TO {user} USING ({condition}); ")
+            })
+        });
+        grants.chain(policies).collect()
+    }
+
+    /// The tables that can be granted. The others become obstacles.
+    async fn find_tables(
+        &mut self,
+        client: &AdminSession,
+        settings: &Settings,
+        may: &Permissions,
+    ) -> Result<Vec<Table>, Fault> {
+        const TABLES: &str = "SELECT class.oid, nspname || '.' || relname, relnamespace, format('%I.%I', nspname, relname), \
+                relkind::text, nspname ~ '^pg_' OR nspname = 'information_schema', pg_get_userbyid(relowner)::text, \
+                pg_has_role(relowner, 'USAGE'), relrowsecurity, \
+                ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = class.oid AND attnum > 0 AND NOT attisdropped), \
+                ARRAY(SELECT it FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS it \
+                    WHERE has_table_privilege(class.oid, it || ' WITH GRANT OPTION')) \
+            FROM pg_class AS class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+            WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname || '.' || relname = ANY($1::text[])";
+        const ELSEWHERE: &str =
+            "SELECT FROM pg_database WHERE datname = $1 AND datname <> current_database()";
+        let (database, theirs) = (&settings.database, &settings.consumer_database);
+        if theirs != database && !query(client, ELSEWHERE, &[theirs]).await?.is_empty() {
+            self.obstacles.push(Obstacle::refused(format!(
+                "`may` grants in `{database}`, and consumers are sent to `{theirs}`: declare it as the target's `database`"
+            )));
+            return Ok(Vec::new());
+        }
+        let names: Vec<&String> = may.read.union(&may.write).collect();
+        let mut tables: Vec<Table> = query(client, TABLES, &[&names]).await?.iter().map(Table::of).collect();
+        let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
+        let sensitive = catalog::sensitive(client, &oids).await?;
+        for name in names {
+            let found: Vec<&Table> = tables.iter().filter(|table| table.name == *name).collect();
+            let obstacle = match found[..] {
+                [] if name.contains('*') => Obstacle::refused(format!(
+                    "`{name}` is a pattern, and PostgreSQL grants on single tables: name each one"
+                )),
+                [] => unmet(format!(
+                    "the database `{database}` has no table or view `{name}`: create it, or write `schema.table` without quotes"
+                )),
+                [table] if table.is_system => Obstacle::refused(format!(
+                    "`{name}` is a system catalogue: name tables of an application"
+                )),
+                [table] => match sensitive.get(&table.oid) {
+                    Some(what) => Obstacle::refused(format!("`{name}` reaches {what}: take it out of `may`")),
+                    None => continue,
+                },
+                _ => Obstacle::refused(format!(
+                    "`{name}` fits several tables: name a view without a dot in its name"
+                )),
+            };
+            self.obstacles.push(obstacle);
+            tables.retain(|table| table.name != *name);
+        }
+        Ok(tables)
+    }
+
+    fn grant_table(&mut self, admin: &str, table: &Table, may: &Permissions) {
+        let Table { name, quoted, .. } = table;
+        let columns = may.columns.get(name);
+        let filtered = may.rows.get(name).into_iter().flat_map(BTreeMap::keys);
+        for column in columns.into_iter().flatten().chain(filtered).filter(|it| !table.columns.contains(it)) {
+            self.obstacles
+                .push(unmet(format!("`{name}` has no column `{column}`: add it, or correct `may`")));
+        }
+        if table.kind == "m" && may.write.contains(name) {
+            let what =
+                format!("`{name}` is a materialized view and cannot be written: take it out of `write`");
+            self.obstacles.push(Obstacle::refused(what));
+        }
+        let list = columns.map_or(String::new(), |columns| {
+            format!(" ({})", columns.iter().map(|it| escape_identifier(it)).collect::<Vec<_>>().join(", "))
+        });
+        let mut needed = privileges(may, name);
+        self.grants.extend(needed.iter().map(|privilege| format!("{privilege}{list} ON TABLE {quoted}")));
+        needed.retain(|privilege| !table.grantable.iter().any(|it| it == privilege));
+        if !needed.is_empty() {
+            self.obstacles.push(not_grantable(admin, &format!("{} ON TABLE {quoted}", needed.join(", "))));
+        }
+    }
+
+    /// Policies bind only where row security is on, and turning it on would hide all rows from the table's other users.
+    async fn limit_rows(
+        &mut self,
+        client: &AdminSession,
+        admin: &str,
+        table: &Table,
+        rows: Option<&BTreeMap<String, String>>,
+    ) -> Result<(), Fault> {
+        let Table { name, quoted, owner, .. } = table;
+        let Some(rows) = rows else {
+            if table.has_row_security {
+                self.obstacles.push(Obstacle::notice(format!(
+                    "`{name}` has row security: without `rows` the login has only the rows that a policy gives to everybody"
+                )));
+            }
+            return Ok(());
+        };
+        if !matches!(table.kind.as_str(), "r" | "p") {
+            let what =
+                format!("`{name}` is no table and takes no `rows`: name a view that has only these rows");
+            self.obstacles.push(Obstacle::refused(what));
+            return Ok(());
+        }
+        if !table.has_row_security {
+            self.obstacles.push(Obstacle::missing(
+                format!("`rows` needs row security on `{name}`: turn it on with a policy that keeps what others see, or name a view"),
+                format!("CREATE POLICY everybody ON {quoted} USING (true); ALTER TABLE {quoted} ENABLE ROW LEVEL SECURITY"),
+            ));
+        }
+        if !table.is_owned {
+            self.obstacles.push(Obstacle::missing(
+                format!("`rows` needs a policy on `{name}`, which only its owner can make: let `{admin}` act as `{owner}`, or name a view"),
+                format!("GRANT {} TO {}", escape_identifier(owner), escape_identifier(admin)),
+            ));
+        }
+        let equal = rows
+            .iter()
+            .map(|(column, value)| format!("{} = {}", escape_identifier(column), escape_literal(value)));
+        let condition = equal.collect::<Vec<_>>().join(" AND ");
+        if table.is_owned && rows.keys().all(|column| table.columns.contains(column)) {
+            match client.prepare(&format!("SELECT FROM {quoted} WHERE {condition}")).await {
+                Err(error) if answer::is_unfit_value(&error) => {
+                    let why = answer::unsent(&error).message;
+                    self.obstacles.push(Obstacle::refused(format!("`rows` does not fit `{name}`: {why}")));
+                }
+                // The missing right on the schema has an obstacle of its own.
+                Err(error) if answer::is_denied(&error) => {}
+                prepared => drop(prepared.map_err(|error| answer::unsent(&error))?),
+            }
+        }
+        self.policies.push((quoted.clone(), condition));
+        Ok(())
+    }
+
+    /// The database, the schemas, and the sequences behind the defaults of written tables, unless everybody has them.
+    async fn grant_surroundings(
+        &mut self,
+        client: &AdminSession,
+        admin: &str,
+        tables: &[Table],
+        may: &Permissions,
+    ) -> Result<(), Fault> {
+        let text = format!(
+            "{BEHIND}, counters AS MATERIALIZED (SELECT DISTINCT seqrelid FROM behind JOIN pg_attrdef ON adrelid = part \
+                JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass \
+                JOIN pg_sequence ON seqrelid = refobjid) \
+             SELECT format('CONNECT ON DATABASE %I', current_database()), \
+                    has_database_privilege(current_database(), 'CONNECT WITH GRANT OPTION') \
+                WHERE NOT has_database_privilege('public', current_database(), 'CONNECT') \
+             UNION ALL SELECT format('USAGE ON SCHEMA %I', nspname), has_schema_privilege(oid, 'USAGE WITH GRANT OPTION') \
+                FROM pg_namespace WHERE oid = ANY($2) AND NOT has_schema_privilege('public', oid, 'USAGE') \
+             UNION ALL SELECT format('USAGE ON SEQUENCE %s', seqrelid::regclass), \
+                    has_sequence_privilege(seqrelid, 'USAGE WITH GRANT OPTION') \
+                FROM counters WHERE NOT has_sequence_privilege('public', seqrelid, 'USAGE') \
+             UNION ALL SELECT DISTINCT format('USAGE ON SCHEMA %s', relnamespace::regnamespace), NULL::boolean \
+                FROM counters JOIN pg_class ON oid = seqrelid \
+                WHERE relnamespace <> ALL($2) AND NOT has_schema_privilege(relnamespace, 'USAGE')"
+        );
+        let written: Vec<u32> =
+            tables.iter().filter(|it| may.write.contains(&it.name)).map(|it| it.oid).collect();
+        let schemas: Vec<u32> = tables.iter().map(|table| table.schema).collect();
+        for row in query(client, &text, &[&written, &schemas]).await? {
+            let grant: String = row.get(0);
+            match row.get::<_, Option<bool>>(1) {
+                Some(true) => drop(self.grants.insert(grant)),
+                Some(false) => self.obstacles.push(not_grantable(admin, &grant)),
+                // Only the administrative user needs this one, to name the sequence.
+                None => self.obstacles.push(Obstacle::missing(
+                    format!("`{admin}` lacks {grant}, where a sequence is"),
+                    format!("GRANT {grant} TO {}", escape_identifier(admin)),
+                )),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Table {
+    fn of(row: &Row) -> Self {
+        Self {
+            oid: row.get(0),
+            name: row.get(1),
+            schema: row.get(2),
+            quoted: row.get(3),
+            kind: row.get(4),
+            is_system: row.get(5),
+            owner: row.get(6),
+            is_owned: row.get(7),
+            has_row_security: row.get(8),
+            columns: row.get(9),
+            grantable: row.get(10),
+        }
+    }
+}
+
+/// What the login gets on a table. Deleting takes whole rows, so it does not go with `columns`.
+pub fn privileges(may: &Permissions, table: &str) -> Vec<&'static str> {
+    let (reads, writes) = (may.read.contains(table), may.write.contains(table));
+    let deletes = writes && !may.columns.contains_key(table);
+    let all = [("SELECT", reads), ("INSERT", writes), ("UPDATE", writes), ("DELETE", deletes)];
+    all.into_iter().filter_map(|(privilege, is_given)| is_given.then_some(privilege)).collect()
+}
+
+/// What cannot be said in SQL at all.
+fn malformed(may: &Permissions) -> Vec<Obstacle> {
+    let tables = may.read.iter().chain(&may.write);
+    let values = may.rows.values().flatten().flat_map(|(column, value)| [column, value]);
+    let mut found = Vec::new();
+    if tables.chain(may.columns.values().flatten()).chain(values).any(|text| text.contains('\0')) {
+        found.push(Obstacle::refused("PostgreSQL takes no NUL in a name or a value: take it out of `may`"));
+    }
+    let columns = may.columns.iter().map(|(table, columns)| (table, columns.is_empty()));
+    for (table, is_empty) in columns.chain(may.rows.iter().map(|(table, rows)| (table, rows.is_empty()))) {
+        if is_empty || privileges(may, table).is_empty() {
+            found.push(Obstacle::refused(format!(
+                "the limit on `{table}` needs a column, and the table in `read` or `write`"
+            )));
+        }
+    }
+    found
+}
+
+fn not_grantable(admin: &str, grant: &str) -> Obstacle {
+    let mend = format!("GRANT {grant} TO {} WITH GRANT OPTION", escape_identifier(admin));
+    Obstacle::missing(format!("`{admin}` may not grant {grant}"), mend)
+}
+
+/// Something is missing, and no one statement mends it.
+fn unmet(what: String) -> Obstacle {
+    Obstacle { mend: None, ..Obstacle::missing(what, "") }
+}

@@ -1,0 +1,203 @@
+//! Checks that the next of two alternating users gives the application everything that the current one does.
+//!
+//! A difference blocks a rotation only if the application would lose something by it. What it would lose later, at a migration or
+//! on the way back, is a notice.
+
+mod hba;
+mod objects;
+mod profile;
+mod repair;
+mod roles;
+
+use profile::RoleProfile;
+use provider_sdk::{Fault, Obstacle, Weight, network::MANAGE_SECOND_USER_HINT};
+
+use crate::{Server, admin_session::AdminSession, preflight, topology::Primary};
+
+/// How many databases are inspected, each with a few logins.
+const MAX_DATABASES: usize = 32;
+
+/// Whether a managed second user is repaired, or the repair is only tried and rolled back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairMode {
+    Commit,
+    DryRun,
+}
+
+/// The two users of a credential at the primary.
+pub struct UserPair<'a> {
+    pub server: &'a Server,
+    pub primary: &'a Primary,
+    pub admin: &'a preflight::Admin,
+    pub usernames: &'a [String; 2],
+    /// The user that the application has now. Unknown before the first rotation and after a revocation.
+    pub current: Option<&'a str>,
+    /// Where logins are verified.
+    pub database: &'a str,
+}
+
+/// One direction of a rotation.
+#[derive(Clone, Copy)]
+struct Switch<'a> {
+    from: &'a RoleProfile,
+    to: &'a RoleProfile,
+}
+
+impl UserPair<'_> {
+    /// Lists the problems of the second user, and the differences between both. The caller checks the first.
+    pub async fn check(&self, mode: RepairMode) -> Result<Vec<Obstacle>, Fault> {
+        let [first, second_name] = self.usernames;
+        let Some(first) = RoleProfile::read(self.session(), first).await? else {
+            return self.check_second().await;
+        };
+        let mut second = RoleProfile::read(self.session(), second_name).await?;
+        let is_idle = match self.current {
+            Some(current) => current == first.name,
+            None => second.as_ref().is_none_or(|second| !second.can_login),
+        };
+        if self.is_managed() && is_idle {
+            let statements = repair::statements(&first, second_name, second.as_ref());
+            if !statements.is_empty() {
+                let failures = repair::run(self, &statements, mode).await?;
+                if mode == RepairMode::DryRun {
+                    return self.predict(&first, second.as_ref(), &statements, failures).await;
+                }
+                second = RoleProfile::read(self.session(), second_name).await?;
+                if second.is_none() {
+                    return Ok(failures);
+                }
+            }
+        }
+        let Some(second) = second else { return Ok(vec![self.missing_second(&first)]) };
+        let mut found = self.check_second().await?;
+        for difference in self.compare(&first, &second).await? {
+            if !found.iter().any(|known| is_covered(known, &difference)) {
+                found.push(difference);
+            }
+        }
+        Ok(found)
+    }
+
+    fn session(&self) -> &AdminSession {
+        &self.primary.session
+    }
+
+    fn is_managed(&self) -> bool {
+        self.primary.connector.settings().manages_second_user
+    }
+
+    async fn check_second(&self) -> Result<Vec<Obstacle>, Fault> {
+        let name = &self.usernames[1];
+        let role = preflight::role(self.session(), name).await?;
+        Ok(preflight::of_rotated(self.admin, name, role.as_ref(), self.database))
+    }
+
+    fn missing_second(&self, first: &RoleProfile) -> Obstacle {
+        let second = &self.usernames[1];
+        let mut statements = repair::statements(first, second, None);
+        statements.extend(self.admin.grant_for_new_role(second));
+        let what = format!("role `{second}` does not exist: create it with the rights of `{}`", first.name);
+        let what = if self.is_managed() { what } else { format!("{what} ({MANAGE_SECOND_USER_HINT})") };
+        Obstacle::missing(what, statements.join("; "))
+    }
+
+    /// What a check reports while a repair is pending.
+    async fn predict(
+        &self,
+        first: &RoleProfile,
+        second: Option<&RoleProfile>,
+        statements: &[String],
+        mut failures: Vec<Obstacle>,
+    ) -> Result<Vec<Obstacle>, Fault> {
+        let name = &self.usernames[1];
+        failures.push(Obstacle::notice(format!(
+            "the next rotation prepares `{name}` with: {}",
+            statements.join("; ")
+        )));
+        if let Some(role) = preflight::role(self.session(), name).await? {
+            failures.extend(preflight::may_change(self.admin, &role));
+        }
+        let absent = RoleProfile::empty(name);
+        let switch = Switch { from: first, to: second.unwrap_or(&absent) };
+        // A rule for `+group` will match only after the repair.
+        let rejected = hba::check(self, switch, &self.databases_of(first).0).await?;
+        failures.extend(rejected.into_iter().map(as_notice));
+        Ok(failures)
+    }
+
+    async fn compare(&self, first: &RoleProfile, second: &RoleProfile) -> Result<Vec<Obstacle>, Fault> {
+        let is_second_in_use = self.current == Some(second.name.as_str());
+        let next = if is_second_in_use {
+            Switch { from: second, to: first }
+        } else {
+            Switch { from: first, to: second }
+        };
+        let back = Switch { from: next.to, to: next.from };
+        let (databases, skipped) = self.databases_of(next.from);
+        let shared = objects::shared_role(self.session(), first, second, self.database).await?;
+
+        let mut found = roles::check(self.session(), next, &databases).await?;
+        found.extend(roles::check_settings(next));
+        // A managed second user follows the first, so returning to the first loses nothing that was meant to be there.
+        if self.is_managed() && (is_second_in_use || self.current.is_none()) {
+            found = found.into_iter().map(as_notice).collect();
+        }
+        let mut lost = roles::check_connect(next);
+        lost.extend(objects::check(self, next, &databases, &shared).await?);
+        if self.current.is_some() {
+            found.append(&mut lost);
+        }
+        let repairable = !self.is_managed() && !is_second_in_use;
+        if let Some(blocking) = found.iter_mut().find(|it| repairable && it.weight > Weight::Notice) {
+            blocking.what = format!("{} ({MANAGE_SECOND_USER_HINT})", blocking.what);
+        }
+        let rejected = hba::check(self, next, &databases).await?;
+        if self.current.is_some() {
+            found.extend(rejected);
+        } else {
+            lost.extend(rejected);
+        }
+        // Without a current login there is no application to protect, and a revoked login must get its replacement.
+        found.extend(lost.into_iter().map(as_notice));
+
+        let databases = self.databases_of(back.from).0;
+        let differences = roles::check(self.session(), back, &databases).await?;
+        let is_strict = self.current.is_none() && !self.is_managed();
+        found.extend(differences.into_iter().map(|it| if is_strict { it } else { as_notice(it) }));
+        found.extend(objects::check(self, back, &databases, &shared).await?.into_iter().map(as_notice));
+        found.extend([first, second].into_iter().flat_map(objects::left_behind));
+        found.extend(skipped);
+        Ok(found)
+    }
+
+    /// The databases that a user's application needs, and a notice if there are too many to inspect.
+    fn databases_of(&self, user: &RoleProfile) -> (Vec<String>, Option<Obstacle>) {
+        let mut used = vec![self.database.to_owned()];
+        for (name, access) in &user.databases {
+            if access.is_used && access.can_connect && name != self.database {
+                used.push(name.clone());
+            }
+        }
+        let skipped = used.split_off(used.len().min(MAX_DATABASES));
+        let notice = skipped.first().map(|name| {
+            Obstacle::notice(format!(
+                "objects and `pg_hba.conf` were not checked for {} databases of `{}`, from `{name}` on",
+                skipped.len(),
+                user.name
+            ))
+        });
+        (used, notice)
+    }
+}
+
+/// Whether `known` makes `other` redundant. Some statements have to be run again in each database, so those stay.
+fn is_covered(known: &Obstacle, other: &Obstacle) -> bool {
+    let is_global = |fix: &String| fix.starts_with("GRANT CONNECT") || fix.starts_with("ALTER ROLE");
+    known.weight >= other.weight
+        && known.mend == other.mend
+        && (known.what == other.what || other.mend.as_ref().is_some_and(is_global))
+}
+
+fn as_notice(obstacle: Obstacle) -> Obstacle {
+    Obstacle { weight: Weight::Notice, ..obstacle }
+}

@@ -1,0 +1,153 @@
+//! Finds out whether `pg_hba.conf` admits the next user wherever it admits the current one.
+
+use std::net::IpAddr;
+
+use model::process::attempt::FailureClass;
+use provider_sdk::{Fault, Obstacle, Probe};
+
+use super::{Switch, UserPair};
+use crate::{admin_session::AdminSession, anyone, catalog::query};
+
+const RELOAD: &str = "SELECT pg_reload_conf()";
+
+/// A line of `pg_hba.conf` for TCP connections.
+struct Rule {
+    kind: String,
+    databases: Vec<String>,
+    /// An IP address, a host name or a keyword.
+    address: String,
+    netmask: Option<IpAddr>,
+    rejects: bool,
+    matches_from: bool,
+    matches_to: bool,
+}
+
+/// Where a session comes from.
+struct Client {
+    database: String,
+    address: IpAddr,
+    uses_tls: bool,
+}
+
+pub async fn check(
+    pair: &UserPair<'_>,
+    switch: Switch<'_>,
+    databases: &[String],
+) -> Result<Vec<Obstacle>, Fault> {
+    let Switch { from, to } = switch;
+    let problem = |database: &str, source: &str| {
+        format!(
+            "`pg_hba.conf` admits `{}` to the database `{database}` from {source}, and not `{}`: name both users in that line",
+            from.name, to.name
+        )
+    };
+    let mut found = Vec::new();
+    let mut reported = Vec::new();
+    for database in databases {
+        if is_rejected(pair, &to.name, database).await? && !is_rejected(pair, &from.name, database).await? {
+            found.push(Obstacle::missing(problem(database, "Revolve's address"), RELOAD));
+            reported.push(database.as_str());
+        }
+    }
+    // Applications connect from other addresses than Revolve. Only the rules tell what happens there.
+    let rules = rules(pair.session(), switch).await?;
+    if rules.is_empty() {
+        return Ok(found);
+    }
+    let is_lost =
+        |client: &Client| !reported.contains(&client.database.as_str()) && is_shut_out(&rules, client);
+    let blocked = found.len();
+    for client in clients(pair.session(), &from.name).await?.iter().filter(|client| is_lost(client)) {
+        found.push(Obstacle::missing(problem(&client.database, &client.address.to_string()), RELOAD));
+    }
+    if found.len() == blocked {
+        for rule in rules.iter().filter(|rule| rule.matches_from && !rule.matches_to) {
+            let Ok(address) = rule.address.parse() else { continue };
+            let uses_tls = rule.kind != "hostnossl";
+            let mut possible = databases.iter().map(|it| Client { database: it.clone(), address, uses_tls });
+            if let Some(client) = possible.find(|client| is_lost(client)) {
+                found.push(Obstacle::notice(problem(&client.database, &rule.address)).mended_by(RELOAD));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// The server consults `pg_hba.conf` before the password, so a login with any password tells.
+async fn is_rejected(pair: &UserPair<'_>, user: &str, database: &str) -> Result<bool, Fault> {
+    match pair.primary.connector.probe_in(&anyone(user), database).await {
+        Probe::Unknown(fault) if fault.class.may_pass() => Err(fault),
+        Probe::Unknown(fault) => Ok(fault.class == FailureClass::RejectedByTarget),
+        Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => Ok(false),
+    }
+}
+
+/// Empty if the administrative user may not read them, as by default.
+async fn rules(session: &AdminSession, switch: Switch<'_>) -> Result<Vec<Rule>, Fault> {
+    const IS_READABLE: &str = "SELECT WHERE has_table_privilege('pg_hba_file_rules', 'SELECT') \
+        AND has_function_privilege('pg_hba_file_rules()', 'EXECUTE')";
+    const RULES: &str = "SELECT type, database, address, netmask, auth_method = 'reject', \
+            ARRAY(SELECT login FROM unnest($1::text[]) AS login, unnest(user_name) AS entry \
+                WHERE entry IN ('all', login) OR CASE left(entry, 1) WHEN '/' THEN login ~ substr(entry, 2) \
+                    WHEN '+' THEN EXISTS (SELECT FROM pg_roles AS own, pg_roles AS granted WHERE own.rolname = login \
+                        AND granted.rolname = substr(entry, 2) AND pg_has_role(own.oid, granted.oid, 'MEMBER')) END) \
+        FROM pg_hba_file_rules WHERE error IS NULL AND type IN ('host', 'hostssl', 'hostnossl')";
+    if query(session, IS_READABLE, &[]).await?.is_empty() {
+        return Ok(Vec::new());
+    }
+    let users = vec![switch.from.name.as_str(), switch.to.name.as_str()];
+    let mut rules = Vec::new();
+    for row in query(session, RULES, &[&users]).await? {
+        let matched: Vec<String> = row.get(5);
+        rules.push(Rule {
+            kind: row.get(0),
+            databases: row.get(1),
+            address: row.get::<_, Option<String>>(2).unwrap_or_default(),
+            netmask: row.get::<_, Option<&str>>(3).and_then(|mask| mask.parse().ok()),
+            rejects: row.get(4),
+            matches_from: matched.contains(&switch.from.name),
+            matches_to: matched.contains(&switch.to.name),
+        });
+    }
+    Ok(rules)
+}
+
+async fn clients(session: &AdminSession, user: &str) -> Result<Vec<Client>, Fault> {
+    const QUERY: &str = "SELECT DISTINCT datname::text, client_addr, coalesce(ssl, false) \
+        FROM pg_stat_activity LEFT JOIN pg_stat_ssl USING (pid) \
+        WHERE usename = $1 AND datname IS NOT NULL AND client_addr IS NOT NULL ORDER BY 1, 2";
+    let rows = query(session, QUERY, &[&user]).await?;
+    Ok(rows
+        .iter()
+        .map(|row| Client { database: row.get(0), address: row.get(1), uses_tls: row.get(2) })
+        .collect())
+}
+
+/// Whether the rules certainly reject the next user, and may admit the current one. The first rule that matches decides.
+fn is_shut_out(rules: &[Rule], client: &Client) -> bool {
+    let may_admit = |matches_user: fn(&Rule) -> bool| {
+        let decisive = |rule: &&Rule| matches_user(rule) && rule.covers(client).unwrap_or(!rule.rejects);
+        rules.iter().find(decisive).is_some_and(|rule| !rule.rejects)
+    };
+    may_admit(|rule| rule.matches_from) && !may_admit(|rule| rule.matches_to)
+}
+
+impl Rule {
+    /// `None` where only the server can tell: for host names, patterns and keywords such as `samenet`.
+    fn covers(&self, client: &Client) -> Option<bool> {
+        let other_kind = if client.uses_tls { "hostnossl" } else { "hostssl" };
+        let is_named = self.databases.iter().any(|it| it == "all" || *it == client.database);
+        let is_pattern = self.databases.iter().any(|it| it.starts_with("same") || it.starts_with('/'));
+        if self.kind == other_kind || !(is_named || is_pattern) {
+            return Some(false);
+        }
+        let is_within = match (self.address.parse::<IpAddr>(), self.netmask, client.address) {
+            _ if self.address == "all" => true,
+            (Ok(IpAddr::V4(network)), Some(IpAddr::V4(mask)), IpAddr::V4(it)) => network & mask == it & mask,
+            (Ok(IpAddr::V6(network)), Some(IpAddr::V6(mask)), IpAddr::V6(it)) => network & mask == it & mask,
+            (Ok(_), ..) => false,
+            (Err(_), ..) => return None,
+        };
+        (is_named || !is_within).then_some(is_within)
+    }
+}

@@ -1,0 +1,265 @@
+//! Compares what two users may do with the objects of each database, as owners and by direct grants.
+
+use postgres_protocol::escape::escape_identifier;
+use provider_sdk::{Fault, Obstacle};
+
+use super::{
+    Switch, UserPair,
+    profile::{RoleProfile, RoleSetting},
+};
+use crate::{admin_session::AdminSession, catalog::query};
+
+/// How many objects a message names, and how many statements it lists.
+const MAX_NAMED: usize = 3;
+const MAX_STATEMENTS: usize = 100;
+
+/// What the role `$1` can use and the role `$2` cannot: the object, and the statement that grants it or NULL if `$1` owns it.
+///
+/// Of an owner's privileges only those count that a running application needs. An owner is also exempt from row security, and
+/// `$user` in `search_path` finds the schema that is named like the role.
+const LOST: &str = "WITH pair AS (SELECT has.oid AS has, lacks.oid AS lacks FROM pg_roles AS has, pg_roles AS lacks \
+        WHERE has.rolname = $1 AND lacks.rolname = $2), \
+    object(kind, oid, name, col, owner, acl, needed) AS ( \
+        SELECT 'TABLE', oid, oid::regclass::text, NULL::text, relowner, coalesce(relacl, acldefault('r', relowner)), \
+                CASE WHEN relispartition THEN '{}' WHEN relkind IN ('v', 'm') THEN '{SELECT}' \
+                    ELSE '{SELECT,INSERT,UPDATE,DELETE}'::text[] END \
+            FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't' \
+        UNION ALL SELECT 'TABLE', attrelid, attrelid::regclass::text, attname::text, 0::oid, attacl, '{}' \
+            FROM pg_attribute WHERE attacl IS NOT NULL AND NOT attisdropped \
+        UNION ALL SELECT 'SEQUENCE', oid, oid::regclass::text, NULL, relowner, coalesce(relacl, acldefault('s', relowner)), \
+                CASE WHEN EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid \
+                    AND deptype = 'i') THEN '{}' ELSE '{USAGE}'::text[] END \
+            FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't' \
+        UNION ALL SELECT 'SCHEMA', oid, quote_ident(nspname), NULL, nspowner, coalesce(nspacl, acldefault('n', nspowner)), \
+            '{USAGE}' FROM pg_namespace WHERE nspname !~ '^pg_(toast_)?temp_' \
+        UNION ALL SELECT 'ROUTINE', oid, oid::regprocedure::text, NULL, proowner, proacl, '{EXECUTE}' \
+            FROM pg_proc WHERE proacl IS NOT NULL \
+        UNION ALL SELECT 'TYPE', oid, oid::regtype::text, NULL, typowner, typacl, '{}' FROM pg_type WHERE typacl IS NOT NULL \
+        UNION ALL SELECT 'DATABASE', oid, quote_ident(datname), NULL, datdba, datacl, '{TEMPORARY}' \
+            FROM pg_database WHERE datname = current_database()), \
+    lost AS (SELECT kind, name, owner = has AS is_owned, privilege_type || coalesce(' (' || quote_ident(col) || ')', '') AS privilege \
+        FROM pair, object, aclexplode(nullif(acl, '{}')) \
+        WHERE grantee = has AND (owner <> has OR privilege_type = ANY(needed)) AND privilege_type <> 'CONNECT' AND NOT CASE \
+            WHEN grantee <> has THEN true \
+            WHEN col IS NOT NULL THEN has_column_privilege(lacks, oid, col, privilege_type) \
+            WHEN kind = 'TABLE' THEN has_table_privilege(lacks, oid, privilege_type) \
+            WHEN kind = 'SEQUENCE' THEN has_sequence_privilege(lacks, oid, privilege_type) \
+            WHEN kind = 'SCHEMA' THEN has_schema_privilege(lacks, oid, privilege_type) \
+            WHEN kind = 'ROUTINE' THEN has_function_privilege(lacks, oid, privilege_type) \
+            WHEN kind = 'TYPE' THEN has_type_privilege(lacks, oid, privilege_type) \
+            ELSE has_database_privilege(lacks, oid, privilege_type) END) \
+    SELECT name, CASE WHEN NOT is_owned THEN format('GRANT %s ON %s %s TO %I', \
+            string_agg(DISTINCT privilege, ', ' ORDER BY privilege), kind, name, $2) END \
+        FROM lost GROUP BY kind, name, is_owned \
+    UNION SELECT polrelid::regclass::text, format('ALTER POLICY %I ON %s TO %s, %I', polname, polrelid::regclass, \
+            array_to_string(polroles::regrole[], ', '), $2) \
+        FROM pair, pg_policy WHERE has = ANY(polroles) AND polpermissive \
+            AND NOT EXISTS (SELECT FROM unnest(polroles) AS it WHERE it = 0 OR pg_has_role(lacks, it, 'USAGE')) \
+    UNION SELECT oid::regclass::text, NULL FROM pair, pg_class \
+        WHERE relowner = has AND relrowsecurity AND NOT relforcerowsecurity AND NOT pg_has_role(lacks, has, 'USAGE') \
+    UNION SELECT quote_ident(nspname) || ' (as \"$user\" in search_path)', NULL FROM pg_namespace \
+        WHERE nspname = $1 AND EXISTS (SELECT FROM pg_class WHERE relnamespace = pg_namespace.oid) \
+            AND coalesce($3, (SELECT reset_val FROM pg_settings WHERE name = 'search_path')) LIKE '%$user%' \
+    ORDER BY 1, 2";
+
+/// Whether `$1` owns or can create objects that `$2` cannot alter, and the default privileges that only `$1` receives.
+const FUTURE: &str = "SELECT NOT pg_has_role(lacks.oid, has.oid, 'USAGE') AND ( \
+            has_database_privilege(has.oid, current_database(), 'CREATE') \
+            OR EXISTS (SELECT FROM pg_class WHERE relowner = has.oid AND relpersistence <> 't') \
+            OR EXISTS (SELECT FROM pg_namespace WHERE nspname !~ '^pg_' AND has_schema_privilege(has.oid, oid, 'CREATE'))), \
+        ARRAY(SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %s%s GRANT %s ON %s TO %I', defaclrole::regrole, \
+                ' IN SCHEMA ' || nullif(defaclnamespace, 0)::regnamespace::text, string_agg(privilege_type, ', '), \
+                CASE defaclobjtype WHEN 'r' THEN 'TABLES' WHEN 'S' THEN 'SEQUENCES' WHEN 'f' THEN 'FUNCTIONS' \
+                    WHEN 'T' THEN 'TYPES' WHEN 'n' THEN 'SCHEMAS' ELSE 'LARGE OBJECTS' END, lacks.rolname) \
+            FROM pg_default_acl, aclexplode(nullif(defaclacl, '{}')) AS item WHERE grantee = has.oid AND defaclrole <> has.oid \
+                AND NOT EXISTS (SELECT FROM aclexplode(defaclacl) AS other WHERE other.privilege_type = item.privilege_type \
+                    AND (other.grantee = 0 OR pg_has_role(lacks.oid, other.grantee, 'USAGE'))) \
+            GROUP BY defaclrole, defaclnamespace, defaclobjtype ORDER BY 1) \
+    FROM pg_roles AS has, pg_roles AS lacks WHERE has.rolname = $1 AND lacks.rolname = $2";
+
+/// The number of tables in the database `$3` that `$1` owns or has grants on, and on which `$2` has none. The shared catalogue
+/// shows that much of a database that the administrative user cannot enter.
+const UNSHARED: &str = "SELECT count(DISTINCT objid) FROM pg_roles AS has, pg_roles AS lacks, pg_shdepend AS own \
+    WHERE has.rolname = $1 AND lacks.rolname = $2 AND NOT pg_has_role(lacks.oid, has.oid, 'USAGE') \
+        AND dbid = (SELECT oid FROM pg_database WHERE datname = $3) AND classid = 'pg_class'::regclass \
+        AND refclassid = 'pg_authid'::regclass AND refobjid = has.oid \
+        AND NOT EXISTS (SELECT FROM pg_shdepend AS other \
+            WHERE (other.dbid, other.classid, other.objid, other.refclassid) = (own.dbid, own.classid, own.objid, own.refclassid) \
+                AND pg_has_role(lacks.oid, other.refobjid, 'USAGE'))";
+
+/// The role that both users should act as, so that it owns what either of them creates.
+pub async fn shared_role(
+    session: &AdminSession,
+    first: &RoleProfile,
+    second: &RoleProfile,
+    database: &str,
+) -> Result<String, Fault> {
+    // A group is a safe choice if it exists for these two alone, and they have nothing beside it.
+    const GROUP: &str = "WITH users AS (SELECT * FROM pg_roles WHERE rolname IN ($1, $2)) \
+        SELECT min(granted.rolname::text) FROM pg_auth_members JOIN pg_roles AS granted ON granted.oid = roleid \
+        WHERE member IN (SELECT oid FROM users) \
+        HAVING count(DISTINCT roleid) = 1 AND count(DISTINCT member) = 2 AND bool_and(granted.rolname !~ '^pg_' \
+                AND NOT granted.rolcanlogin AND NOT EXISTS (SELECT FROM pg_auth_members AS peer JOIN pg_roles AS other \
+                    ON other.oid = peer.member WHERE peer.roleid = granted.oid AND other.rolname NOT IN ($1, $2, current_user) \
+                        AND NOT starts_with(other.rolname, $3))) \
+            AND NOT EXISTS (SELECT FROM users WHERE rolsuper OR rolcreaterole OR rolcreatedb OR rolbypassrls \
+                OR EXISTS (SELECT FROM pg_shdepend WHERE refobjid = users.oid AND deptype IN ('a', 'r') AND dbid <> 0))";
+    if first.acts_as(database) != first.name {
+        return Ok(first.acts_as(database).to_owned());
+    }
+    if first.is_member_of(second.acts_as(database)) {
+        return Ok(second.acts_as(database).to_owned());
+    }
+    let group = query(session, GROUP, &[&first.name, &second.name, &provider_sdk::TEMPORARY_PREFIX]).await?;
+    Ok(group.first().map_or_else(|| first.name.clone(), |row| row.get(0)))
+}
+
+pub async fn check(
+    pair: &UserPair<'_>,
+    switch: Switch<'_>,
+    databases: &[String],
+    shared: &str,
+) -> Result<Vec<Obstacle>, Fault> {
+    let connector = &pair.primary.connector;
+    let mut found = Vec::new();
+    for database in databases {
+        if switch.from.acts_as(database) == switch.to.acts_as(database) {
+            continue;
+        }
+        let comparison = Comparison { switch, database, shared };
+        found.extend(if *database == connector.settings().database {
+            comparison.inspect(pair.session()).await?
+        } else {
+            match connector.administer(&pair.server.admin, Some(database)).await {
+                Ok(session) => comparison.inspect(&session).await?,
+                Err(fault) if fault.class.may_pass() => return Err(fault),
+                Err(fault) => comparison.estimate(pair, &fault).await?,
+            }
+        });
+    }
+    Ok(found)
+}
+
+/// Objects that a user created before it was set to act as another role.
+pub fn left_behind(user: &RoleProfile) -> Vec<Obstacle> {
+    let mut found = Vec::new();
+    for (database, access) in &user.databases {
+        if access.owns_objects && access.acts_as != user.name {
+            let what = format!(
+                "`{}` acts as `{}`, but itself owns objects in the database `{database}`",
+                user.name, access.acts_as
+            );
+            found.push(Obstacle::notice(what).mended_by(reassign(user, &access.acts_as)));
+        }
+    }
+    found
+}
+
+/// Two users that act as different roles in one database.
+struct Comparison<'a> {
+    switch: Switch<'a>,
+    database: &'a str,
+    shared: &'a str,
+}
+
+impl Comparison<'_> {
+    async fn inspect(&self, session: &AdminSession) -> Result<Vec<Obstacle>, Fault> {
+        let (Switch { from, to }, database) = (self.switch, self.database);
+        let (has, lacks) = (from.acts_as(database), to.acts_as(database));
+        let search_path = [Some(database.to_owned()), None].into_iter().find_map(|database| {
+            from.settings.get(&RoleSetting { database, name: "search_path".to_owned() })
+        });
+        let (mut owned, mut granted, mut grants) = (Vec::new(), Vec::new(), Vec::new());
+        for row in query(session, LOST, &[&has, &lacks, &search_path]).await? {
+            match row.get::<_, Option<String>>(1) {
+                None => owned.push(row.get(0)),
+                Some(grant) => {
+                    granted.push(row.get(0));
+                    grants.push(grant);
+                }
+            }
+        }
+        let mut found = Vec::new();
+        let cannot_use = format!("in the database `{database}`, `{}` cannot use", to.name);
+        if !owned.is_empty() {
+            let what = format!("{cannot_use} what `{has}` owns: {}", named(owned.clone()));
+            found.push(Obstacle::missing(what, self.sharing()));
+        }
+        if !granted.is_empty() {
+            grants.truncate(MAX_STATEMENTS);
+            let what = format!("{cannot_use} what is granted to `{has}`: {}", named(granted));
+            found.push(Obstacle::missing(what, grants.join("; ")));
+        }
+        for row in query(session, FUTURE, &[&has, &lacks]).await? {
+            if row.get::<_, bool>(0) && owned.is_empty() {
+                let what = format!(
+                    "in the database `{database}`, what a migration creates as `{}` belongs to `{has}`, and `{}` cannot alter \
+                     or perhaps even read it",
+                    from.name, to.name
+                );
+                found.push(Obstacle::notice(what).mended_by(self.sharing()));
+            }
+            let defaults: Vec<String> = row.get(1);
+            if !defaults.is_empty() {
+                let what = format!(
+                    "in the database `{database}`, new objects are granted to `{has}` and not to `{lacks}`"
+                );
+                found.push(Obstacle::notice(what).mended_by(defaults.join("; ")));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The same for a database that refuses the administrative user.
+    async fn estimate(&self, pair: &UserPair<'_>, refusal: &Fault) -> Result<Vec<Obstacle>, Fault> {
+        let (Switch { from, to }, database) = (self.switch, self.database);
+        let (has, lacks) = (from.acts_as(database), to.acts_as(database));
+        let rows = query(pair.session(), UNSHARED, &[&has, &lacks, &database]).await?;
+        let tables: i64 = rows.first().map_or(0, |row| row.get(0));
+        let admin = escape_identifier(&pair.server.admin.principal);
+        let admit = format!("GRANT CONNECT ON DATABASE {} TO {admin}", escape_identifier(database));
+        let closed = format!("Revolve cannot inspect the database `{database}`: {refusal}");
+        let mut found = vec![Obstacle::notice(closed).mended_by(admit.clone())];
+        if tables > 0 {
+            let what =
+                format!("in the database `{database}`, `{}` cannot use {tables} tables of `{has}`", to.name);
+            found.push(Obstacle::missing(
+                what,
+                if from.owns_objects(database) { self.sharing() } else { admit },
+            ));
+        }
+        Ok(found)
+    }
+
+    /// The statements that make both users act as the shared role, and give it their objects.
+    fn sharing(&self) -> String {
+        let mut users = [self.switch.from, self.switch.to];
+        users.sort_by_key(|user| &user.name);
+        let (mut grants, mut moves, mut settings) = (Vec::new(), Vec::new(), Vec::new());
+        for user in users {
+            if user.name != self.shared && !user.is_member_of(self.shared) {
+                grants.push(format!("GRANT {} TO {}", escape_identifier(self.shared), user.quoted()));
+            }
+            if user.name != self.shared && user.owns_objects(self.database) {
+                moves.push(reassign(user, self.shared));
+            }
+            if user.acts_as(self.database) != self.shared {
+                let here = RoleSetting::role(Some(self.database));
+                let setting = if user.settings.contains_key(&here) { here } else { RoleSetting::role(None) };
+                settings.push(user.alter(&setting, Some(self.shared)));
+            }
+        }
+        [grants, moves, settings].concat().join("; ")
+    }
+}
+
+fn reassign(user: &RoleProfile, heir: &str) -> String {
+    format!("REASSIGN OWNED BY {} TO {}", user.quoted(), escape_identifier(heir))
+}
+
+fn named(mut objects: Vec<String>) -> String {
+    objects.dedup();
+    let more = objects.len().saturating_sub(MAX_NAMED);
+    objects.truncate(MAX_NAMED);
+    if more > 0 { format!("{} and {more} more", objects.join(", ")) } else { objects.join(", ") }
+}

@@ -1,0 +1,189 @@
+//! What the shared catalogue says about one of two alternating users, in every database.
+
+use std::collections::BTreeMap;
+
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use provider_sdk::Fault;
+
+use crate::{admin_session::AdminSession, catalog::query};
+
+/// The setting that makes a session act as another role.
+pub const ROLE_SETTING: &str = "role";
+/// Settings whose value is a list, which the catalogue shows already quoted.
+const LIST_SETTINGS: [&str; 4] =
+    ["search_path", "temp_tablespaces", "session_preload_libraries", "local_preload_libraries"];
+
+pub struct RoleProfile {
+    pub name: String,
+    pub can_login: bool,
+    pub can_replicate: bool,
+    /// Negative for no limit.
+    pub connection_limit: i32,
+    /// Every role that it is a member of, directly or not.
+    pub member_of: Vec<String>,
+    pub settings: BTreeMap<RoleSetting, String>,
+    pub databases: BTreeMap<String, DatabaseAccess>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RoleSetting {
+    /// `None` for all databases.
+    pub database: Option<String>,
+    pub name: String,
+}
+
+pub struct DatabaseAccess {
+    pub can_connect: bool,
+    /// The `current_user` of a new session.
+    pub acts_as: String,
+    /// Whether the user has sessions there, or objects or grants through any of its roles.
+    pub is_used: bool,
+    /// Whether the user itself owns objects there.
+    pub owns_objects: bool,
+}
+
+impl RoleProfile {
+    /// `None` if the role does not exist.
+    pub async fn read(session: &AdminSession, name: &str) -> Result<Option<Self>, Fault> {
+        const ROLE: &str = "SELECT rolcanlogin, rolreplication, rolconnlimit, \
+                ARRAY(SELECT granted.rolname::text FROM pg_roles AS granted \
+                    WHERE granted.oid <> login.oid AND pg_has_role(login.oid, granted.oid, 'MEMBER')) \
+            FROM pg_roles AS login WHERE rolname = $1";
+        const SETTINGS: &str = "SELECT datname::text, split_part(entry, '=', 1), substr(entry, strpos(entry, '=') + 1) \
+            FROM pg_db_role_setting JOIN pg_roles ON pg_roles.oid = setrole \
+                LEFT JOIN pg_database ON pg_database.oid = setdatabase, unnest(setconfig) AS entry \
+            WHERE rolname = $1";
+        // A `role` setting is ignored at login unless the user may switch to that role.
+        const DATABASES: &str = "WITH login AS (SELECT oid, rolname FROM pg_roles WHERE rolname = $1), \
+            trace AS MATERIALIZED (SELECT DISTINCT \
+                    CASE WHEN classid = 'pg_database'::regclass THEN objid ELSE dbid END AS database, \
+                    refobjid = login.oid AND deptype = 'o' AND classid <> 'pg_default_acl'::regclass AS is_owned \
+                FROM login, pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = ANY( \
+                    ARRAY(SELECT held.oid FROM login, pg_roles AS held WHERE pg_has_role(login.oid, held.oid, 'MEMBER')))) \
+            SELECT datname::text, has_database_privilege(login.oid, db.oid, 'CONNECT'), \
+                coalesce((SELECT target.rolname FROM pg_db_role_setting, pg_roles AS target \
+                    WHERE setrole IN (login.oid, 0) AND setdatabase IN (db.oid, 0) \
+                        AND 'role=' || target.rolname = ANY(setconfig) AND pg_has_role(login.oid, target.oid, \
+                            CASE WHEN current_setting('server_version_num')::int < 160000 THEN 'MEMBER' ELSE 'SET' END) \
+                    ORDER BY setrole DESC, setdatabase DESC LIMIT 1), login.rolname)::text, \
+                db.oid IN (SELECT database FROM trace) \
+                    OR EXISTS (SELECT FROM pg_stat_activity WHERE usesysid = login.oid AND datid = db.oid), \
+                db.oid IN (SELECT database FROM trace WHERE is_owned) \
+            FROM login, pg_database AS db WHERE datallowconn AND NOT datistemplate";
+        let Some(role) = query(session, ROLE, &[&name]).await?.pop() else { return Ok(None) };
+        let mut profile = Self {
+            name: name.to_owned(),
+            can_login: role.get(0),
+            can_replicate: role.get(1),
+            connection_limit: role.get(2),
+            member_of: role.get(3),
+            settings: BTreeMap::new(),
+            databases: BTreeMap::new(),
+        };
+        for row in query(session, SETTINGS, &[&name]).await? {
+            profile.settings.insert(RoleSetting { database: row.get(0), name: row.get(1) }, row.get(2));
+        }
+        for row in query(session, DATABASES, &[&name]).await? {
+            let access = DatabaseAccess {
+                can_connect: row.get(1),
+                acts_as: row.get(2),
+                is_used: row.get(3),
+                owns_objects: row.get(4),
+            };
+            profile.databases.insert(row.get(0), access);
+        }
+        Ok(Some(profile))
+    }
+
+    /// A role as `CREATE ROLE` leaves it.
+    pub fn empty(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            can_login: false,
+            can_replicate: false,
+            connection_limit: -1,
+            member_of: Vec::new(),
+            settings: BTreeMap::new(),
+            databases: BTreeMap::new(),
+        }
+    }
+
+    pub fn quoted(&self) -> String {
+        escape_identifier(&self.name)
+    }
+
+    pub fn acts_as(&self, database: &str) -> &str {
+        self.databases.get(database).map_or(&self.name, |access| &access.acts_as)
+    }
+
+    pub fn can_connect(&self, database: &str) -> bool {
+        self.databases.get(database).is_some_and(|access| access.can_connect)
+    }
+
+    pub fn owns_objects(&self, database: &str) -> bool {
+        self.databases.get(database).is_some_and(|access| access.owns_objects)
+    }
+
+    pub fn is_member_of(&self, role: &str) -> bool {
+        self.member_of.iter().any(|it| it == role)
+    }
+
+    /// The statement that gives this user a setting, or resets it.
+    pub fn alter(&self, setting: &RoleSetting, value: Option<&str>) -> String {
+        let RoleSetting { database, name } = setting;
+        let scope = database.as_ref().map(|it| format!(" IN DATABASE {}", escape_identifier(it)));
+        let is_plain = name.chars().all(|it| it.is_ascii_alphabetic() || it == '_');
+        let quoted = if is_plain { name.clone() } else { escape_identifier(name) };
+        let change = match value {
+            None => format!("RESET {quoted}"),
+            Some(list) if LIST_SETTINGS.contains(&name.as_str()) => {
+                format!("SET {quoted} = {}", list_value(list))
+            }
+            Some(value) => format!("SET {quoted} = {}", escape_literal(value)),
+        };
+        format!("ALTER ROLE {}{} {change}", self.quoted(), scope.unwrap_or_default())
+    }
+}
+
+impl RoleSetting {
+    pub fn role(database: Option<&str>) -> Self {
+        Self { database: database.map(str::to_owned), name: ROLE_SETTING.to_owned() }
+    }
+}
+
+/// Quotes each element of a list. A user can store any text in its own settings with `SET … FROM CURRENT`, so the
+/// catalogue's quoting is not trusted.
+fn list_value(list: &str) -> String {
+    let mut is_quoted = false;
+    let elements = list.split(|character| {
+        is_quoted ^= character == '"';
+        character == ',' && !is_quoted
+    });
+    let literal = |element: &str| match element.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {
+        Some(quoted) => escape_literal(&quoted.replace("\"\"", "\"")),
+        None => escape_literal(&element.to_ascii_lowercase()),
+    };
+    elements.map(|element| literal(element.trim())).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_is_written_as_postgresql_reads_it_and_stays_text() {
+        let alter = |database: Option<&str>, name: &str, value| {
+            let setting = RoleSetting { database: database.map(str::to_owned), name: name.to_owned() };
+            RoleProfile::empty("a").alter(&setting, value)
+        };
+        assert_eq!(
+            alter(None, "search_path", Some(r#""$user", "A,""b", x;'y"#)),
+            r#"ALTER ROLE "a" SET search_path = '$user', 'A,"b', 'x;''y'"#
+        );
+        assert_eq!(
+            alter(Some("orders"), "work_mem", Some("64MB")),
+            r#"ALTER ROLE "a" IN DATABASE "orders" SET work_mem = '64MB'"#
+        );
+        assert_eq!(alter(None, "app.tenant", None), r#"ALTER ROLE "a" RESET "app.tenant""#);
+    }
+}

@@ -1,0 +1,99 @@
+//! Creates the second user, or brings it in line with the first. It becomes a member of the first and acts as the same role, so it
+//! gains exactly what the first has. No statement changes the first user.
+
+use std::collections::BTreeMap;
+
+use provider_sdk::{Fault, Obstacle};
+
+use super::{
+    RepairMode, UserPair,
+    profile::{ROLE_SETTING, RoleProfile, RoleSetting},
+};
+use crate::answer;
+
+/// Empty if there is nothing to repair. `second` is `None` if that role does not exist.
+pub fn statements(first: &RoleProfile, name: &str, second: Option<&RoleProfile>) -> Vec<String> {
+    let absent = RoleProfile::empty(name);
+    let mut statements = Vec::new();
+    let is_new = second.is_none();
+    let second = second.unwrap_or(&absent);
+    let quoted = second.quoted();
+    let lacks_rights = first.member_of.iter().any(|role| !second.is_member_of(role))
+        || first.databases.keys().any(|database| {
+            first.acts_as(database) != second.acts_as(database)
+                || (first.can_connect(database) && !second.can_connect(database))
+        });
+    // Memberships cannot form a cycle, and a first user that is a member of the second depends on it.
+    let follows_first = is_new || (lacks_rights && !first.is_member_of(name));
+    if is_new {
+        statements.push(format!("CREATE ROLE {quoted} NOLOGIN IN ROLE {}", first.quoted()));
+    } else if follows_first && !second.is_member_of(&first.name) {
+        statements.push(format!("GRANT {} TO {quoted}", first.quoted()));
+    }
+    let mut wanted = first.settings.clone();
+    wanted.retain(|setting, _| setting.name != ROLE_SETTING);
+    if follows_first {
+        wanted.extend(role_settings(first));
+    }
+    for (setting, value) in &wanted {
+        if second.settings.get(setting) != Some(value) {
+            statements.push(second.alter(setting, Some(value)));
+        }
+    }
+    for setting in second.settings.keys() {
+        if !wanted.contains_key(setting) && (follows_first || setting.name != ROLE_SETTING) {
+            statements.push(second.alter(setting, None));
+        }
+    }
+    if first.connection_limit != second.connection_limit {
+        statements.push(format!("ALTER ROLE {quoted} CONNECTION LIMIT {}", first.connection_limit));
+    }
+    if first.can_replicate && !second.can_replicate {
+        statements.push(format!("ALTER ROLE {quoted} REPLICATION"));
+    }
+    statements
+}
+
+/// Runs the statements that the administrative user may run, and returns the others.
+pub async fn run(
+    pair: &UserPair<'_>,
+    statements: &[String],
+    mode: RepairMode,
+) -> Result<Vec<Obstacle>, Fault> {
+    // A step that is cancelled must not leave an open transaction in the shared session.
+    let session = pair.primary.connector.administer(&pair.server.admin, None).await?;
+    let second = &pair.usernames[1];
+    let mut failures = Vec::new();
+    session.batch_execute("BEGIN").await.map_err(|error| answer::unsent(&error))?;
+    for statement in statements {
+        let Err(error) = session.batch_execute(&format!("SAVEPOINT repair; {statement}")).await else {
+            continue;
+        };
+        let fault = answer::unsent(&error);
+        if fault.class.may_pass() {
+            return Err(fault);
+        }
+        session.batch_execute("ROLLBACK TO repair").await.map_err(|error| answer::unsent(&error))?;
+        failures.push(Obstacle::missing(format!("Revolve cannot prepare `{second}`: {fault}"), statement));
+    }
+    let end = if mode == RepairMode::Commit { "COMMIT" } else { "ROLLBACK" };
+    session.batch_execute(end).await.map_err(|error| answer::unsent(&error))?;
+    if mode == RepairMode::Commit {
+        tracing::info!(role = %second, changes = statements.len() - failures.len(), "prepared the second user");
+    }
+    Ok(failures)
+}
+
+/// The `role` settings that make another user act as `first` does, in every database.
+fn role_settings(first: &RoleProfile) -> BTreeMap<RoleSetting, String> {
+    let everywhere = RoleSetting::role(None);
+    let usual =
+        first.settings.get(&everywhere).filter(|role| first.is_member_of(role)).unwrap_or(&first.name);
+    let mut settings = BTreeMap::from([(everywhere, usual.clone())]);
+    for (database, access) in &first.databases {
+        if access.acts_as != *usual {
+            settings.insert(RoleSetting::role(Some(database)), access.acts_as.clone());
+        }
+    }
+    settings
+}

@@ -1,0 +1,108 @@
+//! Compares what two users have throughout the cluster: attributes, memberships, settings and the right to connect.
+
+use std::collections::BTreeSet;
+
+use postgres_protocol::escape::escape_identifier;
+use provider_sdk::{Fault, Obstacle};
+
+use super::{Switch, profile::ROLE_SETTING};
+use crate::{admin_session::AdminSession, catalog::query};
+
+/// Attributes and memberships count for the role that a session acts as, which need not be the user itself.
+pub async fn check(
+    session: &AdminSession,
+    switch: Switch<'_>,
+    databases: &[String],
+) -> Result<Vec<Obstacle>, Fault> {
+    let Switch { from, to } = switch;
+    let mut found = memberships(session, &from.name, &to.name, "MEMBER").await?;
+    let acting: BTreeSet<(&str, &str)> =
+        databases.iter().map(|it| (from.acts_as(it), to.acts_as(it))).collect();
+    for (has, lacks) in acting {
+        if has != lacks {
+            found.extend(attributes(session, has, lacks).await?);
+            found.extend(memberships(session, has, lacks, "USAGE").await?);
+        }
+    }
+    if from.can_replicate && !to.can_replicate {
+        found.push(lacks_attribute(&from.name, &to.name, "REPLICATION"));
+    }
+    if to.connection_limit >= 0 && (from.connection_limit < 0 || to.connection_limit < from.connection_limit)
+    {
+        let what = format!("`{}` has a lower connection limit than `{}`", to.name, from.name);
+        let fix = format!("ALTER ROLE {} CONNECTION LIMIT {}", to.quoted(), from.connection_limit);
+        found.push(Obstacle::refused(what).mended_by(fix));
+    }
+    Ok(found)
+}
+
+/// A setting that only the next user has changes the application's behaviour as much as one that it lacks.
+pub fn check_settings(Switch { from, to }: Switch<'_>) -> Vec<Obstacle> {
+    let settings: BTreeSet<_> = from.settings.keys().chain(to.settings.keys()).collect();
+    let mut found = Vec::new();
+    for setting in settings {
+        let wanted = from.settings.get(setting);
+        if setting.name != ROLE_SETTING && wanted != to.settings.get(setting) {
+            let what = format!("`{}` and `{}` differ in the setting `{}`", from.name, to.name, setting.name);
+            found.push(Obstacle::refused(what).mended_by(to.alter(setting, wanted.map(String::as_str))));
+        }
+    }
+    found
+}
+
+pub fn check_connect(Switch { from, to }: Switch<'_>) -> Vec<Obstacle> {
+    let closed = from.databases.keys().filter(|it| from.can_connect(it) && !to.can_connect(it));
+    closed
+        .map(|database| {
+            Obstacle::missing(
+                format!(
+                    "`{}` may connect to the database `{database}`, and `{}` may not",
+                    from.name, to.name
+                ),
+                format!("GRANT CONNECT ON DATABASE {} TO {}", escape_identifier(database), to.quoted()),
+            )
+        })
+        .collect()
+}
+
+async fn attributes(session: &AdminSession, has: &str, lacks: &str) -> Result<Vec<Obstacle>, Fault> {
+    const QUERY: &str = "SELECT attribute FROM pg_roles AS has, pg_roles AS lacks, LATERAL (VALUES \
+            ('SUPERUSER', has.rolsuper), ('CREATEROLE', has.rolcreaterole AND NOT lacks.rolcreaterole), \
+            ('CREATEDB', has.rolcreatedb AND NOT lacks.rolcreatedb), \
+            ('BYPASSRLS', has.rolbypassrls AND NOT lacks.rolbypassrls)) AS it(attribute, is_lost) \
+        WHERE has.rolname = $1 AND lacks.rolname = $2 AND is_lost AND NOT lacks.rolsuper";
+    let rows = query(session, QUERY, &[&has, &lacks]).await?;
+    Ok(rows.iter().map(|row| lacks_attribute(has, lacks, row.get(0))).collect())
+}
+
+fn lacks_attribute(has: &str, lacks: &str, attribute: &str) -> Obstacle {
+    Obstacle::refused(format!("`{has}` has {attribute}, and `{lacks}` does not"))
+        .mended_by(format!("ALTER ROLE {} {attribute}", escape_identifier(lacks)))
+}
+
+/// `kind` is `MEMBER` for the right to `SET ROLE`, or `USAGE` for inherited privileges.
+async fn memberships(
+    session: &AdminSession,
+    has: &str,
+    lacks: &str,
+    kind: &str,
+) -> Result<Vec<Obstacle>, Fault> {
+    const QUERY: &str = "SELECT DISTINCT granted.rolname::text, pg_has_role(lacks.oid, roleid, 'MEMBER'), \
+            current_setting('server_version_num')::int >= 160000 \
+        FROM pg_roles AS has, pg_roles AS lacks, pg_auth_members JOIN pg_roles AS granted ON granted.oid = roleid \
+        WHERE has.rolname = $1 AND lacks.rolname = $2 AND member = has.oid \
+            AND pg_has_role(has.oid, roleid, $3::text) AND NOT pg_has_role(lacks.oid, roleid, $3::text) ORDER BY 1";
+    let mut found = Vec::new();
+    for row in query(session, QUERY, &[&has, &lacks, &kind]).await? {
+        let (role, is_member, inherits_by_grant): (&str, bool, bool) = (row.get(0), row.get(1), row.get(2));
+        let grant = format!("GRANT {} TO {}", escape_identifier(role), escape_identifier(lacks));
+        let not_inherited = format!("`{has}` inherits the privileges of `{role}`, and `{lacks}` does not");
+        let (what, fix) = match (is_member, inherits_by_grant) {
+            (false, _) => (format!("`{has}` is a member of `{role}`, and `{lacks}` is not"), grant),
+            (true, true) => (not_inherited, format!("{grant} WITH INHERIT TRUE")),
+            (true, false) => (not_inherited, format!("ALTER ROLE {} INHERIT", escape_identifier(lacks))),
+        };
+        found.push(Obstacle::refused(what).mended_by(fix));
+    }
+    Ok(found)
+}

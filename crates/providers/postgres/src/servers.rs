@@ -1,0 +1,271 @@
+//! Discovers and acts on the primary and its standbys. Roles are replicated, sessions are not.
+//!
+//! Revolve logs in at an undeclared standby only if its certificate is verified. Anyone who may replicate controls the
+//! reported address, and would otherwise receive the admin login.
+
+use std::{collections::BTreeSet, future::Future, net::IpAddr, sync::Arc};
+
+use futures::future::join_all;
+use provider_sdk::{
+    Fault, Login, Place, PlaceKind, Probe,
+    network::{Endpoint, reach},
+};
+use tokio::{net::lookup_host, time::timeout};
+
+use crate::{
+    Server,
+    admin_session::AdminSession,
+    answer, rds,
+    session::Connector,
+    settings::Settings,
+    topology::{SessionSource, Topology},
+};
+
+const UNDECLARED: &str = "it follows, and is not named in `standbys`";
+
+/// Standbys that the target does not declare.
+#[derive(Default)]
+pub struct DiscoveredStandbys {
+    /// Those where Revolve may log in.
+    open: Vec<Connector>,
+    /// What is known of the address of the others.
+    closed: BTreeSet<String>,
+}
+
+/// The standbys that a server reports.
+#[derive(Default)]
+struct Followers {
+    addresses: Vec<Option<IpAddr>>,
+    /// Names of the readers of Amazon Aurora, which show no address.
+    readers: Vec<String>,
+}
+
+impl DiscoveredStandbys {
+    /// Describes the standbys that go unchecked.
+    pub fn unseen(&self) -> Option<String> {
+        let places: Vec<&str> = self.closed.iter().map(String::as_str).collect();
+        (!places.is_empty()).then(|| {
+            format!(
+                "servers that follow this one are not named in `standbys`, and sessions there are not cut: {}",
+                places.join(", ")
+            )
+        })
+    }
+}
+
+impl Server {
+    /// Those that follow the primary and are not declared.
+    pub async fn found(&self) -> Result<DiscoveredStandbys, Fault> {
+        let topology = self.topology(SessionSource::Cached).await;
+        let followers = followers(&topology.primary()?.session).await?;
+        Ok(undeclared(&topology, followers).await)
+    }
+
+    /// Acts at each server with a session of the administrative user, at all of them at the same time: one that is down
+    /// holds up no other. The first is the primary or, if none was found, a server that failed to respond.
+    pub async fn everywhere<T, F>(
+        &self,
+        act: impl Fn(Arc<AdminSession>) -> F + Sync,
+    ) -> Result<Vec<(String, Result<T, Fault>)>, Fault>
+    where
+        T: Send,
+        F: Future<Output = Result<T, Fault>> + Send,
+    {
+        self.at_those(|_| true, act).await
+    }
+
+    /// The same at the servers that are `meant`, by their names.
+    pub async fn at_those<T, F>(
+        &self,
+        meant: impl Fn(&str) -> bool + Sync,
+        act: impl Fn(Arc<AdminSession>) -> F + Sync,
+    ) -> Result<Vec<(String, Result<T, Fault>)>, Fault>
+    where
+        T: Send,
+        F: Future<Output = Result<T, Fault>> + Send,
+    {
+        let topology = self.topology(SessionSource::Cached).await;
+        let mut servers: Vec<(Connector, Option<Result<_, Fault>>)> = Vec::new();
+        for primary in &topology.primaries {
+            servers.push((primary.connector.clone(), Some(Ok(Arc::clone(&primary.session)))));
+        }
+        for (server, fault) in &topology.others {
+            servers.push((server.clone(), fault.clone().map(Err)));
+        }
+        if !topology.primaries.is_empty() {
+            for server in self.found().await?.open {
+                servers.push((server, None));
+            }
+        }
+        servers.retain(|(server, _)| meant(&server.place()));
+        let act = &act;
+        let acts = servers.into_iter().map(|(server, session)| async move {
+            let session = match session {
+                Some(session) => session,
+                None => self.open_session(&server, SessionSource::Cached).await.map(Arc::new),
+            };
+            let outcome = match session {
+                Ok(session) => act(session).await,
+                Err(fault) => Err(fault),
+            };
+            (server.place(), outcome)
+        });
+        Ok(join_all(acts).await)
+    }
+
+    /// Tries the login at each server. Waits for an unreachable standby only if it is declared.
+    pub async fn probe_each(&self, login: &Login) -> Vec<(String, Probe)> {
+        let declared = self.declared().into_iter();
+        let mut seen =
+            join_all(declared.map(|server| async move { (server.place(), server.probe(login).await) })).await;
+        if seen.iter().all(|(_, probe)| matches!(probe, Probe::Unknown(_))) {
+            return seen;
+        }
+        for server in self.topology(SessionSource::Cached).await.servers() {
+            if !seen.iter().any(|(place, _)| *place == server.place()) {
+                seen.push((server.place(), server.probe(login).await));
+            }
+        }
+        let found = match self.found().await {
+            Ok(found) => found,
+            Err(fault) => {
+                tracing::debug!(%fault, "who follows this server is not known");
+                return seen;
+            }
+        };
+        let open = found.open.iter().map(|server| async move {
+            let mut probe = server.probe(login).await;
+            if let Probe::Unknown(fault) = probe {
+                probe = Probe::Unasked(format!("{UNDECLARED}: {fault}"));
+            }
+            (server.place(), probe)
+        });
+        seen.extend(join_all(open).await);
+        seen.extend(found.closed.into_iter().map(|place| (place, Probe::Unasked(UNDECLARED.to_owned()))));
+        seen
+    }
+
+    /// Each server and the address for consumers, with what is in the way there. Those that follow a standby are found as well.
+    pub async fn list_places(&self) -> Result<Vec<Place>, Fault> {
+        let server = |name, hindrance| Place { name, kind: PlaceKind::Server, hindrance };
+        let asked = self.everywhere(|client| async move { followers(&client).await }).await?;
+        let (mut places, mut followers) = (Vec::new(), Followers::default());
+        for (name, asked) in asked {
+            let hindrance = match asked {
+                Ok(more) => {
+                    followers.addresses.extend(more.addresses);
+                    followers.readers.extend(more.readers);
+                    None
+                }
+                Err(fault) => Some(fault.without(&name).to_owned()),
+            };
+            places.push(server(name, hindrance));
+        }
+        let topology = self.topology(SessionSource::Cached).await;
+        let DiscoveredStandbys { open, mut closed } = undeclared(&topology, followers).await;
+        closed.extend(open.iter().map(Connector::place));
+        closed.retain(|name| !places.iter().any(|place| place.name == *name));
+        places.extend(closed.into_iter().map(|name| server(name, Some(UNDECLARED.to_owned()))));
+        if let Some((name, there)) = self.connector.settings().for_consumers() {
+            let reached = reach(&there.endpoint(), there.connect_timeout).await;
+            places.push(Place { name, kind: PlaceKind::ForConsumers, hindrance: reached.err() });
+        }
+        Ok(if places.len() > 1 { places } else { Vec::new() })
+    }
+}
+
+async fn undeclared(topology: &Topology, followers: Followers) -> DiscoveredStandbys {
+    let servers = topology.servers();
+    let primary = &servers[0];
+    let settings = primary.settings();
+    let known: Vec<Endpoint> = servers.iter().map(|server| server.settings().endpoint()).collect();
+    let mut found = DiscoveredStandbys::default();
+    let mut add = |host: Option<String>, known_as| match host.filter(|_| settings.verifies_host()) {
+        Some(host) => found.open.push(primary.at(&Endpoint { host, port: settings.port })),
+        None => drop(found.closed.insert(known_as)),
+    };
+    for reader in followers.readers {
+        let host =
+            known.iter().find_map(|server| provider_sdk::rds_host::instance_host(&server.host, &reader));
+        if !known.iter().any(|server| host.as_ref() == Some(&server.host)) {
+            add(host, reader);
+        }
+    }
+    let strangers = strangers(settings, &known[1..], followers.addresses).await;
+    // A standby on the same host must use another port.
+    let own = if strangers.is_empty() { Vec::new() } else { addresses(&known[0], settings).await };
+    for address in strangers {
+        let known_as = address.map_or("an address that is not shown".to_owned(), |it| it.to_string());
+        add(address.filter(|it| !own.contains(it)).map(|it| it.to_string()), known_as);
+    }
+    found
+}
+
+async fn followers(client: &AdminSession) -> Result<Followers, Fault> {
+    // What receives a backup, the log alone or single tables is no server where these roles log in.
+    const QUERY: &str = "SELECT ARRAY(SELECT host(client_addr) FROM pg_stat_replication AS follower \
+            WHERE (state IS NULL OR (state <> 'backup' AND replay_lsn IS NOT NULL)) AND NOT EXISTS \
+                (SELECT FROM pg_replication_slots WHERE active_pid = follower.pid AND slot_type = 'logical'))";
+    let row = client.query_one(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+    let addresses = row.get::<_, Vec<Option<String>>>(0);
+    let addresses = addresses.iter().map(|text| text.as_deref()?.parse().ok()).collect();
+    let readers = rds::aurora_instances(client).await?.map(|it| it.readers).unwrap_or_default();
+    Ok(Followers { addresses, readers })
+}
+
+/// The addresses that match no declared server. NAT may rewrite addresses, so as many as are declared are assumed to be
+/// those.
+async fn strangers(
+    settings: &Settings,
+    standbys: &[Endpoint],
+    mut following: Vec<Option<IpAddr>>,
+) -> Vec<Option<IpAddr>> {
+    if following.len() <= standbys.len() {
+        return Vec::new();
+    }
+    let mut unmatched = 0;
+    for standby in standbys {
+        let declared = addresses(standby, settings).await;
+        match following.iter().position(|one| one.is_some_and(|one| declared.contains(&one))) {
+            Some(at) => drop(following.swap_remove(at)),
+            None => unmatched += 1,
+        }
+    }
+    if following.len() <= unmatched { Vec::new() } else { following }
+}
+
+/// The addresses that a name leads to; `None` if it leads nowhere.
+async fn addresses(server: &Endpoint, settings: &Settings) -> Vec<IpAddr> {
+    let resolved = timeout(settings.connect_timeout, lookup_host((server.host.as_str(), server.port))).await;
+    match resolved {
+        Ok(Ok(found)) => found.map(|address| address.ip()).collect(),
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_server_that_nobody_has_declared_is_a_stranger() {
+        let given = [("host", "127.0.0.1"), ("admin_user", "r"), ("standbys", "127.0.0.2,127.0.0.3:7")];
+        let given = given.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let settings = Settings::parse(&given).unwrap();
+        let address = |last: u8| Some(IpAddr::from([127, 0, 0, last]));
+        for (following, strange) in [
+            (vec![address(2), address(3)], vec![]),
+            (vec![address(2), address(4), address(3)], vec![address(4)]),
+            // Two that are declared may show other addresses from there.
+            (vec![address(8), address(9)], vec![]),
+            (vec![address(2), address(9)], vec![]),
+            (vec![address(2), address(3), None], vec![None]),
+        ] {
+            assert_eq!(
+                strangers(&settings, &settings.standbys, following.clone()).await,
+                strange,
+                "{following:?}"
+            );
+        }
+    }
+}

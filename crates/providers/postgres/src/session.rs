@@ -1,0 +1,210 @@
+//! Opens PostgreSQL connections for administration and login probes.
+
+use std::{fmt, io, net::IpAddr};
+
+use provider_sdk::{
+    Fault, Login, Probe, TEMPORARY_PREFIX, certificate::ClientCertificate, network::Endpoint, tls::TlsMode,
+};
+use tokio::{net::lookup_host, time::timeout};
+use tokio_postgres::{
+    Client, Config, NoTls, Socket,
+    config::{ChannelBinding, SslMode},
+    tls::MakeTlsConnect,
+};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::{admin_session::AdminSession, answer, settings::Settings};
+
+/// How sessions show in `pg_stat_activity`.
+pub const APPLICATION: &str = "revolve";
+
+/// Opens sessions at one server.
+#[derive(Clone)]
+pub struct Connector {
+    settings: Settings,
+    tls: Option<MakeRustlsConnect>,
+}
+
+enum NoSession {
+    /// The server's answer, or what went wrong on the way to it.
+    Error(tokio_postgres::Error),
+    /// There was no answer in time.
+    Silence,
+    /// The host name does not resolve.
+    Unresolved(io::Error),
+}
+
+impl Connector {
+    /// A connector to the server that `settings` describe, which is shown `own` where it asks for a certificate.
+    pub fn new(settings: Settings, own: Option<&ClientCertificate<'_>>) -> Result<Self, Fault> {
+        let config = settings.tls.client_config(own)?;
+        Ok(Self { settings, tls: config.map(MakeRustlsConnect::new) })
+    }
+
+    /// The same for another server, which is spoken to in the same way.
+    pub fn at(&self, server: &Endpoint) -> Self {
+        let (host, port) = (server.host.clone(), server.port);
+        Self {
+            settings: Settings { host, port, standbys: Vec::new(), ..self.settings.clone() },
+            tls: self.tls.clone(),
+        }
+    }
+
+    pub const fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub fn place(&self) -> String {
+        self.settings.endpoint().to_string()
+    }
+
+    /// A session of the administrative user, in the target's database or another.
+    pub async fn administer(&self, admin: &Login, database: Option<&str>) -> Result<AdminSession, Fault> {
+        let client = self.open(admin, database).await.map_err(|none| {
+            match none {
+                NoSession::Error(error) => answer::admin_refused(&error, &admin.principal),
+                silent @ (NoSession::Silence | NoSession::Unresolved(_)) => self.silent(&silent),
+            }
+            .within(&self.place())
+        })?;
+        let setup = client.batch_execute(&self.setup()).await;
+        setup.map_err(|error| answer::unsent(&error).within(&self.place()))?;
+        Ok(AdminSession::new(client))
+    }
+
+    /// Tries a login in the consumers' database. The target's own is the fallback, because the consumers' may be an alias at
+    /// a pooler, or closed to this node.
+    pub async fn probe(&self, login: &Login) -> Probe {
+        let Settings { database, consumer_database, .. } = &self.settings;
+        if consumer_database != database && !login.principal.starts_with(TEMPORARY_PREFIX) {
+            match self.open(login, Some(consumer_database)).await {
+                Err(NoSession::Error(error)) if answer::may_differ_by_database(&error) => {}
+                opened => return self.judge(opened, answer::login_refused).await,
+            }
+        }
+        self.probe_in(login, database).await
+    }
+
+    pub async fn probe_in(&self, login: &Login, database: &str) -> Probe {
+        self.judge(self.open(login, Some(database)).await, answer::login_refused).await
+    }
+
+    /// The same where consumers connect: a pooler says in words of its own that it refuses a login. Also returns whether
+    /// PostgreSQL itself has refused it.
+    pub async fn probe_for_consumers(&self, login: &Login) -> (Probe, bool) {
+        let opened = self.open(login, None).await;
+        let is_postgres = matches!(&opened, Err(NoSession::Error(error)) if answer::is_from_postgres(error));
+        (self.judge(opened, answer::pooler_refused).await, is_postgres)
+    }
+
+    /// Runs a query in a new session: a proxy may accept a login that the server refuses.
+    async fn judge(
+        &self,
+        opened: Result<Client, NoSession>,
+        refused: fn(&tokio_postgres::Error) -> Probe,
+    ) -> Probe {
+        match opened {
+            Ok(client) => {
+                let row = timeout(self.settings.connect_timeout, client.simple_query("SELECT 1")).await;
+                match row {
+                    Ok(Ok(_)) => Probe::Live,
+                    Ok(Err(_)) | Err(_) => Probe::Admitted("no row could be read".into()),
+                }
+            }
+            Err(NoSession::Error(error)) => refused(&error),
+            Err(silent) => Probe::Unknown(self.silent(&silent)),
+        }
+    }
+
+    /// A new session. Each address of the host is tried until a server answers: what it says counts, whatever the others would.
+    async fn open(&self, login: &Login, database: Option<&str>) -> Result<Client, NoSession> {
+        let settings = &self.settings;
+        let resolved =
+            timeout(settings.connect_timeout, lookup_host((settings.host.as_str(), settings.port)));
+        let addresses = match resolved.await {
+            Ok(found) => found.map_err(NoSession::Unresolved)?,
+            Err(_) => return Err(NoSession::Silence),
+        };
+        let mut none = NoSession::Unresolved(io::Error::other("the name has no address"));
+        for address in addresses {
+            match self.open_at(address.ip(), login, database).await {
+                Ok(client) => return Ok(client),
+                Err(NoSession::Error(error)) if answer::is_from_server(&error) => {
+                    return Err(NoSession::Error(error));
+                }
+                Err(other) => none = other,
+            }
+        }
+        Err(none)
+    }
+
+    async fn open_at(
+        &self,
+        address: IpAddr,
+        login: &Login,
+        database: Option<&str>,
+    ) -> Result<Client, NoSession> {
+        let settings = &self.settings;
+        let mut config = Config::new();
+        config
+            .host(&settings.host)
+            .hostaddr(address)
+            .port(settings.port)
+            .dbname(database.unwrap_or(&settings.database))
+            .user(&login.principal)
+            .password(login.password())
+            .application_name(APPLICATION)
+            .connect_timeout(settings.connect_timeout)
+            .ssl_mode(if self.tls.is_some() { SslMode::Require } else { SslMode::Disable });
+        // The certificate is not verified, so SCRAM channel binding (RFC 5929) has to show that the server holds its key.
+        if settings.tls.mode == TlsMode::Require {
+            config.channel_binding(ChannelBinding::Require);
+        }
+        let opened = match &self.tls {
+            Some(tls) => timeout(settings.connect_timeout, connect(&config, tls.clone())).await,
+            None => timeout(settings.connect_timeout, connect(&config, NoTls)).await,
+        };
+        opened.map_err(|_| NoSession::Silence)?.map_err(NoSession::Error)
+    }
+
+    /// Statements that override the user's own session settings, so those cannot affect what follows.
+    pub fn setup(&self) -> String {
+        let timeout = self.settings.statement_timeout.as_millis();
+        // An acknowledged change must outlive a crash of the server. Compiling a query of the catalogue takes longer than running it.
+        format!(
+            "SET search_path = pg_catalog; SET jit = off; SET statement_timeout = {timeout}; SET lock_timeout = {timeout}; \
+             SELECT set_config('synchronous_commit', 'on', false) \
+             WHERE current_setting('synchronous_commit') = 'off'"
+        )
+    }
+
+    fn silent(&self, none: &NoSession) -> Fault {
+        Fault::unreachable(match none {
+            NoSession::Unresolved(error) => {
+                format!("the host `{}` is not found: {error}", self.settings.host)
+            }
+            NoSession::Error(_) | NoSession::Silence => {
+                format!("no answer within {} ms", self.settings.connect_timeout.as_millis())
+            }
+        })
+    }
+}
+
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.settings.fmt(f)
+    }
+}
+
+async fn connect<T>(config: &Config, tls: T) -> Result<Client, tokio_postgres::Error>
+where
+    T: MakeTlsConnect<Socket> + Send,
+    T::Stream: Send + 'static,
+    T::TlsConnect: Send,
+    <T::TlsConnect as tokio_postgres::tls::TlsConnect<Socket>>::Future: Send,
+{
+    let (client, connection) = config.connect(tls).await?;
+    // It ends with its client; its error reaches the client's pending call as well.
+    tokio::spawn(async { drop(connection.await) });
+    Ok(client)
+}

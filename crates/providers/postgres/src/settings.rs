@@ -1,0 +1,316 @@
+//! The parameters of a PostgreSQL target.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use provider_sdk::{
+    Address,
+    certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
+    network::{Endpoint, MANAGE_SECOND_USER, PASSWORD, check_host, endpoints, is_loopback},
+    params::{Description, Form, Param, ParamError, Params},
+    tls::{CA_CERT, CA_FILE, TLS, TLS_MODES, Tls, TlsMode},
+};
+
+pub(super) static DESCRIPTION: Description = Description {
+    name: "postgres",
+    about: "PostgreSQL 13 to 18, directly or through a proxy",
+    params: &[
+        Param::required(
+            "host",
+            Form::Text,
+            "host name or address of the primary, or of a server that is usually the primary; Revolve tries each of its addresses. Unix sockets are refused, because they cannot prove a password",
+        ),
+        Param::default("port", Form::Port, "5432", "TCP port"),
+        Param::default(
+            "database",
+            Form::Text,
+            "postgres",
+            "database to log in to; the roles must be allowed to connect to it",
+        )
+        .harmless(),
+        Param::required("admin_user", Form::Text, "the user that changes other users").harmless(),
+        TLS,
+        CA_FILE,
+        CA_CERT,
+        Param::default(
+            "connect_timeout",
+            Form::Duration,
+            "5s",
+            "timeout for connecting and logging in, per address",
+        ),
+        Param::default("statement_timeout", Form::Duration, "15s", "timeout for one statement"),
+        Param::optional(
+            "standbys",
+            Form::Text,
+            "the other servers, as comma-separated `host` or `host:port`; Revolve checks logins and closes sessions there too, and finds the primary among them after a switchover. `revolve target check` lists missing ones",
+        ),
+        Param::optional(
+            "consumer_host",
+            Form::Text,
+            "host for consumers, such as a pooler; defaults to `host`",
+        ),
+        Param::optional("consumer_port", Form::Port, "port for consumers; defaults to `port`"),
+        Param::optional(
+            "consumer_database",
+            Form::Text,
+            "database for consumers, in which logins are verified; defaults to `database`",
+        ),
+        Param::optional(
+            "consumer_auth",
+            Form::OneOf(&["target", "store"]),
+            "where a proxy at `consumer_host` reads passwords; with `store`, a new login is tested there after the stores have it. Defaults to `store` for RDS Proxy, otherwise `target`",
+        ),
+        Param::optional(
+            "consumer_tls",
+            TLS_MODES,
+            "TLS mode for testing a new login at the consumers' address; defaults to `tls`",
+        ),
+        MANAGE_SECOND_USER,
+        // Enough to keep a server busy, and few enough to leave its other clients their connections.
+        Param::default(
+            "max_connections",
+            Form::Count(100),
+            "4",
+            "most concurrent steps per node, each with one connection",
+        ),
+        Param::default(
+            "password_form",
+            Form::OneOf(&["hashed", "plain"]),
+            "hashed",
+            "how a new password is sent; use `plain` for services that accept no hash, such as Neon: it needs TLS, and the password may appear in the server's log",
+        ),
+    ],
+    access: &[PASSWORD, CLIENT_CERTIFICATE, CLIENT_KEY],
+    is_open: false,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PasswordForm {
+    /// As a verifier, computed here: from it one cannot log in.
+    Hashed,
+    /// As it is: some services check passwords themselves and take nothing else.
+    Plain,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    pub host: String,
+    pub port: u16,
+    pub database: String,
+    pub admin_user: String,
+    pub tls: Tls,
+    pub connect_timeout: Duration,
+    pub statement_timeout: Duration,
+    /// Servers that follow this one, on which logins have to be refused and sessions cut as well.
+    pub standbys: Vec<Endpoint>,
+    /// Where consumers connect, when that is not where Revolve does.
+    pub consumer_host: Option<String>,
+    pub consumer_port: u16,
+    pub consumer_database: String,
+    pub consumer_tls: TlsMode,
+    pub max_connections: usize,
+    pub password_form: PasswordForm,
+    pub manages_second_user: bool,
+}
+
+impl Settings {
+    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(given, &DESCRIPTION)?;
+        let host = params.required("host")?;
+        check_host("host", host)?;
+        let admin_user = params.required("admin_user")?;
+        crate::check_role(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
+        let tls = Tls::read(params, host)?;
+        let password_form = match params.word("password_form")? {
+            Some("plain") if !tls.is_enabled() && !is_loopback(host) => {
+                return Err(ParamError::invalid(
+                    "password_form",
+                    "`plain` needs `tls`: anyone could read it",
+                ));
+            }
+            Some("plain") => PasswordForm::Plain,
+            Some(_) | None => PasswordForm::Hashed,
+        };
+        let port = params.port("port")?.ok_or(ParamError::Missing("port"))?;
+        let database = params.required("database")?.to_owned();
+        let consumer_host = params.text("consumer_host")?.map(str::to_owned);
+        if let Some(host) = &consumer_host {
+            check_host("consumer_host", host)?;
+        }
+        // The steps read it, for every kind of target.
+        params.word("consumer_auth")?;
+        let consumer_tls = TlsMode::read(params, "consumer_tls")?.or(TlsMode::read(params, TLS.name)?);
+        let consumer_tls =
+            consumer_tls.unwrap_or_else(|| tls.ca.default_mode(consumer_host.as_deref().unwrap_or(host)));
+        if consumer_tls == TlsMode::VerifyCa && !tls.ca.is_declared() {
+            return Err(ParamError::invalid(
+                "consumer_tls",
+                "`verify-ca` needs the CA as `ca_cert` or `ca_file`",
+            ));
+        }
+        Ok(Self {
+            host: host.to_owned(),
+            port,
+            standbys: endpoints("standbys", params.text("standbys")?, port)?,
+            consumer_host,
+            consumer_port: params.port("consumer_port")?.unwrap_or(port),
+            consumer_database: params.text("consumer_database")?.unwrap_or(&database).to_owned(),
+            consumer_tls,
+            max_connections: params.count("max_connections")?,
+            password_form,
+            manages_second_user: params.flag(MANAGE_SECOND_USER.name)?,
+            database,
+            admin_user: admin_user.to_owned(),
+            tls,
+            connect_timeout: params.duration("connect_timeout")?,
+            statement_timeout: params.duration("statement_timeout")?,
+        })
+    }
+
+    /// Where consumers connect.
+    #[must_use]
+    pub fn address(&self) -> Address {
+        let host = self.consumer_host.as_ref().unwrap_or(&self.host);
+        address(host, self.consumer_port, &self.consumer_database)
+    }
+
+    /// Where consumers connect, by name and as a server of its own; `None` if that is the server itself.
+    #[must_use]
+    pub fn for_consumers(&self) -> Option<(String, Self)> {
+        let there = Self {
+            host: self.consumer_host.as_ref().unwrap_or(&self.host).clone(),
+            port: self.consumer_port,
+            database: self.consumer_database.clone(),
+            tls: Tls { mode: self.consumer_tls, ca: self.tls.ca.clone() },
+            standbys: Vec::new(),
+            ..self.clone()
+        };
+        let place = there.endpoint().to_string();
+        match (there.endpoint() == self.endpoint(), there.database == self.database) {
+            (true, true) => None,
+            (true, false) => Some((format!("{place}/{}", there.database), there)),
+            (false, _) => Some((place, there)),
+        }
+    }
+
+    #[must_use]
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint { host: self.host.clone(), port: self.port }
+    }
+
+    #[must_use]
+    pub fn consumer_endpoint(&self) -> Endpoint {
+        Endpoint { host: self.consumer_host.as_ref().unwrap_or(&self.host).clone(), port: self.consumer_port }
+    }
+
+    /// Whether a server must prove its host name. Only then does Revolve log in at undeclared servers.
+    #[must_use]
+    pub fn verifies_host(&self) -> bool {
+        self.tls.mode == TlsMode::VerifyFull
+    }
+
+    #[must_use]
+    pub fn server(&self) -> Address {
+        address(&self.host, self.port, &self.database)
+    }
+}
+
+fn address(host: &str, port: u16, database: &str) -> Address {
+    let (host, database) = (Some(host.to_owned()), Some(database.to_owned()));
+    Address { engine: DESCRIPTION.name.to_owned(), host, port: Some(port), database }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+        let pairs = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Settings::parse(&pairs.collect())
+    }
+
+    #[test]
+    fn only_a_loopback_host_is_spoken_to_in_the_clear_unasked() {
+        for (host, tls) in [
+            ("localhost", TlsMode::Disable),
+            ("127.0.0.1", TlsMode::Disable),
+            ("::1", TlsMode::Disable),
+            ("10.0.0.5", TlsMode::VerifyFull),
+            ("db.example.com", TlsMode::VerifyFull),
+            ("localhost.example.com", TlsMode::VerifyFull),
+        ] {
+            assert_eq!(parse(&[("host", host), ("admin_user", "r")]).unwrap().tls.mode, tls, "{host}");
+        }
+        let asked = parse(&[("host", "db"), ("admin_user", "r"), ("tls", "disable")]).unwrap();
+        assert_eq!(asked.tls.mode, TlsMode::Disable);
+        let own = parse(&[("host", "localhost"), ("admin_user", "r"), ("ca_file", "/ca.pem")]).unwrap();
+        assert_eq!(own.tls.mode, TlsMode::VerifyFull);
+    }
+
+    #[test]
+    fn standbys_are_named_with_their_ports_and_consumers_may_be_sent_elsewhere() {
+        let all = parse(&[
+            ("host", "db"),
+            ("admin_user", "r"),
+            ("port", "6000"),
+            ("standbys", "db-2, db-3:6001,[::1]:7,::2"),
+            ("consumer_host", "pool"),
+            ("consumer_port", "6432"),
+        ])
+        .unwrap();
+        let named: Vec<(&str, u16)> = all.standbys.iter().map(|one| (one.host.as_str(), one.port)).collect();
+        assert_eq!(named, [("db-2", 6000), ("db-3", 6001), ("::1", 7), ("::2", 6000)]);
+        assert_eq!((all.address().host.as_deref(), all.address().port), (Some("pool"), Some(6432)));
+        assert_eq!((all.server().host.as_deref(), all.server().port), (Some("db"), Some(6000)));
+    }
+
+    #[test]
+    fn a_login_is_tried_for_consumers_only_where_they_are_sent_elsewhere() {
+        let tried = |pairs: &[_]| {
+            let given =
+                [("host", "db"), ("admin_user", "r")].iter().chain(pairs).copied().collect::<Vec<_>>();
+            parse(&given).unwrap().for_consumers().map(|(name, there)| (name, there.tls.mode))
+        };
+        assert_eq!(tried(&[]), None);
+        assert_eq!(tried(&[("consumer_host", "db"), ("consumer_port", "5432")]), None);
+        let at = |place: &str, tls| Some((place.to_owned(), tls));
+        assert_eq!(tried(&[("consumer_host", "pool")]), at("pool:5432", TlsMode::VerifyFull));
+        assert_eq!(tried(&[("consumer_port", "6432"), ("tls", "require")]), at("db:6432", TlsMode::Require));
+        let in_the_clear = [("consumer_host", "pool"), ("consumer_tls", "disable")];
+        assert_eq!(tried(&in_the_clear), at("pool:5432", TlsMode::Disable));
+        assert_eq!(tried(&[("consumer_database", "orders")]), at("db:5432/orders", TlsMode::VerifyFull));
+    }
+
+    #[test]
+    fn what_cannot_be_used_is_refused_when_it_is_declared() {
+        for (name, value) in [
+            ("host", "/run/postgresql"),
+            ("host", "a,b"),
+            ("host", "127.0.0.1:5432"),
+            ("host", "postgres://db"),
+            ("host", "[::1]"),
+            ("port", "70000"),
+            ("tls", "prefer"),
+            ("consumer_tls", "verify-ca"),
+            ("connect_timeout", "soon"),
+            ("password", "hunter2"),
+            ("sslmode", "require"),
+            ("admin_user", ""),
+            ("standbys", "db-2:port"),
+            ("standbys", "a,,b"),
+            ("consumer_host", "/run"),
+            ("max_connections", "0"),
+            ("password_form", "md5"),
+            ("consumer_auth", "list"),
+        ] {
+            let mut pairs = vec![("host", "localhost"), ("admin_user", "revolve")];
+            pairs.retain(|(known, _)| *known != name);
+            pairs.push((name, value));
+            assert!(parse(&pairs).is_err(), "{name}={value}");
+        }
+        assert!(
+            parse(&[("host", "localhost"), ("admin_user", "r"), ("tls", "require"), ("ca_file", "/ca")])
+                .is_err()
+        );
+        assert_eq!(parse(&[("host", "localhost")]).unwrap_err(), ParamError::Missing("admin_user"));
+    }
+}

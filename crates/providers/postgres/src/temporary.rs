@@ -1,0 +1,251 @@
+//! Makes and drops temporary roles: members of a lent role, or roles with grants of their own.
+
+use std::sync::Arc;
+
+use model::resource::permissions::Permissions;
+use postgres_protocol::escape::escape_literal;
+use provider_sdk::{Fault, TEMPORARY_PREFIX, Temporary, preflight::pass};
+use zeroize::Zeroizing;
+
+use crate::{
+    Server,
+    admin_session::AdminSession,
+    answer, grants,
+    label::Label,
+    permissions::Plan,
+    preflight,
+    roles::{role, stored},
+    topology::{Primary, SessionSource},
+};
+
+/// Sessions a temporary user may have at once.
+const CONNECTIONS: u8 = 8;
+/// Most objects or rights that a note lists.
+const SHOWN: usize = 20;
+
+impl Server {
+    /// Makes a member of the lent role, or brings one that exists to the same state.
+    pub async fn install_member(&self, temporary: &Temporary) -> Result<String, Fault> {
+        let Temporary { login, role: lent, valid_until, .. } = temporary;
+        let client = self.administer().await?;
+        let admin = preflight::admin(&client).await?;
+        pass(&preflight::of_lent(&client, &admin, lent).await?)?;
+        let (user, create) = (temporary_role(&login.principal)?, self.creation(&client, temporary).await?);
+        // Several statements in one query are one transaction.
+        let statement = Zeroizing::new(format!("{}GRANT {} TO {user}", *create, role(lent)?));
+        client.batch_execute(&statement).await.map_err(|error| {
+            if answer::is_unknown_role(&error) {
+                return Fault::rejected(format!("role `{lent}` does not exist"));
+            }
+            answer::sent(&error)
+        })?;
+        Ok(format!("`{}` is a member of `{lent}` until {valid_until}", login.principal))
+    }
+
+    /// The same for a role that has these permissions and is a member of nothing.
+    pub async fn install_with(&self, temporary: &Temporary, may: &Permissions) -> Result<String, Fault> {
+        let name = &temporary.login.principal;
+        let client = self.administer().await?;
+        let create = self.creation(&client, temporary).await?;
+        let plan = self.plan(&client, may).await?;
+        pass(&plan.obstacles)?;
+        let former = grants::revocations(&client, name).await?;
+        let statement = Zeroizing::new(format!("{}{former}{}", *create, plan.statements(name)));
+        grants::change(&client, &statement).await.map_err(|error| not_changed(&error, name))?;
+        let rights = may.rights().into_iter().map(|it| format!("{} `{}`", it.action.as_str(), it.object));
+        let note = format!("`{name}` may {} until {}", listed(rights.collect()), temporary.valid_until);
+        if plan.beyond.is_empty() {
+            return Ok(note);
+        }
+        Ok(format!("{note}; like everybody it also has {}", listed(plan.beyond)))
+    }
+
+    pub async fn plan(&self, client: &AdminSession, may: &Permissions) -> Result<Plan, Fault> {
+        let admin = preflight::admin(client).await?;
+        let mut plan = Plan::new(client, self.connector.settings(), may).await?;
+        plan.obstacles.extend(preflight::of_temporary(&admin, "leases"));
+        Ok(plan)
+    }
+
+    /// The statements that make the role itself.
+    async fn creation(
+        &self,
+        client: &AdminSession,
+        temporary: &Temporary,
+    ) -> Result<Zeroizing<String>, Fault> {
+        let name = &temporary.login.principal;
+        let user = temporary_role(name)?;
+        let (verb, comment) = if exists(client, name).await? {
+            ("ALTER", String::new())
+        } else {
+            let label = Label::new(client, temporary.may.is_some()).await?;
+            ("CREATE", format!("COMMENT ON ROLE {user} IS {}; ", label.literal()))
+        };
+        let (password, _) = stored(client, &temporary.login, self.connector.settings().password_form).await?;
+        Ok(Zeroizing::new(format!(
+            "{verb} ROLE {user} LOGIN PASSWORD {password} VALID UNTIL {until} CONNECTION LIMIT {CONNECTIONS}; {comment}",
+            password = *password,
+            until = escape_literal(&temporary.valid_until.to_string()),
+        )))
+    }
+
+    /// Drops a temporary role and reports what it left. Its objects in every database go to `heir`, the lent role, so they keep
+    /// working for that role's members and never run with admin rights. A role with `may` has no heir, and its objects go with it.
+    pub async fn remove_temporary(&self, name: &str, heir: &str) -> Result<String, Fault> {
+        temporary_role(name)?;
+        let topology = self.topology(SessionSource::Cached).await;
+        let mut notes = Vec::new();
+        for primary in topology.writable()? {
+            notes.push(self.remove_at(primary, name, heir).await?);
+        }
+        notes.dedup();
+        Ok(notes.join("; "))
+    }
+
+    async fn remove_at(&self, primary: &Primary, name: &str, heir: &str) -> Result<String, Fault> {
+        let user = temporary_role(name)?;
+        let client = Arc::clone(&primary.session);
+        if !exists(&client, name).await? {
+            return Ok(format!("there is no role `{name}`"));
+        }
+        let databases = databases_with_traces(&client, name).await?;
+        if databases.is_empty() {
+            drop_role(&client, name).await?;
+            return Ok(format!("`{name}` is removed; it owned nothing"));
+        }
+        let has_may = Label::of(&client, name).await?.is_some_and(|label| label.has_may);
+        let (superuser, may_give) = standing(&client, heir).await?;
+        if !superuser {
+            // Giving away what it owns takes membership; it goes with the role.
+            send(&client, &format!("GRANT {user} TO CURRENT_USER")).await?;
+        }
+        let has_heir = !has_may && exists(&client, heir).await?;
+        let reassign =
+            if has_heir { reassignment(&user, &role(heir)?, superuser || may_give) } else { String::new() };
+        let mut left = Vec::new();
+        for database in databases {
+            let within = |fault: Fault| fault.within(&format!("database `{database}`"));
+            let there = primary.connector.administer(&self.admin, Some(&database)).await?;
+            let made = owned(&there, name).await.map_err(within)?;
+            if !has_may && !has_heir && !made.is_empty() {
+                let made = listed(made);
+                return Err(within(Fault::rejected(format!(
+                    "there is no role `{heir}` to own {made}: create it"
+                ))));
+            }
+            left.extend(made);
+            let close = closing_functions(&there, name).await.map_err(within)?;
+            let revoke = if has_may {
+                grants::revocations(&there, name).await.map_err(within)?
+            } else {
+                String::new()
+            };
+            let statement = format!("{close}{revoke}{reassign}DROP OWNED BY {user}");
+            grants::change(&there, &statement).await.map_err(|error| within(not_changed(&error, name)))?;
+        }
+        drop_role(&client, name).await?;
+        Ok(match (left.is_empty(), has_heir) {
+            (true, _) => format!("`{name}` is removed; it owned nothing"),
+            (false, true) => format!("`{name}` is removed; `{heir}` owns what it made: {}", listed(left)),
+            (false, false) => format!("`{name}` is removed with what it made: {}", listed(left)),
+        })
+    }
+}
+
+async fn drop_role(client: &AdminSession, name: &str) -> Result<(), Fault> {
+    let dropped = client.batch_execute(&format!("DROP ROLE IF EXISTS {}", temporary_role(name)?)).await;
+    dropped.map_err(|error| not_changed(&error, name))
+}
+
+/// Reassigning to a role needs membership. It lasts only for this transaction, so nobody sees it.
+fn reassignment(user: &str, heir: &str, is_member: bool) -> String {
+    let reassign = format!("REASSIGN OWNED BY {user} TO {heir}; ");
+    if is_member {
+        reassign
+    } else {
+        format!("GRANT {heir} TO CURRENT_USER; {reassign}REVOKE {heir} FROM CURRENT_USER; ")
+    }
+}
+
+fn not_changed(error: &tokio_postgres::Error, name: &str) -> Fault {
+    let fault = answer::sent(error);
+    if answer::is_locked(error) {
+        fault.advised("an open transaction keeps a table locked: wait for it, or end it")
+    } else if answer::has_dependents(error) {
+        fault.advised(&format!(
+            "others granted to it or built on its objects: run `DROP OWNED BY {name}` as a superuser"
+        ))
+    } else {
+        fault
+    }
+}
+
+fn listed(mut items: Vec<String>) -> String {
+    let more = items.len().saturating_sub(SHOWN);
+    items.truncate(SHOWN);
+    if more > 0 { format!("{} and {more} more", items.join(", ")) } else { items.join(", ") }
+}
+
+/// What a role owns in this database, in the server's words.
+async fn owned(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
+    const QUERY: &str = "SELECT pg_describe_object(classid, objid, objsubid) \
+            || CASE WHEN classid = 'pg_proc'::regclass AND (SELECT prosecdef FROM pg_proc WHERE oid = objid) \
+                THEN ' (with its owner''s rights)' ELSE '' END \
+            || coalesce((SELECT ' (open to ' || string_agg(DISTINCT CASE WHEN grantee = 0 THEN 'everybody' \
+                    ELSE grantee::regrole::text END, ' and ') || ')' \
+                FROM pg_class, aclexplode(relacl) WHERE oid = objid AND classid = 'pg_class'::regclass \
+                    AND grantee <> relowner), '') \
+        FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND deptype = 'o' \
+            AND classid <> 'pg_default_acl'::regclass \
+            AND refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) \
+            AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) ORDER BY 1";
+    let rows = client.query(QUERY, &[&username]).await.map_err(|error| answer::unsent(&error))?;
+    Ok(rows.iter().filter_map(|row| row.get(0)).collect())
+}
+
+/// Statements that close functions with their owner's rights to everybody but those who have these rights themselves: PostgreSQL
+/// lets everybody call a new function, and its maker may have named others.
+async fn closing_functions(client: &AdminSession, username: &str) -> Result<String, Fault> {
+    const QUERY: &str = "SELECT coalesce(string_agg(DISTINCT format('REVOKE ALL ON ROUTINE %s FROM %s CASCADE; ', \
+            oid::regprocedure, CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), ''), '') \
+        FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner))) \
+        WHERE prosecdef AND grantee <> proowner \
+            AND proowner = (SELECT oid FROM pg_roles WHERE rolname = $1)";
+    let row = client.query_one(QUERY, &[&username]).await.map_err(|error| answer::unsent(&error))?;
+    Ok(row.get(0))
+}
+
+async fn send(client: &AdminSession, statement: &str) -> Result<(), Fault> {
+    client.batch_execute(statement).await.map_err(|error| answer::sent(&error))
+}
+
+async fn exists(client: &AdminSession, username: &str) -> Result<bool, Fault> {
+    let row = client.query_opt("SELECT FROM pg_roles WHERE rolname = $1", &[&username]).await;
+    row.map(|row| row.is_some()).map_err(|error| answer::unsent(&error))
+}
+
+/// Whether the administrative user is a superuser, and whether it may give things to `heir`.
+async fn standing(client: &AdminSession, heir: &str) -> Result<(bool, bool), Fault> {
+    const QUERY: &str = "SELECT own.rolsuper, coalesce((SELECT pg_has_role(current_user, oid, 'USAGE') \
+        FROM pg_roles WHERE rolname = $1), false) FROM pg_roles AS own WHERE own.rolname = current_user";
+    let row = client.query_one(QUERY, &[&heir]).await.map_err(|error| answer::unsent(&error))?;
+    Ok((row.get(0), row.get(1)))
+}
+
+/// The databases in which a role owns something or was granted something.
+async fn databases_with_traces(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
+    const QUERY: &str = "SELECT DISTINCT coalesce(place.datname, current_database())::text FROM pg_shdepend AS trace \
+        LEFT JOIN pg_database AS place ON place.oid = trace.dbid \
+        WHERE trace.refclassid = 'pg_authid'::regclass \
+            AND trace.refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) ORDER BY 1";
+    let rows = client.query(QUERY, &[&username]).await.map_err(|error| answer::unsent(&error))?;
+    Ok(rows.iter().map(|row| row.get(0)).collect())
+}
+
+/// Quotes a temporary role's name. Rejects any other name.
+fn temporary_role(name: &str) -> Result<String, Fault> {
+    if !name.starts_with(TEMPORARY_PREFIX) {
+        return Err(Fault::permanent(format!("`{name}` is not a temporary user")));
+    }
+    role(name)
+}

@@ -1,0 +1,282 @@
+//! Finds the primary among the servers of a target, as libpq does for `target_session_attrs=read-write`. Every step asks
+//! again, because a switchover can happen at any time.
+
+use std::{iter, sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use model::process::attempt::FailureClass;
+use provider_sdk::{Fault, network::Endpoint};
+use tokio::time::{Instant, timeout_at};
+
+use crate::{Server, admin_session::AdminSession, answer, rds, session::Connector, session_cache};
+
+/// How long to wait for the other servers once a primary has responded. One of them may claim to be primary too.
+const WAIT_FOR_OTHERS: Duration = Duration::from_secs(1);
+/// How many undeclared servers are tried on the way from a standby to its primary.
+const MAX_DISCOVERED: usize = 3;
+
+/// The roles that the servers have at this moment.
+#[derive(Debug, Default)]
+pub struct Topology {
+    /// The servers that accept writes, in the declared order. More than one is a split brain.
+    pub primaries: Vec<Primary>,
+    /// The other servers. Without a primary, those that failed come first, with the reason.
+    pub others: Vec<(Connector, Option<Fault>)>,
+    /// Undeclared servers that the standbys replicate from.
+    upstreams: Vec<Endpoint>,
+}
+
+#[derive(Debug)]
+pub struct Primary {
+    pub connector: Connector,
+    pub session: Arc<AdminSession>,
+    /// Identifies a server that is declared under two names, such as a virtual address and its own.
+    started: String,
+}
+
+/// Whether an admin session may come from the cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionSource {
+    Cached,
+    /// A new login proves that the admin password works.
+    Fresh,
+}
+
+/// A server that has responded.
+struct Response {
+    session: AdminSession,
+    is_writable: bool,
+    started: String,
+}
+
+impl Topology {
+    /// The primary; of several, the one that libpq would choose.
+    pub fn primary(&self) -> Result<&Primary, Fault> {
+        self.primaries.first().ok_or_else(|| self.no_primary())
+    }
+
+    /// Every primary. A change that must hold wherever applications connect is made at all of them.
+    pub fn writable(&self) -> Result<&[Primary], Fault> {
+        self.primary().map(|_| self.primaries.as_slice())
+    }
+
+    /// Fails during a split brain, so that changes which can wait do wait.
+    pub fn require_one_primary(&self) -> Result<(), Fault> {
+        if self.writable()?.len() == 1 {
+            return Ok(());
+        }
+        let places: Vec<String> = self.primaries.iter().map(|primary| primary.connector.place()).collect();
+        Err(Fault::unreachable(format!(
+            "several servers claim to be the primary ({}): stop or demote all but one, or remove them from the target",
+            places.join(", ")
+        )))
+    }
+
+    /// Whether no primary was found because every server that responded has refused the admin login.
+    pub fn is_admin_refused(&self) -> bool {
+        let is_refusal = |fault: &Fault| fault.class == FailureClass::WrongCredential;
+        self.primaries.is_empty()
+            && self.others.iter().all(|(_, fault)| fault.is_some())
+            && self.others.iter().any(|(_, fault)| fault.as_ref().is_some_and(is_refusal))
+    }
+
+    /// Every server, primaries first.
+    pub fn servers(&self) -> Vec<Connector> {
+        let mut servers: Vec<Connector> = self.primaries.iter().map(|it| it.connector.clone()).collect();
+        servers.extend(self.others.iter().map(|(connector, _)| connector.clone()));
+        servers
+    }
+
+    fn no_primary(&self) -> Fault {
+        if let [(_, Some(fault))] = &self.others[..] {
+            return fault.clone();
+        }
+        let mut reasons = Vec::new();
+        for (server, fault) in &self.others {
+            reasons.push(match fault {
+                Some(fault) => fault.message.clone(),
+                None => format!("{} is a standby or read-only", server.place()),
+            });
+        }
+        for upstream in &self.upstreams {
+            reasons.push(format!("{upstream} may be the primary: add it to `standbys`"));
+        }
+        let first = self.others.first().and_then(|(_, fault)| fault.as_ref());
+        let class = first.map_or(FailureClass::Unreachable, |fault| fault.class);
+        Fault::new(class, format!("no primary was found: {}", reasons.join("; ")))
+    }
+
+    /// Whether asking the servers again within the same step is pointless.
+    fn is_current(&self) -> bool {
+        let is_open = self.primaries.iter().all(|primary| !primary.session.is_closed());
+        self.is_admin_refused() || (!self.primaries.is_empty() && is_open)
+    }
+
+    fn has(&self, endpoint: &Endpoint) -> bool {
+        self.servers().iter().any(|server| server.settings().endpoint() == *endpoint)
+    }
+}
+
+impl Server {
+    /// The topology that this step has already found, or else the current one.
+    pub async fn topology(&self, sessions: SessionSource) -> Arc<Topology> {
+        let mut known = self.topology.lock().await;
+        if let Some(topology) =
+            known.as_ref().filter(|it| sessions == SessionSource::Cached && it.is_current())
+        {
+            return Arc::clone(topology);
+        }
+        let found = self.find_topology(sessions).await;
+        Arc::clone(known.insert(Arc::new(found)))
+    }
+
+    /// An admin session at the primary.
+    pub async fn administer(&self) -> Result<Arc<AdminSession>, Fault> {
+        let topology = self.topology(SessionSource::Cached).await;
+        topology.primary().map(|primary| Arc::clone(&primary.session))
+    }
+
+    /// `host`, then `standbys`.
+    pub fn declared(&self) -> Vec<Connector> {
+        let standbys = self.connector.settings().standbys.iter().map(|standby| self.connector.at(standby));
+        iter::once(self.connector.clone()).chain(standbys).collect()
+    }
+
+    pub async fn open_session(
+        &self,
+        server: &Connector,
+        sessions: SessionSource,
+    ) -> Result<AdminSession, Fault> {
+        if sessions == SessionSource::Cached
+            && let Some(session) = session_cache::take(server.settings(), &self.admin, &server.setup()).await
+        {
+            return Ok(session);
+        }
+        server.administer(&self.admin, None).await
+    }
+
+    async fn find_topology(&self, sessions: SessionSource) -> Topology {
+        let declared = self.declared();
+        let responses = self.ask_all(&declared, sessions).await;
+        let has_primary =
+            responses.iter().any(|it| matches!(it, Some(Ok(Response { is_writable: true, .. }))));
+        let mut topology = Topology::default();
+        for (server, response) in declared.into_iter().zip(responses) {
+            match response {
+                Some(Ok(response)) => self.record(&mut topology, server, response, has_primary).await,
+                Some(Err(fault)) if !has_primary => topology.others.push((server, Some(fault))),
+                Some(Err(_)) | None => topology.others.push((server, None)),
+            }
+        }
+        self.follow_upstreams(&mut topology).await;
+        if topology.primaries.is_empty() {
+            topology.others.sort_by_key(|(_, fault)| fault.is_none());
+        } else {
+            topology.others.iter_mut().for_each(|(_, fault)| *fault = None);
+        }
+        topology
+    }
+
+    /// `None` stands for a server that was still silent a while after a primary had responded.
+    async fn ask_all(
+        &self,
+        servers: &[Connector],
+        sessions: SessionSource,
+    ) -> Vec<Option<Result<Response, Fault>>> {
+        let mut pending = FuturesUnordered::new();
+        let mut responses = Vec::new();
+        for (index, server) in servers.iter().enumerate() {
+            pending.push(async move { (index, self.ask(server, sessions).await) });
+            responses.push(None);
+        }
+        let mut deadline = None;
+        loop {
+            let next = match deadline {
+                Some(deadline) => timeout_at(deadline, pending.next()).await.unwrap_or(None),
+                None => pending.next().await,
+            };
+            let Some((index, response)) = next else { return responses };
+            if matches!(response, Ok(Response { is_writable: true, .. })) {
+                deadline.get_or_insert(Instant::now() + WAIT_FOR_OTHERS);
+            }
+            responses[index] = Some(response);
+        }
+    }
+
+    async fn ask(&self, server: &Connector, sessions: SessionSource) -> Result<Response, Fault> {
+        const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
+            extract(epoch FROM pg_postmaster_start_time())::text";
+        let session = self.open_session(server, sessions).await?;
+        let row = session.query_one(QUERY, &[]).await;
+        let row = row.map_err(|error| answer::unsent(&error).within(&server.place()))?;
+        Ok(Response { session, is_writable: row.get(0), started: row.get(1) })
+    }
+
+    async fn record(
+        &self,
+        topology: &mut Topology,
+        server: Connector,
+        response: Response,
+        has_primary: bool,
+    ) {
+        let Response { session, is_writable, started } = response;
+        if is_writable && !topology.primaries.iter().any(|primary| primary.started == started) {
+            topology.primaries.push(Primary { connector: server, session: Arc::new(session), started });
+            return;
+        }
+        if !has_primary {
+            match upstream(&session, &server).await {
+                Ok(Some(found)) if !topology.upstreams.contains(&found) => topology.upstreams.push(found),
+                Ok(_) => {}
+                Err(fault) => tracing::debug!(%fault, "failed to read where a standby replicates from"),
+            }
+        }
+        session_cache::keep(server.settings(), &self.admin, session);
+        topology.others.push((server, None));
+    }
+
+    /// Looks for an undeclared primary. Like an undeclared standby, it must prove its host name with a certificate.
+    async fn follow_upstreams(&self, topology: &mut Topology) {
+        let mut upstreams = std::mem::take(&mut topology.upstreams);
+        upstreams.retain(|upstream| !topology.has(upstream));
+        topology.upstreams = upstreams;
+        if !self.connector.settings().verifies_host() {
+            return;
+        }
+        for _ in 0..MAX_DISCOVERED {
+            let next = topology.upstreams.iter().find(|upstream| !topology.has(upstream));
+            let Some(next) = next.filter(|_| topology.primaries.is_empty()) else { return };
+            let server = self.connector.at(next);
+            match self.ask(&server, SessionSource::Cached).await {
+                Ok(response) => self.record(topology, server, response, false).await,
+                Err(fault) => topology.others.push((server, Some(Fault::unreachable(fault.message)))),
+            }
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let Some(topology) = self.topology.get_mut().take().and_then(Arc::into_inner) else { return };
+        for Primary { connector, session, .. } in topology.primaries {
+            if let Some(session) = Arc::into_inner(session) {
+                session_cache::keep(connector.settings(), &self.admin, session);
+            }
+        }
+    }
+}
+
+/// The server that a standby replicates from.
+async fn upstream(session: &AdminSession, standby: &Connector) -> Result<Option<Endpoint>, Fault> {
+    const SENDER: &str = "SELECT sender_host, sender_port FROM pg_stat_wal_receiver \
+        WHERE sender_host !~ '^[/@]' AND sender_port IS NOT NULL";
+    let settings = standby.settings();
+    if let Some(instances) = rds::aurora_instances(session).await? {
+        let host = instances
+            .writer
+            .and_then(|writer| provider_sdk::rds_host::instance_host(&settings.host, &writer));
+        return Ok(host.map(|host| Endpoint { host, port: settings.port }));
+    }
+    let row = session.query_opt(SENDER, &[]).await.map_err(|error| answer::unsent(&error))?;
+    Ok(row.and_then(|row| Some(Endpoint { host: row.get(0), port: row.get::<_, i32>(1).try_into().ok()? })))
+}

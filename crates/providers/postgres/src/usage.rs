@@ -1,0 +1,45 @@
+//! Who uses a login, by the sessions that a server shows.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use model::time::Time;
+use provider_sdk::{Fault, clients::Users};
+use tokio::time::{Instant, sleep};
+
+use crate::{admin_session::AdminSession, answer, session::APPLICATION};
+
+/// How long to sample sessions, to catch short ones.
+const WATCHED_FOR: Duration = Duration::from_secs(2);
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+/// The sessions of a role that have been opened or active since `since`, or are in a statement or a transaction now. The
+/// instant is sent as an age, because the server's clock may differ.
+pub async fn watch(client: &AdminSession, username: &str, since: Time) -> Result<Users, Fault> {
+    const QUERY: &str = "SELECT pid, extract(epoch FROM backend_start)::text, \
+            coalesce(nullif(application_name, ''), backend_type), coalesce(host(client_addr), 'its own machine') \
+        FROM pg_stat_activity WHERE usename = $1 AND application_name <> $2 \
+            AND backend_type IN ('client backend', 'walsender') \
+            AND (greatest(backend_start, state_change) > clock_timestamp() - $3::bigint * interval '1 millisecond' \
+                OR state IN ('active', 'fastpath function call', 'idle in transaction'))";
+    let (begun, mut seen, mut users) = (Instant::now(), BTreeSet::<(i32, String)>::new(), Users::default());
+    loop {
+        let age_ms = i64::try_from(age(since).as_millis()).unwrap_or(i64::MAX);
+        let sessions = client.query(QUERY, &[&username, &APPLICATION, &age_ms]).await;
+        for session in sessions.map_err(|error| answer::unsent(&error))? {
+            if seen.insert((session.get(0), session.get(1))) {
+                users.add(session.get(2), session.get(3));
+            }
+        }
+        if begun.elapsed() >= WATCHED_FOR {
+            return Ok(users);
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+}
+
+fn age(since: Time) -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_millis(since.0)).unwrap_or_default()
+}

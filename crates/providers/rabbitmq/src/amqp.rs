@@ -1,0 +1,252 @@
+//! As much of AMQP 0-9-1 as a login takes: the server's `start`, `tune` and `open-ok`, or its `close` (specification, section 1.4
+//! and table of classes).
+
+use std::{io, sync::Arc, time::Duration};
+
+use provider_sdk::{Fault, Login, Probe, network::Endpoint};
+use rustls::ClientConfig;
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use crate::{wire, wire::Wire};
+
+const HEADER: &[u8] = b"AMQP\0\0\x09\x01";
+const FRAME_END: u8 = 0xCE;
+const METHOD_FRAME: u8 = 1;
+/// The class of all methods here.
+const CONNECTION: u16 = 10;
+/// Longest frame that is read: before `tune`, nobody has agreed on more than 4096 bytes, and servers send a little more.
+const LONGEST_FRAME: usize = 1 << 16;
+const ACCESS_REFUSED: u16 = 403;
+
+const START: u16 = 10;
+const START_OK: u16 = 11;
+const TUNE: u16 = 30;
+const TUNE_OK: u16 = 31;
+const OPEN: u16 = 40;
+const OPEN_OK: u16 = 41;
+const CLOSE: u16 = 50;
+const CLOSE_OK: u16 = 51;
+
+/// A method of the class `connection`, with its arguments.
+struct Method {
+    number: u16,
+    arguments: Vec<u8>,
+}
+
+/// Logs in, opens the virtual host and leaves.
+pub async fn probe(
+    server: &Endpoint,
+    tls: Option<Arc<ClientConfig>>,
+    login: &Login,
+    vhost: &str,
+    within: Duration,
+) -> Probe {
+    let attempt = async {
+        let mut wire = Wire::open(server, tls).await.map_err(|error| wire::fault(&error))?;
+        if let Some(refused) = authenticate(&mut wire, login).await? {
+            return Ok(refused);
+        }
+        Ok(enter(&mut wire, vhost).await)
+    };
+    let probe = match timeout(within, attempt).await {
+        Ok(outcome) => outcome,
+        Err(_) => Err(Fault::unreachable("no answer in time")),
+    };
+    probe.unwrap_or_else(|fault| Probe::Unknown(fault.within(&format!("AMQP at {server}"))))
+}
+
+/// Sends the password. Answers a refusal, or nothing when it is accepted.
+async fn authenticate(wire: &mut Wire, login: &Login) -> Result<Option<Probe>, Fault> {
+    let lost = |error: io::Error| wire::fault(&error);
+    wire.write(HEADER).await.map_err(lost)?;
+    let first = receive(wire).await.map_err(lost)?;
+    if first.number != START {
+        return Err(Fault::unreachable(format!("it does not greet: {}", first.words())));
+    }
+    wire.write(&start_ok(login)).await.map_err(lost)?;
+    // With `authentication_failure_close` the server always reports a refusal, so a dropped connection proves nothing.
+    let answer = receive(wire).await.map_err(lost)?;
+    match (answer.number, answer.code()) {
+        (TUNE, _) => {
+            // The server's limits, and no heartbeats.
+            let limits = answer.arguments.get(..6).unwrap_or(&[0; 6]);
+            wire.write(&frame(TUNE_OK, &[limits, &[0, 0]].concat())).await.map_err(lost)?;
+            Ok(None)
+        }
+        (CLOSE, ACCESS_REFUSED) => Ok(Some(Probe::Refused(answer.words()))),
+        _ => Err(Fault::unreachable(answer.words())),
+    }
+}
+
+/// Opens the virtual host. The password is accepted by now, whatever else comes.
+async fn enter(wire: &mut Wire, vhost: &str) -> Probe {
+    let open = [&short(vhost)[..], &[0, 0]].concat();
+    let entered = async {
+        wire.write(&frame(OPEN, &open)).await?;
+        receive(wire).await
+    };
+    match entered.await {
+        Ok(answer) if answer.number == OPEN_OK => {
+            leave(wire).await;
+            Probe::Live
+        }
+        Ok(answer) => Probe::Admitted(answer.words()),
+        Err(error) => Probe::Admitted(format!("the virtual host `{vhost}` was not opened: {error}")),
+    }
+}
+
+/// Says goodbye, so that the server neither warns of a lost client nor counts it any longer.
+async fn leave(wire: &mut Wire) {
+    let mut arguments = 200_u16.to_be_bytes().to_vec();
+    arguments.extend([0; 5]);
+    if wire.write(&frame(CLOSE, &arguments)).await.is_ok() {
+        while let Ok(answer) = receive(wire).await {
+            if answer.number == CLOSE_OK {
+                break;
+            }
+        }
+    }
+}
+
+/// The next method; frames of other kinds are passed over.
+async fn receive(wire: &mut Wire) -> io::Result<Method> {
+    let no_amqp = || io::Error::other("it does not speak AMQP 0-9-1");
+    loop {
+        let mut head = [0; 7];
+        wire.read_exact(&mut head).await?;
+        let [kind, _, _, size @ ..] = head;
+        let size = usize::try_from(u32::from_be_bytes(size)).unwrap_or(usize::MAX);
+        if kind > 8 || size > LONGEST_FRAME {
+            return Err(no_amqp());
+        }
+        let mut payload = vec![0; size + 1];
+        wire.read_exact(&mut payload).await?;
+        if payload.pop() != Some(FRAME_END) {
+            return Err(no_amqp());
+        }
+        match payload[..] {
+            [class_high, class_low, high, low, ..]
+                if kind == METHOD_FRAME && u16::from_be_bytes([class_high, class_low]) == CONNECTION =>
+            {
+                return Ok(Method {
+                    number: u16::from_be_bytes([high, low]),
+                    arguments: payload.split_off(4),
+                });
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Method {
+    /// The number that a `close` gives as its reason; 0 for other methods.
+    fn code(&self) -> u16 {
+        match self.arguments[..] {
+            [high, low, ..] if self.number == CLOSE => u16::from_be_bytes([high, low]),
+            _ => 0,
+        }
+    }
+
+    /// What a `close` says, for display.
+    fn words(&self) -> String {
+        let text = match &self.arguments[..] {
+            [_, _, length, rest @ ..] if self.number == CLOSE => rest.get(..usize::from(*length)),
+            _ => None,
+        };
+        match text {
+            Some(text) => String::from_utf8_lossy(text).into_owned(),
+            None => format!("an unexpected answer ({CONNECTION}, {})", self.number),
+        }
+    }
+}
+
+/// The answer to `start`, with the password by the mechanism PLAIN (RFC 4616).
+fn start_ok(login: &Login) -> Zeroizing<Vec<u8>> {
+    const CAPABILITY: &[u8] = b"\x1cauthentication_failure_closet\x01";
+    let capabilities = [&short("capabilities")[..], b"F", &long(CAPABILITY)].concat();
+    let name = [&short("connection_name")[..], b"S", &long(b"revolve")].concat();
+    let response =
+        Zeroizing::new([b"\0", login.principal.as_bytes(), b"\0", login.password().as_bytes()].concat());
+    let response = Zeroizing::new(long(&response));
+    let properties = long(&[capabilities, name].concat());
+    let arguments = [&properties[..], &short("PLAIN"), &response, &short("en_US")].concat();
+    Zeroizing::new(frame(START_OK, &Zeroizing::new(arguments)))
+}
+
+fn frame(method: u16, arguments: &[u8]) -> Vec<u8> {
+    let size = u32::try_from(arguments.len() + 4).unwrap_or(u32::MAX);
+    let mut frame = Vec::with_capacity(arguments.len() + 12);
+    frame.extend([METHOD_FRAME, 0, 0]);
+    frame.extend(size.to_be_bytes());
+    frame.extend(CONNECTION.to_be_bytes());
+    frame.extend(method.to_be_bytes());
+    frame.extend(arguments);
+    frame.push(FRAME_END);
+    frame
+}
+
+/// A text of at most 255 bytes, with its length before it.
+fn short(text: &str) -> Vec<u8> {
+    let length = u8::try_from(text.len()).unwrap_or(u8::MAX);
+    [&[length], &text.as_bytes()[..usize::from(length)]].concat()
+}
+
+fn long(bytes: &[u8]) -> Vec<u8> {
+    [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes()[..], bytes].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use secrecy::SecretString;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    /// What a login comes to at a server that gives these answers in turn and then hangs up.
+    async fn met_with(answers: Vec<Vec<u8>>) -> Probe {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = Endpoint { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
+        let serving = tokio::spawn(async move {
+            let mut stream = listener.accept().await.unwrap().0;
+            for answer in answers {
+                let mut asked = [0; 1024];
+                assert_ne!(stream.read(&mut asked).await.unwrap(), 0);
+                stream.write_all(&answer).await.unwrap();
+            }
+            stream.shutdown().await.unwrap();
+            // What is left unread would have the connection reset, and the last answer lost.
+            drop(stream.read_to_end(&mut Vec::new()).await);
+        });
+        let login = Login::new("app", SecretString::from("password"));
+        let probe = probe(&server, None, &login, "/", Duration::from_secs(20)).await;
+        serving.await.unwrap();
+        probe
+    }
+
+    fn closed(code: u16, text: &str) -> Vec<u8> {
+        frame(CLOSE, &[&code.to_be_bytes()[..], &short(text), &[0; 4]].concat())
+    }
+
+    #[tokio::test]
+    async fn only_a_refusal_in_words_proves_that_a_login_is_dead() {
+        let greeting = || frame(START, &[0, 9]);
+        let refused = met_with(vec![greeting(), closed(403, "ACCESS_REFUSED")]).await;
+        assert_eq!(refused, Probe::Refused("ACCESS_REFUSED".into()));
+        for unclear in [vec![], vec![greeting()], vec![greeting(), closed(320, "CONNECTION_FORCED")]] {
+            assert!(matches!(met_with(unclear).await, Probe::Unknown(_)));
+        }
+        assert!(matches!(met_with(vec![b"AMQP\0\0\x09\x01".to_vec()]).await, Probe::Unknown(_)));
+    }
+
+    #[tokio::test]
+    async fn an_accepted_password_is_alive_even_where_the_virtual_host_is_closed_to_it() {
+        let tune = frame(TUNE, &[7, 255, 0, 2, 0, 0, 0, 60]);
+        let refused = closed(530, "NOT_ALLOWED");
+        let admitted = met_with(vec![frame(START, &[0, 9]), tune, refused]).await;
+        assert_eq!(admitted, Probe::Admitted("NOT_ALLOWED".into()));
+    }
+}

@@ -1,0 +1,388 @@
+//! The management API: users, what they may do, and their connections.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use provider_sdk::{
+    Effect, Fault, Login,
+    http::{Http, Reply},
+    shell::quoted,
+    tls::with_certificate_advice,
+};
+use reqwest::Method;
+use rustls::ClientConfig;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use zeroize::Zeroizing;
+
+use crate::settings::Settings;
+
+const SALT_BYTES: usize = 4;
+/// The tag of users that the management API of RabbitMQ 4 refuses to change or delete.
+pub const PROTECTED: &str = "protected";
+
+pub struct Api {
+    http: Http,
+    root: String,
+    place: String,
+    admin: Login,
+}
+
+/// A user as the server knows it. Its hash is not read.
+#[derive(Clone, Debug, Deserialize)]
+pub struct User {
+    pub name: String,
+    /// A list, or a text with commas before version 3.9: it is sent back as it came.
+    tags: Value,
+    /// Such as `max-connections`.
+    #[serde(default)]
+    pub limits: Value,
+}
+
+/// What a user may do in one virtual host, by patterns of names.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Permission {
+    pub vhost: String,
+    pub configure: String,
+    pub write: String,
+    pub read: String,
+}
+
+/// What a user may do with the topics of one exchange.
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TopicPermission {
+    pub vhost: String,
+    pub exchange: String,
+    pub write: String,
+    pub read: String,
+}
+
+/// A connection, as statistics show it.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Connection {
+    pub name: String,
+    #[serde(default)]
+    pub user: String,
+    /// Milliseconds since 1970, by the clock of its node.
+    #[serde(default)]
+    pub connected_at: u64,
+    #[serde(default)]
+    pub peer_host: String,
+    #[serde(default)]
+    client_properties: Value,
+}
+
+/// An open channel, as statistics show it.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Channel {
+    #[serde(default)]
+    pub user: String,
+    #[serde(default)]
+    pub vhost: String,
+    /// Counts of messages, such as `publish`.
+    #[serde(default)]
+    pub message_stats: Value,
+}
+
+/// One of the brokers that share their users.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Node {
+    pub name: String,
+    /// Whether the node that was asked can see it.
+    #[serde(default)]
+    pub running: bool,
+}
+
+#[derive(Deserialize)]
+struct NamedItem {
+    name: String,
+}
+
+#[derive(Deserialize)]
+struct Overview {
+    #[serde(default)]
+    rabbitmq_version: String,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    items: Vec<NamedItem>,
+}
+
+#[derive(Deserialize)]
+struct Refusal {
+    #[serde(default)]
+    reason: Value,
+}
+
+impl User {
+    pub fn tags(&self) -> Vec<&str> {
+        match &self.tags {
+            Value::String(text) => text.split(',').filter(|tag| !tag.is_empty()).collect(),
+            Value::Array(tags) => tags.iter().filter_map(Value::as_str).collect(),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => Vec::new(),
+        }
+    }
+
+    /// The same user without the tag [`PROTECTED`].
+    pub fn unprotected(&self) -> Self {
+        let tags: Vec<&str> = self.tags().into_iter().filter(|tag| *tag != PROTECTED).collect();
+        Self { tags: if self.tags.is_string() { json!(tags.join(",")) } else { json!(tags) }, ..self.clone() }
+    }
+}
+
+impl Connection {
+    /// How the client calls itself, if it does.
+    pub fn client(&self) -> &str {
+        let property = |name| self.client_properties.get(name).and_then(Value::as_str);
+        property("connection_name").or_else(|| property("product")).unwrap_or("a client without a name")
+    }
+}
+
+impl Api {
+    pub fn new(settings: &Settings, tls: Option<ClientConfig>, admin: Login) -> Result<Self, Fault> {
+        let network = &settings.network;
+        let place = network.servers[0].to_string();
+        let (scheme, http) = match tls {
+            Some(config) => ("https", Http::over(config, network.statement_timeout)?),
+            None => ("http", Http::new(None, network.statement_timeout)?),
+        };
+        let root = format!("{scheme}://{place}{}/api", settings.path_prefix);
+        Ok(Self { http, root, place, admin })
+    }
+
+    /// The brokers that share their users: one of them answers for all.
+    pub async fn nodes(&self) -> Result<Vec<Node>, Fault> {
+        let url = self.url(&["nodes"]) + "?columns=name,running";
+        self.read_at(&url).await.map(Option::unwrap_or_default)
+    }
+
+    /// Whether the broker is too old to honour the tag [`PROTECTED`].
+    pub async fn ignores_protection(&self) -> Result<bool, Fault> {
+        let overview: Option<Overview> = self.read(&["overview"]).await?;
+        Ok(overview.is_some_and(|overview| overview.rabbitmq_version.starts_with("3.")))
+    }
+
+    pub async fn user(&self, name: &str) -> Result<Option<User>, Fault> {
+        self.read(&["users", name]).await
+    }
+
+    pub async fn users(&self) -> Result<Vec<String>, Fault> {
+        let users: Option<Vec<NamedItem>> = self.read(&["users"]).await?;
+        Ok(users.unwrap_or_default().into_iter().map(|user| user.name).collect())
+    }
+
+    /// Gives a user a password, or none that would be accepted; a new user is made. Tags are replaced, so they are given again.
+    pub async fn put_user(&self, name: &str, password: Option<&str>, like: &User) -> Result<(), Fault> {
+        let hash = password.map(hashed).unwrap_or_default();
+        let algorithm = "rabbit_password_hashing_sha256";
+        let body = json!({ "password_hash": *hash, "hashing_algorithm": algorithm, "tags": like.tags });
+        self.change(Method::PUT, &["users", name], Some(&body)).await
+    }
+
+    pub async fn delete_user(&self, name: &str) -> Result<(), Fault> {
+        self.change(Method::DELETE, &["users", name], None).await
+    }
+
+    pub async fn permissions(&self, user: &str) -> Result<Vec<Permission>, Fault> {
+        self.read(&["users", user, "permissions"]).await.map(Option::unwrap_or_default)
+    }
+
+    pub async fn topic_permissions(&self, user: &str) -> Result<Vec<TopicPermission>, Fault> {
+        self.read(&["users", user, "topic-permissions"]).await.map(Option::unwrap_or_default)
+    }
+
+    pub async fn permit(&self, user: &str, permission: &Permission) -> Result<(), Fault> {
+        let body = json!(permission);
+        self.change(Method::PUT, &["permissions", &permission.vhost, user], Some(&body)).await
+    }
+
+    pub async fn permit_topics(&self, user: &str, permission: &TopicPermission) -> Result<(), Fault> {
+        let body = json!(permission);
+        self.change(Method::PUT, &["topic-permissions", &permission.vhost, user], Some(&body)).await
+    }
+
+    /// The names of a user's open connections, which the broker itself keeps and which are true at once; none before version 3.10.8, where
+    /// there is no such list.
+    pub async fn connections(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
+        // A user without connections is answered with an empty list.
+        let found: Option<Vec<NamedItem>> = self.read(&["connections", "username", user]).await?;
+        Ok(found.map(|found| found.into_iter().map(|one| one.name).collect()))
+    }
+
+    /// A user's open connections by the statistics, which are seconds old, and how far the clock there is ahead of ours, in milliseconds.
+    pub async fn shown_connections(&self, user: &str) -> Result<(Vec<Connection>, i64), Fault> {
+        let (mut shown, ahead) = self.all_connections().await?;
+        shown.retain(|one| one.user == user);
+        Ok((shown, ahead))
+    }
+
+    /// The same of all users.
+    pub async fn all_connections(&self) -> Result<(Vec<Connection>, i64), Fault> {
+        const COLUMNS: &str = "?columns=name,user,connected_at,peer_host,client_properties.connection_name,client_properties.product";
+        let asked = async {
+            let reply = self.send(Method::GET, &(self.url(&["connections"]) + COLUMNS), None).await?;
+            match reply.status.as_u16() {
+                200 => Ok((reply.json::<Vec<Connection>>()?, reply.date)),
+                _ => Err(self.refused(&reply)),
+            }
+        };
+        let (shown, date) = asked.await.map_err(|fault| self.at(Fault { effect: Effect::None, ..fault }))?;
+        Ok((shown, date.map_or(0, ahead)))
+    }
+
+    /// Whether the statistics show a connection of this name. When a connection ends while it begins, the list of its user may keep
+    /// it for ever. Where statistics are switched off, they do not speak against that list.
+    pub async fn is_shown(&self, connection: &str) -> Result<bool, Fault> {
+        let query = format!("?page=1&page_size=100&columns=name&name={}", escaped(connection));
+        let reply = self.send(Method::GET, &(self.url(&["connections"]) + &query), None).await;
+        match reply.map_err(|fault| self.at(fault))? {
+            reply if reply.status.as_u16() == 200 => {
+                let page: Page = reply.json().map_err(|fault| self.at(fault))?;
+                Ok(page.items.iter().any(|shown| shown.name == connection))
+            }
+            _ => Ok(true),
+        }
+    }
+
+    pub async fn channels(&self) -> Result<Vec<Channel>, Fault> {
+        let url =
+            self.url(&["channels"]) + "?columns=user,vhost,message_stats.publish,message_stats.deliver_get";
+        self.read_at(&url).await.map(Option::unwrap_or_default)
+    }
+
+    pub async fn close_connection(&self, name: &str) -> Result<(), Fault> {
+        self.change(Method::DELETE, &["connections", name], None).await
+    }
+
+    pub async fn close_connections(&self, user: &str) -> Result<(), Fault> {
+        self.change(Method::DELETE, &["connections", "username", user], None).await
+    }
+
+    /// What there is at a path, if anything.
+    async fn read<T: DeserializeOwned>(&self, path: &[&str]) -> Result<Option<T>, Fault> {
+        self.read_at(&self.url(path)).await
+    }
+
+    async fn read_at<T: DeserializeOwned>(&self, url: &str) -> Result<Option<T>, Fault> {
+        let found = async {
+            let reply = self.send(Method::GET, url, None).await?;
+            match reply.status.as_u16() {
+                200 => reply.json().map(Some),
+                404 => Ok(None),
+                _ => Err(self.refused(&reply)),
+            }
+        };
+        found.await.map_err(|fault| self.at(Fault { effect: Effect::None, ..fault }))
+    }
+
+    /// Changes what is at a path; what is gone already may be deleted again.
+    async fn change(&self, method: Method, path: &[&str], body: Option<&Value>) -> Result<(), Fault> {
+        let deletes = method == Method::DELETE;
+        let reply = self.send(method, &self.url(path), body).await.map_err(|fault| self.at(fault))?;
+        match reply.status.as_u16() {
+            200..=299 => Ok(()),
+            404 if deletes => Ok(()),
+            _ => Err(self.at(self.refused(&reply))),
+        }
+    }
+
+    fn url(&self, path: &[&str]) -> String {
+        path.iter().fold(self.root.clone(), |url, part| url + "/" + &escaped(part))
+    }
+
+    async fn send(&self, method: Method, url: &str, body: Option<&Value>) -> Result<Reply, Fault> {
+        let mut request = self.http.request(method, url);
+        request = request.basic_auth(&self.admin.principal, Some(self.admin.password()));
+        if let Some(body) = body {
+            request = request.header("content-type", "application/json").body(body.to_string());
+        }
+        self.http.send(request).await.map_err(with_certificate_advice)
+    }
+
+    /// Both a wrong password and a missing tag are answered with 401; the reason tells them apart ("Not administrator user").
+    fn refused(&self, reply: &Reply) -> Fault {
+        let reason = match reply.json::<Refusal>() {
+            Ok(Refusal { reason: Value::String(reason) }) => reason,
+            Ok(_) | Err(_) => String::new(),
+        };
+        let name = &self.admin.principal;
+        match reply.status.as_u16() {
+            401 if reason.starts_with("Not ") => Fault::rejected(format!(
+                "`{name}` lacks the tag `administrator`; run: rabbitmqctl set_user_tags {} administrator",
+                quoted(name)
+            )),
+            401 => Fault::wrong_credential(format!("the administrative user `{name}` is refused: {reason}")),
+            _ => reply.fault(&reason),
+        }
+    }
+
+    fn at(&self, fault: Fault) -> Fault {
+        fault.within(&format!("management API at {}", self.place))
+    }
+}
+
+/// The server's clock skew in milliseconds. `date` has whole seconds, so less than two count as none.
+fn ahead(date: SystemTime) -> i64 {
+    let millis = |span: Duration| i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
+    let ahead = date.duration_since(SystemTime::now()).map_or_else(|error| -millis(error.duration()), millis);
+    if ahead.abs() < 2_000 { 0 } else { ahead }
+}
+
+pub fn limits(user: &User) -> BTreeMap<&str, &Value> {
+    user.limits.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value)).collect()
+}
+
+/// One part of a path (RFC 3986): the virtual host `/` is one too.
+fn escaped(part: &str) -> String {
+    let mut escaped = String::with_capacity(part.len());
+    for byte in part.bytes() {
+        match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
+                escaped.push(char::from(byte));
+            }
+            _ => escaped.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    escaped
+}
+
+/// A password as RabbitMQ keeps it: a salt, and the SHA-256 of the salt and the password
+/// (<https://www.rabbitmq.com/docs/passwords>).
+fn hashed(password: &str) -> Zeroizing<String> {
+    salted(rand::random(), password)
+}
+
+fn salted(salt: [u8; SALT_BYTES], password: &str) -> Zeroizing<String> {
+    let digest = Sha256::new().chain_update(salt).chain_update(password).finalize();
+    Zeroizing::new(BASE64_STANDARD.encode([&salt[..], &digest[..]].concat()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_hashed_as_in_the_documentation_of_rabbitmq() {
+        let hash = salted([0x90, 0x8D, 0xC6, 0x0A], "test12");
+        assert_eq!(*hash, "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR");
+    }
+
+    #[test]
+    fn a_name_stays_one_part_of_a_path() {
+        assert_eq!(escaped("/"), "%2F");
+        assert_eq!(escaped("a b/../c?d#é"), "a%20b%2F..%2Fc%3Fd%23%C3%A9");
+    }
+
+    #[test]
+    fn tags_are_read_in_both_forms() {
+        for tags in [json!("management,monitoring"), json!(["management", "monitoring"])] {
+            let user = User { name: "a".into(), tags, limits: Value::Null };
+            assert_eq!(user.tags(), ["management", "monitoring"]);
+        }
+    }
+}

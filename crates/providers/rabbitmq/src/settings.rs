@@ -1,0 +1,161 @@
+//! The parameters of a RabbitMQ target.
+
+use std::collections::BTreeMap;
+
+use provider_sdk::{
+    Address,
+    certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
+    network::{
+        ADMIN_USER, CONNECT_TIMEOUT, CONSUMER_HOST, Endpoint, HOST, Network, PASSWORD, STATEMENT_TIMEOUT,
+        is_loopback,
+    },
+    params::{Description, Form, Param, ParamError, Params},
+    tls::{CA_CERT, CA_FILE, TLS, Tls, TlsMode},
+};
+
+use crate::check_name;
+
+/// Where AMQP is spoken in the clear, and under TLS (IANA).
+const AMQP_PORTS: [u16; 2] = [5672, 5671];
+
+pub(super) static DESCRIPTION: Description = Description {
+    name: "rabbitmq",
+    about: "RabbitMQ, with its management plugin",
+    params: &[
+        HOST,
+        Param::default(
+            "port",
+            Form::Port,
+            "15672",
+            "port of the management API, through which users are changed; with TLS often 15671",
+        ),
+        ADMIN_USER,
+        Param::optional(
+            "amqp_port",
+            Form::Port,
+            "AMQP 0-9-1 port for testing logins; defaults to 5672, or 5671 with TLS",
+        ),
+        Param::default("vhost", Form::Text, "/", "the virtual host that consumers open"),
+        TLS,
+        CA_FILE,
+        CA_CERT,
+        CONNECT_TIMEOUT,
+        STATEMENT_TIMEOUT,
+        CONSUMER_HOST,
+        Param::optional("consumer_port", Form::Port, "port for consumers; defaults to `amqp_port`"),
+        Param::optional(
+            "path_prefix",
+            Form::Text,
+            "the broker's `management.path_prefix`, such as `/rabbitmq`",
+        ),
+    ],
+    access: &[PASSWORD, CLIENT_CERTIFICATE, CLIENT_KEY],
+    is_open: false,
+};
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub network: Network,
+    pub admin_user: String,
+    /// Where logins are tried.
+    pub amqp: Endpoint,
+    pub vhost: String,
+    /// Stands before `/api` in the paths of the management API.
+    pub path_prefix: String,
+    consumer_port: u16,
+    is_in_the_clear: bool,
+}
+
+impl Settings {
+    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(given, &DESCRIPTION)?;
+        let network = Network::read(params)?;
+        let named = |name| {
+            let text = params.required(name)?;
+            check_name(text).map_err(|reason| ParamError::invalid(name, reason))?;
+            Ok::<_, ParamError>(text.to_owned())
+        };
+        let path_prefix = params.text("path_prefix")?.unwrap_or_default().trim_matches('/');
+        if !path_prefix.chars().all(|c| c.is_ascii_alphanumeric() || "-._~/".contains(c)) {
+            let reason = "it is a path, such as `/rabbitmq`: letters, digits, and `-._~/`";
+            return Err(ParamError::invalid("path_prefix", reason));
+        }
+        let port = params.port("amqp_port")?.unwrap_or(AMQP_PORTS[usize::from(network.tls.is_enabled())]);
+        Ok(Self {
+            admin_user: named("admin_user")?,
+            vhost: named("vhost")?,
+            amqp: Endpoint { host: network.servers[0].host.clone(), port },
+            path_prefix: if path_prefix.is_empty() { String::new() } else { format!("/{path_prefix}") },
+            consumer_port: params.port("consumer_port")?.unwrap_or(port),
+            is_in_the_clear: params.word("tls")? == Some("disable"),
+            network,
+        })
+    }
+
+    /// Where consumers connect.
+    pub fn address(&self) -> Address {
+        let address = self.network.address(DESCRIPTION.name, Some(&self.vhost));
+        Address { port: Some(self.consumer_port), ..address }
+    }
+
+    /// Where consumers connect, and the TLS settings for that address; `None` if that is the server itself.
+    pub fn for_consumers(&self) -> Option<(Endpoint, Tls)> {
+        let there = Endpoint { host: self.address().host.unwrap_or_default(), port: self.consumer_port };
+        let mut tls = self.network.tls.clone();
+        if !tls.is_enabled() && !self.is_in_the_clear && !is_loopback(&there.host) {
+            tls.mode = TlsMode::VerifyFull;
+        }
+        (there != self.amqp).then_some((there, tls))
+    }
+
+    pub fn server(&self) -> Address {
+        let server = self.network.server(DESCRIPTION.name, Some(&self.vhost));
+        Address { port: Some(self.amqp.port), ..server }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+        let given = [("host", "localhost"), ("admin_user", "revolve")].iter().chain(pairs);
+        Settings::parse(&given.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+    }
+
+    #[test]
+    fn consumers_are_sent_to_the_port_for_amqp() {
+        let port = |pairs: &[_]| parse(pairs).unwrap().address().port;
+        assert_eq!(port(&[]), Some(5672));
+        assert_eq!(port(&[("tls", "verify")]), Some(5671));
+        assert_eq!(port(&[("amqp_port", "7000")]), Some(7000));
+        assert_eq!(port(&[("amqp_port", "7000"), ("consumer_port", "8000")]), Some(8000));
+        assert_eq!(parse(&[("amqp_port", "7000")]).unwrap().server().port, Some(7000));
+    }
+
+    #[test]
+    fn a_password_is_sent_to_consumers_address_as_safely_as_to_the_server() {
+        let tried = |pairs: &[_]| {
+            parse(pairs).unwrap().for_consumers().map(|(there, tls)| (there.to_string(), tls.is_enabled()))
+        };
+        assert_eq!(tried(&[]), None);
+        assert_eq!(tried(&[("consumer_port", "7000")]), Some(("localhost:7000".into(), false)));
+        assert_eq!(tried(&[("consumer_host", "mq")]), Some(("mq:5672".into(), true)));
+        assert_eq!(tried(&[("consumer_host", "mq"), ("tls", "disable")]), Some(("mq:5672".into(), false)));
+    }
+
+    #[test]
+    fn the_prefix_of_the_management_api_is_a_path() {
+        let prefix = |given| parse(&[("path_prefix", given)]).map(|settings| settings.path_prefix);
+        assert_eq!(prefix("/rabbitmq").unwrap(), "/rabbitmq");
+        assert_eq!(prefix("a/b/").unwrap(), "/a/b");
+        assert_eq!(prefix("/").unwrap(), "");
+        assert!(prefix("/a?b").is_err());
+    }
+
+    #[test]
+    fn a_virtual_host_that_no_path_can_name_is_refused() {
+        assert_eq!(parse(&[]).unwrap().address().database.as_deref(), Some("/"));
+        assert!(parse(&[("vhost", "..")]).is_err());
+    }
+}

@@ -1,0 +1,154 @@
+//! Who is connected, as `CLIENT LIST` tells it.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use futures::future::join_all;
+use model::time::{Span, Time};
+use provider_sdk::{Fault, Use};
+use tokio::time::{Instant, sleep};
+
+use crate::{answer, session::Session};
+
+/// How long and how often to sample connections.
+const WATCHED_FOR: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(80);
+/// Most clients to name in a message.
+const NAMED: usize = 5;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Client {
+    /// Never given twice by one server.
+    id: u64,
+    /// Where it comes from, without the port.
+    pub host: String,
+    /// What it calls itself; empty for most.
+    name: String,
+    pub user: String,
+    /// Since its last command.
+    pub idle: Span,
+    /// Whether it copies the server's data.
+    pub is_replica: bool,
+}
+
+impl Client {
+    fn read(line: &str) -> Self {
+        let mut client = Self::default();
+        for (name, value) in line.split(' ').filter_map(|word| word.split_once('=')) {
+            match name {
+                "id" => client.id = value.parse().unwrap_or_default(),
+                "addr" => client.host = value.rsplit_once(':').map_or(value, |(host, _)| host).to_owned(),
+                "name" => value.clone_into(&mut client.name),
+                "user" => value.clone_into(&mut client.user),
+                "idle" => client.idle = Span::seconds(value.parse().unwrap_or_default()),
+                "flags" => client.is_replica = value.contains('S'),
+                _ => {}
+            }
+        }
+        client
+    }
+
+    /// What the servers need this login for themselves, if they do.
+    pub fn duty(&self) -> Option<String> {
+        if self.is_replica {
+            return Some(format!("the replica at {} copies its data", self.host));
+        }
+        self.name.starts_with("sentinel-").then(|| format!("the Sentinel at {} watches", self.host))
+    }
+
+    /// Whether it was surely opened or sent a command after an instant. Redis reports its idle time in whole seconds.
+    fn is_active_after(&self, since: Time, now: Time) -> bool {
+        now.0.saturating_sub(self.idle.0.saturating_add(1_000)) > since.0
+    }
+}
+
+/// The connections at a server; `None` if the administrative user may not list them.
+pub async fn list(session: &Session) -> Result<Option<Vec<Client>>, Fault> {
+    match session.try_ask::<String>(&["CLIENT", "LIST"]).await {
+        Ok(text) => Ok(Some(text.lines().map(Client::read).collect())),
+        Err(error) if error.code() == Some(answer::DENIED) => Ok(None),
+        Err(error) => Err(answer::unsent(&error).within(&session.place)),
+    }
+}
+
+/// The clients that connected as `user` since an instant, including short connections seen while sampling.
+pub async fn usage(sessions: &[&Session], user: &str, since: Time) -> Result<Use, Fault> {
+    let until = Instant::now() + WATCHED_FOR;
+    let mut seen = BTreeMap::new();
+    let mut is_told = false;
+    loop {
+        for (server, listed) in
+            join_all(sessions.iter().map(|session| list(session))).await.into_iter().enumerate()
+        {
+            let Some(clients) = listed? else { continue };
+            is_told = true;
+            let now = now();
+            let fresh = clients.into_iter().filter(|it| it.user == user && it.is_active_after(since, now));
+            seen.extend(fresh.map(|client| ((server, client.id), client)));
+        }
+        if !is_told || Instant::now() >= until {
+            break;
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(match (is_told, seen.is_empty()) {
+        (false, _) => Use::Untold,
+        (true, true) => Use::Unseen,
+        (true, false) => Use::Seen(describe(seen.values())),
+    })
+}
+
+/// Such as ``10.0.0.7 (`billing`): 3 connections``.
+fn describe<'a>(clients: impl Iterator<Item = &'a Client>) -> String {
+    let mut counts = BTreeMap::<(&str, &str), usize>::new();
+    for client in clients {
+        *counts.entry((&client.host, &client.name)).or_default() += 1;
+    }
+    let mut names: Vec<String> = counts
+        .iter()
+        .take(NAMED)
+        .map(|((host, name), count)| {
+            let name = if name.is_empty() { String::new() } else { format!(" (`{name}`)") };
+            format!("{host}{name}: {count} {}", if *count == 1 { "connection" } else { "connections" })
+        })
+        .collect();
+    if counts.len() > NAMED {
+        names.push(format!("{} others", counts.len() - NAMED));
+    }
+    names.join(", ")
+}
+
+fn now() -> Time {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Time(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_are_read_with_their_user_idle_time_and_duty() {
+        let line = "id=7 addr=10.0.0.7:35856 laddr=10.0.0.1:6379 fd=9 name=billing age=60 idle=3 flags=N db=0 user=app redir=-1";
+        let client = Client::read(line);
+        assert_eq!((client.host.as_str(), client.user.as_str(), client.duty()), ("10.0.0.7", "app", None));
+        // Idle for three seconds is anything up to four.
+        assert!(client.is_active_after(Time(5_999), Time(10_000)));
+        assert!(!client.is_active_after(Time(6_000), Time(10_000)));
+        let replica = Client::read("id=8 addr=[::1]:1 name= age=9 flags=S user=default");
+        assert!(replica.duty().unwrap().contains("[::1]"));
+        assert!(Client::read("id=9 addr=h:1 name=sentinel-ab12-cmd flags=N user=default").duty().is_some());
+    }
+
+    #[test]
+    fn who_uses_a_login_is_counted_by_address_and_name() {
+        let client =
+            |host: &str, name: &str| Client { host: host.into(), name: name.into(), ..Client::default() };
+        let seen = [client("a", ""), client("a", "job"), client("a", "")];
+        assert_eq!(describe(seen.iter()), "a: 2 connections, a (`job`): 1 connection");
+        let many: Vec<_> = (0..7).map(|it| client(&it.to_string(), "")).collect();
+        assert!(describe(many.iter()).ends_with("2 others"));
+    }
+}

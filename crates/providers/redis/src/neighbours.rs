@@ -1,0 +1,171 @@
+//! Parses the topology from `INFO`, `CLUSTER NODES` and Sentinel.
+
+use provider_sdk::network::Endpoint;
+
+/// A server by its own words.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServerInfo {
+    /// Another one at each start: two addresses with the same one lead to the same server.
+    pub run: String,
+    /// By which the members of a cluster know it.
+    pub id: Option<String>,
+    pub is_clustered: bool,
+    pub is_replica: bool,
+    pub has_config_file: bool,
+}
+
+/// Another server by the words of one that has a connection to it, or had one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Neighbour {
+    pub endpoint: Endpoint,
+    /// By which the members of its cluster, or Sentinel, know it.
+    pub id: Option<String>,
+    /// Whether some of the keys are written there alone.
+    pub is_needed: bool,
+    /// Whether the others do not reach it either.
+    pub is_away: bool,
+}
+
+/// Reads what `INFO` says: the server itself, its replicas, and the one that it copies.
+pub fn read_info(text: &str) -> (ServerInfo, Vec<Neighbour>) {
+    let is = |name: &str, value: &str| field(text, name) == Some(value);
+    let about = ServerInfo {
+        run: field(text, "run_id").unwrap_or_default().to_owned(),
+        id: None,
+        is_clustered: is("cluster_enabled", "1"),
+        is_replica: is("role", "slave"),
+        has_config_file: field(text, "config_file").is_some_and(|path| !path.is_empty()),
+    };
+    let plain = |endpoint, is_needed, is_away| Neighbour { endpoint, id: None, is_needed, is_away };
+    let copied = field(text, "master_host").zip(field(text, "master_port"));
+    let copied = copied.and_then(|(host, port)| endpoint(host, port));
+    let mut others: Vec<_> =
+        copied.map(|endpoint| plain(endpoint, true, !is("master_link_status", "up"))).into_iter().collect();
+    // Such as `slave0:ip=10.0.0.7,port=6379,state=online,offset=42,lag=0`.
+    let replicas =
+        text.lines().filter_map(|line| line.strip_prefix("slave")?.split_once(":ip=")?.1.split_once(','));
+    others.extend(replicas.filter_map(|(host, rest)| {
+        let port = rest.split(',').find_map(|part| part.strip_prefix("port="))?;
+        endpoint(host, port.trim()).map(|endpoint| plain(endpoint, false, false))
+    }));
+    (about, others)
+}
+
+/// Reads what `CLUSTER NODES` says: the id of the server itself, and the others. Over TLS, certificates are for host names.
+pub fn read_nodes(text: &str, by_name: bool) -> (Option<String>, Vec<Neighbour>) {
+    let (mut own, mut others) = (None, Vec::new());
+    for line in text.lines() {
+        // Such as `ID 10.0.0.7:6379@16379,host master - 0 0 3 connected 0-5460`.
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let [id, address, flags, _, _, _, _, link, slots @ ..] = &words[..] else { continue };
+        let has = |flag: &str| flags.split(',').any(|it| it == flag);
+        if has("myself") {
+            own = Some((*id).to_owned());
+            continue;
+        }
+        let mut parts = address.split(',');
+        let socket = parts.next().and_then(|first| first.split_once('@')?.0.rsplit_once(':'));
+        let name = parts.next().filter(|name| by_name && !name.is_empty() && !name.contains('='));
+        let Some(endpoint) = socket.and_then(|(host, port)| endpoint(name.unwrap_or(host), port)) else {
+            continue;
+        };
+        others.push(Neighbour {
+            endpoint,
+            id: Some((*id).to_owned()),
+            is_needed: has("master") && !slots.is_empty(),
+            is_away: has("fail") || *link != "connected",
+        });
+    }
+    (own, others)
+}
+
+/// Reads what Sentinel says of a server: names and values in turn.
+pub fn read_watched(reply: &[String]) -> Option<Neighbour> {
+    let field = |name| reply.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1].as_str());
+    let has = |flag: &str| field("flags").is_some_and(|flags| flags.split(',').any(|it| it == flag));
+    Some(Neighbour {
+        endpoint: endpoint(field("ip")?, field("port")?)?,
+        id: Some(field("runid").unwrap_or_default().to_owned()),
+        is_needed: has("master"),
+        is_away: has("s_down") || has("o_down") || has("disconnected"),
+    })
+}
+
+fn endpoint(host: &str, port: &str) -> Option<Endpoint> {
+    let port = port.parse().ok().filter(|port| *port > 0)?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    (!host.is_empty() && host != "?").then(|| Endpoint { host: host.to_owned(), port })
+}
+
+/// A line of `INFO`.
+fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(others: &[Neighbour]) -> Vec<String> {
+        others.iter().map(|other| other.endpoint.to_string()).collect()
+    }
+
+    #[test]
+    fn a_primary_names_its_replicas_and_a_replica_its_primary() {
+        let (about, others) = read_info(
+            "# Server\r\nrun_id:ab12\r\nconfig_file:/etc/redis.conf\r\nrole:master\r\nconnected_slaves:2\r\n\
+             slave0:ip=10.0.0.7,port=6379,state=online,offset=42,lag=0\r\nslave1:ip=::1,port=7,state=wait_bgsave\r\n\
+             slave_read_repl_offset:1\r\ncluster_enabled:0\r\n",
+        );
+        assert_eq!(names(&others), ["10.0.0.7:6379", "[::1]:7"]);
+        assert!(others.iter().all(|other| !other.is_needed && !other.is_away));
+        assert!(about.has_config_file && !about.is_replica && !about.is_clustered, "{about:?}");
+        assert_eq!(about.run, "ab12");
+
+        let (about, others) = read_info(
+            "config_file:\nrole:slave\nmaster_host:db\nmaster_port:6379\nmaster_link_status:down\n",
+        );
+        assert!(about.is_replica && !about.has_config_file);
+        assert_eq!(names(&others), ["db:6379"]);
+        assert!(others[0].is_needed && others[0].is_away);
+    }
+
+    #[test]
+    fn sentinel_names_a_replica_that_is_away() {
+        let reply = [
+            "name",
+            "x",
+            "ip",
+            "10.0.0.3",
+            "port",
+            "6379",
+            "runid",
+            "ab",
+            "flags",
+            "s_down,slave,disconnected",
+        ];
+        let watched = read_watched(&reply.map(str::to_owned)).unwrap();
+        assert_eq!(
+            (watched.endpoint.to_string().as_str(), watched.id.as_deref()),
+            ("10.0.0.3:6379", Some("ab"))
+        );
+        assert!(watched.is_away && !watched.is_needed);
+    }
+
+    #[test]
+    fn a_cluster_is_read_with_those_of_its_members_that_are_away() {
+        let nodes = "\
+a1 10.0.0.1:6379@16379,cache-1 myself,master - 0 0 1 connected 0-99
+b2 10.0.0.2:6379@16379,cache-2,shard-id=7 master - 0 0 2 connected 100-199
+c3 10.0.0.3:6379@16379 master,fail - 0 0 3 disconnected 200-299
+d4 10.0.0.4:6379@16379, slave b2 0 0 2 connected
+e5 :0@0 master,noaddr - 0 0 2 disconnected
+f6 ::1:7@8 master - 0 0 2 connected";
+        let (own, others) = read_nodes(nodes, false);
+        assert_eq!(own.as_deref(), Some("a1"));
+        assert_eq!(names(&others), ["10.0.0.2:6379", "10.0.0.3:6379", "10.0.0.4:6379", "[::1]:7"]);
+        assert_eq!(others.iter().map(|it| it.is_needed).collect::<Vec<_>>(), [true, true, false, false]);
+        assert_eq!(others.iter().map(|it| it.is_away).collect::<Vec<_>>(), [false, true, false, false]);
+        assert_eq!(names(&read_nodes(nodes, true).1)[..2], ["cache-2:6379", "10.0.0.3:6379"]);
+    }
+}

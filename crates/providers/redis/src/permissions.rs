@@ -1,0 +1,144 @@
+//! Turns `may` into ACL rules, and ACL rules into rights. Commands are allowed by name: the categories `@read` and `@write` also
+//! hold commands that list or change every key, and grow with each version and module.
+
+use std::collections::BTreeSet;
+
+use model::{
+    resource::permissions::Permissions,
+    usage::{Action, Right},
+};
+use provider_sdk::Obstacle;
+
+/// Commands that touch no key.
+const CONNECTION: &str = "ping echo hello quit reset client|setname multi exec discard unwatch";
+/// With which clients find their way in a cluster.
+const CLUSTER: &str = "asking readonly readwrite command cluster|slots cluster|shards cluster|nodes";
+/// Commands of Redis 7.0 that only read the keys that they name.
+const READ: &str = "exists type ttl pttl expiretime pexpiretime watch get mget getrange strlen getbit bitcount bitpos \
+    hget hmget hgetall hkeys hvals hlen hexists hstrlen hrandfield hscan lindex llen lpos lrange \
+    scard sismember smismember smembers srandmember sscan sdiff sinter sintercard sunion \
+    zcard zcount zlexcount zscore zmscore zrank zrevrank zrange zrangebyscore zrangebylex zrevrange zrevrangebyscore \
+    zrevrangebylex zrandmember zscan zdiff zinter zintercard zunion xlen xrange xrevrange xread xpending \
+    pfcount geodist geohash geopos geosearch";
+/// Those that change them. The server asks for both permissions where one also answers with a value, as `INCR` does.
+const WRITE: &str = "del unlink expire pexpire expireat pexpireat persist rename renamenx \
+    set setex psetex setnx mset msetnx append setrange setbit getset getdel getex incr incrby incrbyfloat decr decrby \
+    hset hmset hsetnx hdel hincrby hincrbyfloat lpush lpushx rpush rpushx linsert lset lrem ltrim \
+    lpop rpop lmpop lmove rpoplpush blpop brpop blmpop blmove brpoplpush sadd srem spop smove \
+    zadd zincrby zrem zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop \
+    xadd xdel xtrim xack xreadgroup pfadd geoadd";
+/// Categories that neither read nor write a key by themselves.
+const NO_DATA: [&str; 5] = ["@admin", "@connection", "@pubsub", "@scripting", "@transaction"];
+
+/// Lists why no server gives `may`.
+pub fn obstacles(may: &Permissions) -> Vec<Obstacle> {
+    let mut found = Vec::new();
+    if !may.columns.is_empty() || !may.rows.is_empty() {
+        found.push(Obstacle::refused("Redis has no `columns` or `rows`: name narrower key patterns"));
+    }
+    // The server writes patterns unquoted to its files, and would not start again.
+    let is_syntax = |c: char| c.is_whitespace() || c.is_control() || "()\"'".contains(c);
+    for pattern in may.read.union(&may.write).filter(|it| it.is_empty() || it.contains(is_syntax)) {
+        found.push(Obstacle::refused(format!(
+            "`{}` cannot be a key pattern: write `?` for each space, quote or parenthesis",
+            pattern.escape_debug()
+        )));
+    }
+    found
+}
+
+/// The rules for permissions without [`obstacles`]. Writing has a selector of its own: some reading commands, such as `STRLEN`, take
+/// either permission on a key.
+pub fn rules(may: &Permissions, is_clustered: bool) -> Vec<String> {
+    let mut rules = vec!["resetchannels".to_owned()];
+    rules.extend(allowing(CONNECTION));
+    if is_clustered {
+        rules.extend(allowing(CLUSTER));
+    }
+    if !may.read.is_empty() {
+        rules.extend(may.read.iter().map(|pattern| format!("%R~{pattern}")).chain(allowing(READ)));
+    }
+    if !may.write.is_empty() {
+        let key = |it: &String| if may.read.contains(it) { format!("~{it}") } else { format!("%W~{it}") };
+        let mut selector: Vec<String> = may.write.iter().map(key).collect();
+        // The server takes no pattern after this one.
+        if selector.iter().any(|rule| rule == "~*") {
+            selector = vec!["~*".to_owned()];
+        }
+        selector.extend(allowing(WRITE));
+        rules.push(format!("(resetchannels {})", selector.join(" ")));
+    }
+    rules
+}
+
+/// The key patterns that these rules give a command for. A category counts unless all of `@read` or `@write` is taken away after it.
+pub fn rights(rules: &[String]) -> BTreeSet<Right> {
+    let (selectors, root): (Vec<&str>, Vec<&str>) =
+        rules.iter().map(String::as_str).partition(|rule| rule.starts_with('('));
+    let selectors = selectors.into_iter().map(|it| it.trim_matches(['(', ')']).split(' ').collect());
+    selectors.chain([root]).flat_map(|selector: Vec<&str>| of_selector(&selector)).collect()
+}
+
+/// Whether a command that `may` gives reads or writes.
+pub fn action(command: &str) -> Option<Action> {
+    let mut lists = [(READ, Action::Read), (WRITE, Action::Write)].into_iter();
+    lists.find_map(|(list, action)| list.split(' ').any(|it| it == command).then_some(action))
+}
+
+fn of_selector(rules: &[&str]) -> Vec<Right> {
+    let mut actions = BTreeSet::new();
+    for rule in rules {
+        let Some((sign, name)) = rule.split_at_checked(1) else { continue };
+        let meant = match name {
+            "@read" => vec![Action::Read],
+            "@write" => vec![Action::Write],
+            _ if name.starts_with('@') && !NO_DATA.contains(&name) => vec![Action::Read, Action::Write],
+            _ => Vec::from_iter(action(name)),
+        };
+        match (sign, name) {
+            ("+", _) => actions.extend(meant),
+            ("-", "@all" | "@read" | "@write") => actions.retain(|it| !meant.contains(it)),
+            _ => {}
+        }
+    }
+    let mut rights = Vec::new();
+    for (flags, pattern) in rules.iter().filter_map(|rule| rule.split_once('~')) {
+        let is_given = |action: &&Action| {
+            matches!((flags, **action), ("" | "%RW", _) | ("%R", Action::Read) | ("%W", Action::Write))
+        };
+        rights.extend(actions.iter().filter(is_given).map(|action| Right::new(*action, pattern)));
+    }
+    rights
+}
+
+fn allowing(commands: &str) -> impl Iterator<Item = String> {
+    commands.split(' ').map(|command| format!("+{command}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_cannot_become_a_rule() {
+        for pattern in ["", "a +@all", "a)", "(a", "a\nb", "a\"", "a'"] {
+            let may = Permissions { write: [pattern.to_owned()].into(), ..Permissions::default() };
+            assert_eq!(obstacles(&may).len(), 1, "{pattern}");
+        }
+    }
+
+    #[test]
+    fn rules_of_any_content_are_read() {
+        fuzzing::survives_text(fuzzing::INPUTS, &["user a on %R~é:* -@all +get (~b +@write -set)"], |line| {
+            let user = crate::user::User::read(line).unwrap_or_default();
+            assert!(rights(&user.rules).iter().all(|right| line.contains(&right.object)));
+        });
+    }
+
+    #[test]
+    fn a_pattern_counts_for_the_commands_of_its_own_selector() {
+        let rules = ["~a:*", "%W~b", "&x~y", "+@all", "-@write", "(~c -@all +set)", "(~d -@all +ping)"];
+        let expected = [Right::new(Action::Read, "a:*"), Right::new(Action::Write, "c")];
+        assert_eq!(rights(&rules.map(str::to_owned)), expected.into());
+    }
+}

@@ -1,0 +1,69 @@
+//! The parameters of a Redis target.
+
+use std::collections::BTreeMap;
+
+use provider_sdk::{
+    certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
+    network::{
+        CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, Endpoint, HOST, MANAGE_SECOND_USER,
+        Network, PASSWORD, STATEMENT_TIMEOUT, endpoints,
+    },
+    params::{Description, Form, Param, ParamError, Params},
+    tls::{CA_CERT, CA_FILE, TLS},
+};
+
+/// The default port of Sentinel.
+const SENTINEL_PORT: u16 = 26_379;
+pub(super) const SENTINEL_PASSWORD: &str = "sentinel_password";
+
+pub(super) static DESCRIPTION: Description = Description {
+    name: "redis",
+    about: "Redis 7 or later, and Valkey",
+    params: &[
+        HOST,
+        Param::default("port", Form::Port, "6379", "TCP port"),
+        Param::default("admin_user", Form::Text, "default", "the user that changes other users").harmless(),
+        TLS,
+        CA_FILE,
+        CA_CERT,
+        CONNECT_TIMEOUT,
+        STATEMENT_TIMEOUT,
+        ENDPOINTS,
+        Param::optional(
+            "sentinels",
+            Form::Text,
+            "Sentinels, as comma-separated `host` or `host:port`; they also know servers that are down",
+        ),
+        CONSUMER_HOST,
+        CONSUMER_PORT,
+        MANAGE_SECOND_USER,
+    ],
+    access: &[
+        PASSWORD,
+        CLIENT_CERTIFICATE,
+        CLIENT_KEY,
+        Param::optional(SENTINEL_PASSWORD, Form::Text, "password of the Sentinels, if they require one"),
+    ],
+    is_open: false,
+};
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The servers that are declared. They name the others.
+    pub network: Network,
+    pub sentinels: Vec<Endpoint>,
+    pub admin_user: String,
+    pub manages_second_user: bool,
+}
+
+impl Settings {
+    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(given, &DESCRIPTION)?;
+        let network = Network::read(params)?;
+        let admin_user = params.required("admin_user")?;
+        crate::check_user(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
+        let sentinels = endpoints("sentinels", params.text("sentinels")?, SENTINEL_PORT)?;
+        let manages_second_user = params.flag(MANAGE_SECOND_USER.name)?;
+        Ok(Self { network, sentinels, admin_user: admin_user.to_owned(), manages_second_user })
+    }
+}

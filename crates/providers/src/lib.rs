@@ -1,0 +1,82 @@
+//! The list of the providers that Revolve is built with. To add one, create its crate in this directory, and name it here and in
+//! `Cargo.toml`.
+//!
+//! A binary or test that needs the providers links this crate with `use providers as _;`.
+
+use provider_sdk::Registry;
+
+inventory::submit!(Registry {
+    targets: &[
+        #[cfg(feature = "aws")]
+        &provider_aws::AwsIam,
+        &provider_demo::Demo,
+        &provider_exec::ExecTarget,
+        &provider_http::Http,
+        &provider_ldap::Ldap,
+        &provider_manual::Manual,
+        &provider_mysql::MySql,
+        &provider_postgres::Postgres,
+        &provider_rabbitmq::RabbitMq,
+        &provider_redis::Redis,
+    ],
+    stores: &[
+        #[cfg(feature = "aws")]
+        &provider_aws::AwsSecretsManager,
+        &provider_exec::ExecStore,
+        &provider_kubernetes::KubernetesSecret,
+        &provider_vault::VaultKv,
+    ],
+    notifiers: &[
+        &provider_notifiers::pagerduty::PagerDuty,
+        &provider_notifiers::slack::Slack,
+        &provider_notifiers::smtp::Smtp,
+        &provider_notifiers::teams::Teams,
+        &provider_notifiers::webhook::Webhook,
+    ],
+});
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use provider_sdk::{notify, params::Form, store, target};
+
+    #[test]
+    fn each_parameter_may_lead_secrets_elsewhere_unless_it_is_listed_here() {
+        let kinds = target::kinds().into_iter().map(|kind| kind.description());
+        let kinds = kinds.chain(store::kinds().into_iter().map(|kind| kind.description()));
+        let kinds = kinds.chain(notify::kinds().into_iter().map(|kind| kind.description()));
+        let mut harmless = Vec::new();
+        for kind in kinds {
+            for param in kind.params {
+                let new = BTreeMap::from([(param.name.to_owned(), "another".to_owned())]);
+                match kind.steered(&BTreeMap::new(), &new) {
+                    Some(name) => assert_eq!(name, param.name),
+                    None if matches!(param.form, Form::Count(_) | Form::Duration) => {}
+                    None => harmless.push(format!("{} {}", kind.name, param.name)),
+                }
+            }
+        }
+        let listed = [
+            "demo admin_user",
+            "ldap directory",
+            "ldap admin_user",
+            "manual assignee",
+            "manual install",
+            "manual retire",
+            "manual rollback",
+            "mysql database",
+            "mysql admin_user",
+            "postgres database",
+            "postgres admin_user",
+            "rabbitmq admin_user",
+            "redis admin_user",
+            "pagerduty severity",
+            "smtp from",
+            "smtp to",
+            "webhook url",
+            "webhook ca_file",
+        ];
+        assert_eq!(harmless, listed);
+    }
+}

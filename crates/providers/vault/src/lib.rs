@@ -1,0 +1,150 @@
+//! The KV engine of HashiCorp Vault and OpenBao, in version 2. Every write names the version that it replaces.
+//!
+//! Vault has no labels for versions: the newest is what consumers read. A staged bundle therefore waits in the cluster alone, and
+//! `stage` only proves that it could be written. A second secret beside the first would be one more place to leak from and to
+//! clean up, and would prove nothing of the first.
+
+mod api;
+mod settings;
+mod tokens;
+
+use api::Api;
+use async_trait::async_trait;
+use model::resource::store::Store as Declared;
+use provider_sdk::{
+    Fault, NodeSettings,
+    bundle::Bundle,
+    http::canonical,
+    params::{Description, ParamError},
+    store::{Kind, Store, StoredSecret, refused},
+};
+use secrecy::{ExposeSecret as _, SecretString};
+use serde_json::Value;
+use settings::{Auth, DESCRIPTION, Settings};
+
+/// How many versions Vault keeps by default.
+const VERSIONS_KEPT: usize = 10;
+
+pub struct VaultKv;
+
+#[async_trait]
+impl Kind for VaultKv {
+    fn description(&self) -> &'static Description {
+        &DESCRIPTION
+    }
+
+    fn check(&self, store: &Declared) -> Result<(), ParamError> {
+        Settings::parse(&store.params).map(drop)
+    }
+
+    fn is_borrowed(&self, store: &Declared, _: bool) -> bool {
+        Settings::parse(&store.params).is_ok_and(|settings| matches!(settings.auth, Auth::Kubernetes { .. }))
+    }
+
+    fn check_path(&self, path: &str) -> Result<(), String> {
+        settings::check_path(path)
+    }
+
+    fn place(&self, store: &Declared, path: &str) -> Option<String> {
+        let Settings { url, mount, namespace, .. } = Settings::parse(&store.params).ok()?;
+        let url = canonical(&url)?;
+        Some(format!("{url} {} {mount}/{path}", namespace.unwrap_or_default()))
+    }
+
+    fn check_access(&self, access: &SecretString) -> Result<(), String> {
+        settings::access(access).map(drop)
+    }
+
+    async fn connect(
+        &self,
+        store: &Declared,
+        access: Option<&SecretString>,
+        node: &NodeSettings,
+    ) -> Result<Box<dyn Store>, Fault> {
+        let settings = Settings::parse(&store.params).map_err(|error| refused(store, &error))?;
+        if let Auth::Kubernetes { jwt_file, .. } = &settings.auth {
+            node.check_store_file(jwt_file)?;
+        }
+        let access = access.map(settings::access).transpose().map_err(Fault::permanent)?;
+        Ok(Box::new(Engine(Api::new(settings, access.unwrap_or_default())?)))
+    }
+}
+
+struct Engine(Api);
+
+#[async_trait]
+impl Store for Engine {
+    async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
+        let now = self.0.read(path).await?;
+        // A key that cannot be filled must fail here, before the target changes.
+        bundle.keeping_address_of(now.data.as_ref())?;
+        self.0.check_write(path, &now).await
+    }
+
+    async fn check(&self, path: &str, like: &Bundle) -> Result<(), Fault> {
+        self.stage(path, like).await
+    }
+
+    async fn renew_access(&self) -> Result<Option<String>, Fault> {
+        self.0.renew_token().await
+    }
+
+    async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
+        let api::Newest { version, data } = self.0.read(path).await?;
+        Ok(Some(StoredSecret { data, mark: version.to_string() }))
+    }
+
+    async fn replace(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        let version = held.mark.parse().map_err(|_| Fault::permanent("no version was read"))?;
+        let bundle = bundle.keeping_address_of(held.data.as_ref())?;
+        self.0.write(path, version, &bundle.to_json_beside(held.data.as_ref())).await
+    }
+
+    async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
+        let now = self.0.read(path).await?;
+        let wanted = bundle.keeping_address_of(now.data.as_ref())?.to_json_beside(now.data.as_ref());
+        if now.data.is_some_and(|data| is_same(&data, &wanted)) {
+            return Ok(());
+        }
+        self.0.write(path, now.version, &wanted).await
+    }
+
+    async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
+        let now = self.0.read(path).await?;
+        // Anything else was never replaced by the candidate, or has replaced it.
+        let Some(data) = now.data.filter(|data| candidate.same_login(data)) else { return Ok(()) };
+        let back = match current {
+            Some(current) => current.keeping_address_of(Some(&data))?.to_json_beside(Some(&data)),
+            None => {
+                let before = self.before(path, now.version, candidate).await?;
+                candidate.keeping_address_of(Some(&data))?.to_json_without(&data, before.as_ref())
+            }
+        };
+        self.0.write(path, now.version, &back).await
+    }
+}
+
+impl Engine {
+    /// What somebody else had in the secret before the candidate came.
+    async fn before(
+        &self,
+        path: &str,
+        newest: u64,
+        candidate: &Bundle,
+    ) -> Result<Option<SecretString>, Fault> {
+        for version in (1..newest).rev().take(VERSIONS_KEPT) {
+            match self.0.read_version(path, version).await? {
+                // Somebody has added a key since.
+                Some(data) if candidate.same_login(&data) => {}
+                before => return Ok(before),
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Whether two texts are the same JSON, in whatever order its keys stand.
+fn is_same(one: &SecretString, other: &SecretString) -> bool {
+    let read = |text: &SecretString| serde_json::from_str::<Value>(text.expose_secret()).ok();
+    read(one) == read(other)
+}

@@ -1,0 +1,186 @@
+//! The parameters and the access of a `vault-kv` store.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use provider_sdk::{
+    Material,
+    http::check_url,
+    params::{Description, Form, Param, ParamError, Params},
+    store::secrets,
+    tls::{CA_CERT, CA_FILE, TrustedCa},
+};
+use secrecy::SecretString;
+
+pub(super) static DESCRIPTION: Description = Description {
+    name: "vault-kv",
+    about: "HashiCorp Vault or OpenBao, by the KV engine in version 2",
+    params: &[
+        Param::required(
+            "url",
+            Form::Text,
+            "server URL, such as `https://vault.example.com:8200`; `http` only for a loopback host",
+        ),
+        Param::default("mount", Form::Text, "secret", "where the engine is mounted"),
+        Param::optional("namespace", Form::Text, "namespace of the mount, in Vault Enterprise and OpenBao"),
+        Param::default(
+            "auth",
+            Form::OneOf(&["token", "approle", "kubernetes"]),
+            "token",
+            "how the node logs in",
+        ),
+        Param::optional("auth_mount", Form::Text, "mount path of the auth method; defaults to its name"),
+        Param::optional("role", Form::Text, "role for `kubernetes` auth"),
+        Param::default(
+            "jwt_file",
+            Form::File,
+            "/var/run/secrets/kubernetes.io/serviceaccount/token",
+            "service account token file for `kubernetes` auth",
+        ),
+        CA_FILE,
+        CA_CERT,
+        Param::default("timeout", Form::Duration, "15s", "timeout for one request"),
+    ],
+    access: &[
+        Param::optional("token", Form::Text, "token for `token` auth"),
+        Param::optional("role_id", Form::Text, "role id for `approle` auth"),
+        Param::optional("secret_id", Form::Text, "secret id for `approle` auth, if the role requires one"),
+    ],
+    is_open: false,
+};
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub url: String,
+    pub mount: String,
+    pub namespace: Option<String>,
+    pub auth: Auth,
+    pub ca: TrustedCa,
+    pub timeout: Duration,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Auth {
+    Token,
+    AppRole { mount: String },
+    Kubernetes { mount: String, role: String, jwt_file: PathBuf },
+}
+
+impl Settings {
+    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
+        let params = Params::read(given, &DESCRIPTION)?;
+        let url = params.required("url")?;
+        check_url(url).map_err(|reason| ParamError::invalid("url", reason))?;
+        let namespace =
+            params.text("namespace")?.map(|namespace| place("namespace", namespace)).transpose()?;
+        let auth = params.word("auth")?.unwrap_or_default();
+        let mount = place("auth_mount", params.text("auth_mount")?.unwrap_or(auth))?;
+        let role = params.text("role")?;
+        Ok(Self {
+            url: url.trim_end_matches('/').to_owned(),
+            mount: place("mount", params.required("mount")?)?,
+            namespace,
+            auth: match auth {
+                "kubernetes" => Auth::Kubernetes {
+                    mount,
+                    role: role.ok_or(ParamError::Missing("role"))?.to_owned(),
+                    jwt_file: params.required("jwt_file")?.into(),
+                },
+                _ if role.is_some() => {
+                    return Err(ParamError::invalid("role", "it is read with `auth` = `kubernetes` alone"));
+                }
+                "approle" => Auth::AppRole { mount },
+                _ => Auth::Token,
+            },
+            ca: TrustedCa::read(params)?,
+            timeout: params.duration("timeout")?,
+        })
+    }
+}
+
+/// A mount or a namespace, without the slashes around it.
+fn place(name: &'static str, text: &str) -> Result<String, ParamError> {
+    let text = text.trim_matches('/');
+    check_path(text).map_err(|reason| ParamError::invalid(name, reason))?;
+    Ok(text.to_owned())
+}
+
+/// Rejects path traversal and characters that need URL escaping.
+pub fn check_path(path: &str) -> Result<(), String> {
+    if path.starts_with("secret/data/") {
+        return Err(format!("`{path}` names the mount as well: give only the part after `secret/data/`"));
+    }
+    let is_known = |c: char| c.is_ascii_alphanumeric() || "/_-.@=+:~".contains(c);
+    let leads_elsewhere = |part: &str| ["", ".", ".."].contains(&part);
+    if path.len() <= 512 && path.chars().all(is_known) && !path.split('/').any(leads_elsewhere) {
+        return Ok(());
+    }
+    Err(format!(
+        "`{path}` is no path such as `prod/orders-db`: letters, digits and _-.@=+:~ are allowed, 512 at most"
+    ))
+}
+
+/// Reads the credentials of a store. Errors never quote the content.
+pub fn access(json: &SecretString) -> Result<Material, String> {
+    let access = secrets(json)?;
+    DESCRIPTION.check_access(access.iter().map(|(name, _)| name)).map_err(|error| error.to_string())?;
+    let is_header = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
+    if !is_header(access.get("token")) {
+        return Err("the token has spaces or line ends in it".to_owned());
+    }
+    match (access.get("token"), access.get("role_id")) {
+        ("", "") => Err("the access of the store has neither `token` nor `role_id`".to_owned()),
+        _ => Ok(access),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(pairs: &[(&str, &str)]) -> Result<Settings, ParamError> {
+        let pairs = [("url", "https://vault:8200/")].iter().chain(pairs);
+        Settings::parse(&pairs.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+    }
+
+    #[test]
+    fn places_are_read_without_the_slashes_around_them() {
+        let settings = parse(&[("mount", "/apps/kv/"), ("namespace", "team-a/")]).unwrap();
+        assert_eq!((settings.url.as_str(), settings.mount.as_str()), ("https://vault:8200", "apps/kv"));
+        assert_eq!((settings.namespace.as_deref(), settings.auth), (Some("team-a"), Auth::Token));
+        for bad in ["a//b", "../sys", "a b", "a?b", "", "a/."] {
+            assert!(parse(&[("mount", bad)]).is_err(), "{bad}");
+            assert!(check_path(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn each_method_wants_what_it_needs() {
+        assert_eq!(parse(&[("auth", "kubernetes")]).unwrap_err(), ParamError::Missing("role"));
+        assert!(parse(&[("role", "revolve")]).is_err());
+        let by_pod = parse(&[("auth", "kubernetes"), ("role", "revolve")]).unwrap().auth;
+        assert!(matches!(by_pod, Auth::Kubernetes { mount, .. } if mount == "kubernetes"));
+        let approle = parse(&[("auth", "approle"), ("auth_mount", "machines")]).unwrap().auth;
+        assert_eq!(approle, Auth::AppRole { mount: "machines".into() });
+    }
+
+    #[test]
+    fn an_inline_ca_that_is_no_certificate_is_refused_without_being_shown() {
+        for (pem, reason) in
+            [("hunter2", "give the PEM text"), ("-----BEGIN PRIVATE KEY-----\nhunter2", "private key")]
+        {
+            let error = parse(&[("ca_cert", pem)]).unwrap_err().to_string();
+            assert!(error.contains(reason) && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn access_is_read_whole_or_refused_without_being_shown() {
+        assert!(access(&SecretString::from(r#"{"token":"s.hunter2"}"#)).is_ok());
+        for bad in
+            [r#"{"token":"hunter2\n"}"#, r#"{"password":"hunter2"}"#, r#"{"secret_id":"hunter2"}"#, "hunter2"]
+        {
+            let error = access(&SecretString::from(bad)).unwrap_err();
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Caches Vault tokens until they expire: a `secret_id` may allow few logins, and unused tokens would pile up at the server.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use provider_sdk::{Fault, Material};
+use secrecy::{ExposeSecret as _, SecretString};
+use sha2::{Digest as _, Sha256};
+use tokio::sync::Mutex as AsyncMutex;
+
+/// A refused token is replaced once it is this old, since its role's policies may have changed. Replacing a newer one would
+/// gain nothing.
+const REPLACED_AFTER: Duration = Duration::from_secs(60);
+
+static KEPT: Mutex<BTreeMap<[u8; 32], Slot>> = Mutex::new(BTreeMap::new());
+
+type Slot = Arc<AsyncMutex<Option<CachedToken>>>;
+
+pub(super) struct LoginToken {
+    pub token: SecretString,
+    /// None for one that does not end.
+    pub lasts: Option<Duration>,
+    /// None for one that may be used any number of times.
+    pub uses: Option<u64>,
+}
+
+struct CachedToken {
+    token: SecretString,
+    since: Instant,
+    until: Option<Instant>,
+    uses: Option<u64>,
+}
+
+impl CachedToken {
+    fn new(LoginToken { token, lasts, uses }: LoginToken) -> Self {
+        let since = Instant::now();
+        // The token must not expire in flight.
+        let until = lasts.and_then(|lasts| since.checked_add(lasts - lasts / 10));
+        Self { token, since, until, uses }
+    }
+
+    fn is_good(&self) -> bool {
+        self.uses != Some(0) && self.until.is_none_or(|until| Instant::now() < until)
+    }
+
+    fn take(&mut self) -> SecretString {
+        self.uses = self.uses.map(|left| left.saturating_sub(1));
+        self.token.clone()
+    }
+}
+
+/// The cache slot for one login configuration.
+#[derive(Clone)]
+pub(super) struct Tokens(Slot);
+
+impl Tokens {
+    /// `place` identifies server and role; `access` holds the credentials.
+    pub(super) fn of(place: &str, access: &Material) -> Self {
+        let mut hash = Sha256::new();
+        let secrets = access.iter().flat_map(|(name, secret)| [name, secret.expose_secret()]);
+        for part in [place].into_iter().chain(secrets) {
+            hash.update(u64::try_from(part.len()).unwrap_or(u64::MAX).to_be_bytes());
+            hash.update(part.as_bytes());
+        }
+        let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+        // An unused slot with an expired token belongs to a removed declaration.
+        kept.retain(|_, slot| {
+            Arc::strong_count(slot) > 1
+                || slot.try_lock().is_ok_and(|it| it.as_ref().is_some_and(CachedToken::is_good))
+        });
+        Self(Arc::clone(kept.entry(hash.finalize().into()).or_default()))
+    }
+
+    /// The token there is, or the one that `log_in` gives. Others wait for it meanwhile.
+    pub(super) async fn get(
+        &self,
+        log_in: impl Future<Output = Result<LoginToken, Fault>>,
+    ) -> Result<SecretString, Fault> {
+        let mut slot = self.0.lock().await;
+        if let Some(kept) = slot.as_mut().filter(|kept| kept.is_good()) {
+            return Ok(kept.take());
+        }
+        Ok(slot.insert(CachedToken::new(log_in.await?)).take())
+    }
+
+    /// Forgets a token that was refused, and says whether there may be a better one.
+    pub(super) async fn is_replaceable(&self, refused: &SecretString) -> bool {
+        let mut slot = self.0.lock().await;
+        let Some(kept) = slot.as_ref() else { return true };
+        if kept.token.expose_secret() != refused.expose_secret() {
+            return true;
+        }
+        let is_old = kept.since.elapsed() >= REPLACED_AFTER || !kept.is_good();
+        if is_old {
+            *slot = None;
+        }
+        is_old
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn issued(token: &str, lasts: Option<Duration>, uses: Option<u64>) -> LoginToken {
+        LoginToken { token: token.into(), lasts, uses }
+    }
+
+    async fn get(tokens: &Tokens, next: LoginToken) -> String {
+        tokens.get(async { Ok(next) }).await.unwrap().expose_secret().to_owned()
+    }
+
+    #[tokio::test]
+    async fn a_token_serves_until_it_ends_or_is_used_up() {
+        let access = |secret: &str| Material::new([("secret_id".to_owned(), secret.into())]);
+        let tokens = Tokens::of("a", &access("x"));
+        assert_eq!(get(&tokens, issued("one", None, Some(2))).await, "one");
+        assert_eq!(get(&Tokens::of("a", &access("x")), issued("two", None, None)).await, "one");
+        assert_eq!(get(&tokens, issued("three", Some(Duration::ZERO), None)).await, "three", "it is used up");
+        assert_eq!(get(&tokens, issued("four", None, None)).await, "four", "it has ended");
+        assert_eq!(get(&Tokens::of("a", &access("y")), issued("other", None, None)).await, "other");
+        assert!(!tokens.is_replaceable(&"four".into()).await, "the next one would be refused as well");
+        assert!(tokens.is_replaceable(&"three".into()).await, "somebody has logged in meanwhile");
+    }
+}

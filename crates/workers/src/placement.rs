@@ -1,0 +1,110 @@
+//! A store as one credential sees it: adds the declared keys and refuses secrets that belong to another credential.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use async_trait::async_trait;
+use provider_sdk::{
+    Fault, NodeSettings,
+    bundle::{Bundle, fields},
+    store::{Store, StoredSecret, connect},
+};
+use serde_json::Value;
+
+use crate::task::StorePlacement;
+
+type HasSecret = dyn Fn(&str, &str) -> bool + Send + Sync;
+
+/// Decides whether the named credential owns the secret at a path. An unknown name counts as an owner.
+#[derive(Clone)]
+pub struct Claims(Arc<HasSecret>);
+
+impl Claims {
+    pub fn new(has_secret: impl Fn(&str, &str) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(has_secret))
+    }
+
+    /// Refuses a secret that says that it is another credential's.
+    pub fn check(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        let (fields, own) = (fields(held.data.as_ref()), bundle.credential.as_str());
+        match fields.get("credential").and_then(Value::as_str) {
+            Some(owner) if owner != own && (self.0)(owner, path) => Err(Fault::rejected(format!(
+                "the secret is that of credential `{}`: name another `path`, or write `{own}` into its key `credential` to take it over",
+                owner.escape_debug()
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+impl Default for Claims {
+    /// Knows no credentials, so every existing claim holds.
+    fn default() -> Self {
+        Self::new(|_, _| true)
+    }
+}
+
+impl fmt::Debug for Claims {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Claims")
+    }
+}
+
+/// Builds a client for a credential's store without contacting it.
+pub async fn open(placed: &StorePlacement, node: &NodeSettings) -> Result<Box<dyn Store>, Fault> {
+    let store = connect(&placed.store, placed.access.as_ref(), node).await?;
+    Ok(Box::new(PlacementStore { store, keys: placed.keys.clone(), claims: placed.claims.clone() }))
+}
+
+struct PlacementStore {
+    store: Box<dyn Store>,
+    keys: BTreeMap<String, String>,
+    claims: Claims,
+}
+
+impl PlacementStore {
+    fn named(&self, bundle: &Bundle) -> Result<Bundle, Fault> {
+        bundle.with_keys(&self.keys).map_err(Fault::rejected)
+    }
+
+    async fn check_claim(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
+        match self.store.read(path).await? {
+            Some(held) => self.claims.check(path, &held, bundle),
+            None => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl Store for PlacementStore {
+    async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
+        self.check_claim(path, bundle).await?;
+        self.store.stage(path, &self.named(bundle)?).await
+    }
+
+    async fn check(&self, path: &str, like: &Bundle) -> Result<(), Fault> {
+        self.check_claim(path, like).await?;
+        self.store.check(path, &self.named(like)?).await
+    }
+
+    async fn renew_access(&self) -> Result<Option<String>, Fault> {
+        self.store.renew_access().await
+    }
+
+    async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
+        self.store.read(path).await
+    }
+
+    async fn replace(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        self.claims.check(path, held, bundle)?;
+        self.store.replace(path, held, &self.named(bundle)?).await
+    }
+
+    async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
+        self.store.promote(path, &self.named(bundle)?).await
+    }
+
+    async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
+        let current = current.map(|current| self.named(current)).transpose()?;
+        self.store.restore(path, &self.named(candidate)?, current.as_ref()).await
+    }
+}
