@@ -57,7 +57,7 @@ pub async fn admin_is_never_disabled(provider: &dyn Provider, admin: &Login) {
         let fault = provider.retire(&RetireRequest { login: admin, survivor }).await.unwrap_err();
         assert!(fault.message.contains("administrative user"), "{fault}");
     }
-    provider.close_user(admin).await.unwrap_err();
+    provider.accounts().close_user(admin).await.unwrap_err();
     let severed = provider.sever(&RetireRequest { login: admin, survivor: None }).await;
     assert_eq!(severed.map_or(0, |closed| closed.count), 0);
     provider.check(Requirements::default()).await.unwrap();

@@ -51,7 +51,7 @@ impl Examined<'_> {
             return;
         }
         let provider = exam.tools.provider(&exam.target, exam.access.as_ref()).unwrap();
-        let found = provider.list_logins().await.unwrap();
+        let found = provider.inspector().list_logins().await.unwrap();
         for name in self.strategy.usernames() {
             assert!(found.iter().any(|login| login == name), "`{name}` is not in {found:?}");
         }
@@ -75,6 +75,7 @@ impl Examined<'_> {
             assert!(open.is_alive().await);
             eventually("the session to show", exam.within, async || {
                 provider
+                    .inspector()
                     .sessions()
                     .await
                     .unwrap()
@@ -86,17 +87,23 @@ impl Examined<'_> {
             assert!(!rights_before[user].is_empty());
             assert_eq!(&self.rights(exam).await, rights_before);
         }
-        provider.close_user(&random(user)).await.unwrap();
+        provider.accounts().close_user(&random(user)).await.unwrap();
         eventually("its refusal", exam.within, async || {
             matches!(provider.probe(&login).await, Probe::Refused(_))
         })
         .await;
-        provider.close_user(&random(&self.params["admin_user"])).await.unwrap_err();
+        provider.accounts().close_user(&random(&self.params["admin_user"])).await.unwrap_err();
     }
 
     async fn rights(&self, exam: &Exam<'_>) -> Rights {
         let names = self.strategy.usernames().into_iter().chain(self.role).map(str::to_owned).collect();
-        exam.tools.provider(&exam.target, exam.access.as_ref()).unwrap().rights(&names).await.unwrap()
+        exam.tools
+            .provider(&exam.target, exam.access.as_ref())
+            .unwrap()
+            .inspector()
+            .rights(&names)
+            .await
+            .unwrap()
     }
 
     /// Runs the examination, and fails with everything that was found when one check fails.

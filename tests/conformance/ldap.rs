@@ -434,11 +434,11 @@ async fn who_logs_in_is_known_where_a_directory_notes_it() {
     let login = Login::new("lonely", SecretString::from("known to somebody"));
     let now =
         || model::time::Time(u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap());
-    assert_eq!(directory.usage(&login, now()).await, Ok(Use::Untold));
+    assert_eq!(directory.inspector().usage(&login, now()).await, Ok(Use::Untold));
     assert_eq!(directory.probe(&login).await, Probe::Live);
-    assert_eq!(directory.usage(&login, now().plus(Span::minutes(1))).await, Ok(Use::Unseen));
+    assert_eq!(directory.inspector().usage(&login, now().plus(Span::minutes(1))).await, Ok(Use::Unseen));
     let before = model::time::Time(now().0 - 60_000);
-    assert!(matches!(directory.usage(&login, before).await, Ok(Use::Seen(_))));
+    assert!(matches!(directory.inspector().usage(&login, before).await, Ok(Use::Seen(_))));
 }
 
 #[tokio::test]

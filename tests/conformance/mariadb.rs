@@ -119,7 +119,7 @@ async fn all_that_is_missing_at_mariadb_is_named_with_the_grants_that_mend_it() 
         Requirements { break_glass_roles: &["orders".to_owned()], ..Requirements::rotation(&strategy) };
     let found = provider.check(wanted).await.unwrap();
     assert_eq!(
-        provider.sessions().await.unwrap_err().class,
+        provider.inspector().sessions().await.unwrap_err().class,
         model::process::attempt::FailureClass::RejectedByTarget
     );
     let mends: Vec<String> = found.into_iter().filter_map(|one| one.mend).collect();
@@ -206,7 +206,7 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
         places.iter().any(|place| place.name == there && place.hindrance.is_none())
     })
     .await;
-    assert_eq!(provider.unseen().await.unwrap(), None);
+    assert_eq!(provider.inspector().unseen().await.unwrap(), None);
 
     let (old, new) = (login("app", "the old password"), login("app", "the new password"));
     provider.install(&InstallRequest::first(&old)).await.unwrap();
@@ -237,9 +237,9 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
 
     // Who may not ask for the addresses still learns that there is somebody.
     primary.run("REVOKE REPLICATION MASTER ADMIN ON *.* FROM revolve@'%'").await;
-    assert!(provider.unseen().await.unwrap().unwrap().contains("endpoints"));
+    assert!(provider.inspector().unseen().await.unwrap().unwrap().contains("endpoints"));
     examined.params.insert("endpoints", there);
-    assert_eq!(connect(&examined).unseen().await.unwrap(), None);
+    assert_eq!(connect(&examined).inspector().unseen().await.unwrap(), None);
     let follower = Strategy::SingleUser { username: "replica".into() };
     let told = connect(&examined).check(Requirements::rotation(&follower)).await.unwrap();
     assert!(told.iter().any(|one| one.what.contains("replicas log in as")), "{told:?}");
@@ -321,15 +321,15 @@ async fn who_still_uses_a_login_is_seen_however_short_the_sessions() {
     let provider = connect(&examined(&server, overlapping(), &application));
     let old = login("app", "the old password");
     provider.install(&InstallRequest::first(&old)).await.unwrap();
-    let long_ago = async || provider.usage(&old, Time(0)).await.unwrap();
+    let long_ago = async || provider.inspector().usage(&old, Time(0)).await.unwrap();
     assert_eq!(long_ago().await, Use::Unseen);
     let _idle = server.open("app", old.password()).await.unwrap();
     let Use::Seen(by) = long_ago().await else { panic!("it has been used since then") };
     assert!(by.starts_with("1 session from 127.0.0.1"), "{by}");
     let now = server.run("SELECT UNIX_TIMESTAMP()").await.parse::<u64>().unwrap();
     let later = Time((now + 60) * 1_000);
-    assert_eq!(provider.usage(&old, later).await.unwrap(), Use::Unseen, "it was before");
-    let (seen, ()) = tokio::join!(provider.usage(&old, later), async {
+    assert_eq!(provider.inspector().usage(&old, later).await.unwrap(), Use::Unseen, "it was before");
+    let (seen, ()) = tokio::join!(provider.inspector().usage(&old, later), async {
         for _ in 0..5 {
             server.open("app", old.password()).await.unwrap().ask("SELECT SLEEP(0.1)").await.unwrap();
         }
@@ -394,12 +394,12 @@ async fn what_a_temporary_user_defined_is_listed_when_it_goes() {
     let provider = connect(&examined(&server, overlapping(), &application));
     let lent = login("revolve_bg_1_test", "lent for a while");
     let temporary = Temporary { login: lent.clone(), role: "orders".into(), may: None, valid_until: Time(0) };
-    provider.install_temporary(&temporary).await.unwrap();
+    provider.temporary_users().install_temporary(&temporary).await.unwrap();
     let mut session = server.open(&lent.principal, lent.password()).await.unwrap();
     session.ask("CREATE VIEW shop.seen AS SELECT 1 AS one").await.unwrap();
-    let said = provider.remove(&lent.principal, "orders").await.unwrap();
+    let said = provider.temporary_users().remove(&lent.principal, "orders").await.unwrap();
     assert!(said.contains("view shop.seen"), "{said}");
-    assert!(provider.remove("app", "orders").await.is_err());
+    assert!(provider.temporary_users().remove("app", "orders").await.is_err());
 }
 
 #[tokio::test]
@@ -407,8 +407,8 @@ async fn a_role_with_every_table_of_mariadb_is_recognised_through_other_roles() 
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
     let provider = connect(&examined(&server, overlapping(), &App(&server)));
-    assert_eq!(provider.right_to_all_data("orders").await.unwrap(), None);
+    assert_eq!(provider.temporary_users().right_to_all_data("orders").await.unwrap(), None);
     server.run("CREATE ROLE wide; GRANT SELECT ON *.* TO wide; GRANT wide TO orders").await;
-    let found = provider.right_to_all_data("orders").await.unwrap();
+    let found = provider.temporary_users().right_to_all_data("orders").await.unwrap();
     assert_eq!(found.as_deref(), Some("SELECT on *.* for `wide`"));
 }

@@ -94,8 +94,8 @@ async fn rabbitmq_keeps_every_promise_of_a_target() {
 async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
     let server = provider(&examined(broker, false, None));
     let granted = [Right::new(Action::Read, ".* in /"), Right::new(Action::Write, "^shop in /")];
-    assert_eq!(server.granted("shop_b").await.unwrap(), granted.into());
-    assert_eq!(server.used("shop_a").await.unwrap().coverage, Coverage::Unmeasured);
+    assert_eq!(server.inspector().granted("shop_b").await.unwrap(), granted.into());
+    assert_eq!(server.inspector().used("shop_a").await.unwrap().coverage, Coverage::Unmeasured);
 
     let login = Login::new("shop_a", SecretString::from("a password of 24 letters"));
     server.install(&InstallRequest::first(&login)).await.unwrap();
@@ -108,7 +108,7 @@ async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
         stream.write_all(&[&[kind, 0, 1, 0, 0, 0, size], payload, &[0xCE]].concat()).await.unwrap();
     }
     eventually("the message in the statistics", Duration::from_secs(60), async || {
-        let usage = server.used("shop_a").await.unwrap();
+        let usage = server.inspector().used("shop_a").await.unwrap();
         usage.coverage == Coverage::Partial && usage.used == [(Right::new(Action::Write, ".* in /"), 1)]
     })
     .await;
@@ -156,12 +156,12 @@ async fn users_that_differ_are_named_with_the_commands_that_mend_it_and_a_restar
     let published = Time(u64::try_from(now().as_millis()).unwrap());
     let (server, application) = (provider(&examined), App(broker.amqp(false)));
     assert_eq!(
-        server.usage(&login, published).await,
+        server.inspector().usage(&login, published).await,
         Ok(Use::Unseen),
         "what was open before may be about to close"
     );
     let _after = application.open(&login).await.unwrap();
-    let used = server.usage(&login, published).await;
+    let used = server.inspector().usage(&login, published).await;
     assert!(
         matches!(&used, Ok(Use::Seen(by)) if by.contains("1 session of") && by.contains("127.0.0.1")),
         "{used:?}"

@@ -232,17 +232,17 @@ async fn who_uses_a_login_of_redis_is_told() {
     let provider = connect(&examined(&server, overlapping(), &application));
     let a_minute_ago = Time(u64::try_from(harness::certificates::now().as_millis()).unwrap() - 60_000);
     let old = login("the_old_password");
-    assert_eq!(provider.usage(&old, a_minute_ago).await.unwrap(), Use::Unseen);
+    assert_eq!(provider.inspector().usage(&old, a_minute_ago).await.unwrap(), Use::Unseen);
     let mut open = server.open("app", old.password()).await.unwrap();
     open.ask("CLIENT SETNAME billing").await.unwrap();
-    let seen = provider.usage(&old, a_minute_ago).await.unwrap();
+    let seen = provider.inspector().usage(&old, a_minute_ago).await.unwrap();
     assert_eq!(seen, Use::Seen("127.0.0.1 (`billing`): 1 connection".into()));
     server.run("ACL SETUSER revolve -client|list").await;
     assert_eq!(
-        provider.sessions().await.unwrap_err().class,
+        provider.inspector().sessions().await.unwrap_err().class,
         model::process::attempt::FailureClass::RejectedByTarget
     );
-    assert_eq!(provider.usage(&old, a_minute_ago).await.unwrap(), Use::Untold);
+    assert_eq!(provider.inspector().usage(&old, a_minute_ago).await.unwrap(), Use::Untold);
 }
 
 #[tokio::test]
@@ -267,6 +267,10 @@ async fn a_role_with_every_key_of_redis_is_recognised() {
     let provider = connect(&examined(&server, overlapping(), &App(&server)));
     for (rules, is_wide) in [("~app:*", false), ("allkeys", true), ("%R~*", true), ("~a (~* +get)", true)] {
         server.run(&format!("ACL SETUSER operators resetkeys clearselectors {rules}")).await;
-        assert_eq!(provider.right_to_all_data("operators").await.unwrap().is_some(), is_wide, "{rules}");
+        assert_eq!(
+            provider.temporary_users().right_to_all_data("operators").await.unwrap().is_some(),
+            is_wide,
+            "{rules}"
+        );
     }
 }

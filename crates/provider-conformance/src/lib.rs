@@ -247,7 +247,7 @@ impl Exam<'_> {
         };
         let provider = self.provider(self.access.as_ref())?;
         let account = self.strategy.usernames()[0];
-        let foreign = provider.issue(account, "exam").await.map_err(|fault| fault.message)?;
+        let foreign = provider.issuer().issue(account, "exam").await.map_err(|fault| fault.message)?;
         let said = road.prepared().await;
         let ending = provider_sdk::RetireRequest { login: &foreign, survivor: None };
         provider.retire(&ending).await.map_err(|fault| fault.message)?;

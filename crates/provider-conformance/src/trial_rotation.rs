@@ -240,7 +240,7 @@ impl<'a> TrialRotation<'a> {
     pub(super) async fn values_at_target(&self) -> Result<Vec<String>, String> {
         let exam = self.exam;
         let provider = exam.provider(exam.access.as_ref())?;
-        provider.issued(exam.strategy.usernames()[0]).await.map_err(|fault| fault.message)
+        provider.issuer().issued(exam.strategy.usernames()[0]).await.map_err(|fault| fault.message)
     }
 
     /// Removes what the test created. Leaves the values in `before`, and all values if that is unknown: they may be in use.

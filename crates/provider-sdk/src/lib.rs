@@ -32,6 +32,7 @@ pub use preflight::{Obstacle, Requirements, Weight};
 pub use provider::{
     ClosedSessions, InstallRequest, Place, PlaceKind, Probe, Provider, RetireRequest, Rights,
     TEMPORARY_PREFIX, Temporary, Use, Verification,
+    optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology},
 };
 pub use registry::Registry;
 pub use secret::{Login, Material, Password};

@@ -1,5 +1,7 @@
-//! [`Provider`], the operations that every kind of target implements. A target consists of places that accept logins, and an
-//! operation acts at each reachable one.
+//! The operations of a target. [`Provider`] has the five that every target needs, and [`optional`] has the others. A target consists
+//! of places that accept logins, such as a primary and its replicas, and an operation acts at each reachable one.
+
+pub mod optional;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +10,11 @@ use model::{
     process::attempt::Liveness,
     resource::{permissions::Permissions, target::SecretPolicy},
     time::Time,
-    usage::{GateEvidence, Right, Usage},
-    watch::Session,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, Login, Obstacle, Password, Requirements};
+use self::optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology, Unsupported};
+use crate::{Fault, Login, Obstacle, Password, Requirements, preflight::pass};
 
 /// Fresh logins in a row that must succeed before a version counts as verified.
 const VERIFICATIONS: u32 = 2;
@@ -64,7 +65,7 @@ impl Probe {
 /// Where logins of a target are accepted: a server, an account, or the address that consumers are given.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// By which people know it, such as `db-2:5432` or `app@10.%`. The same as in [`Provider::probe_everywhere`].
+    /// By which people know it, such as `db-2:5432` or `app@10.%`. The same as in [`Topology::probe_everywhere`].
     pub name: String,
     pub kind: PlaceKind,
     /// Why nothing can be done there at present, for display.
@@ -197,102 +198,30 @@ pub struct Temporary {
     pub valid_until: Time,
 }
 
-/// The operations of a target. All are idempotent and run under the caller's deadline. None relies on what an earlier one has left in
-/// the provider: different remote workers may answer them.
+/// The operations that every target has. All are idempotent and run under the caller's deadline. None may rely on state that an
+/// earlier one has left in the provider, because different remote workers may perform them.
 #[async_trait]
 pub trait Provider: Send + Sync {
     /// Lists unmet requirements. Changes nothing.
     async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault>;
 
-    /// Refuses unless the administrative access may do what is wanted, and the users are as it needs them. It runs at the start
-    /// of an install and changes no login. It may prepare an idle user, if the target is declared to allow that.
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault>;
-
-    /// The places of this target, found by asking the target itself; those that cannot be reached are among them. `None` if
-    /// there is only one.
-    async fn places(&self) -> Result<Vec<Place>, Fault> {
-        Ok(Vec::new())
-    }
-
-    /// The users that may log in, without the administrative one and the target's own.
-    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        Err(Fault::permanent("this kind of target does not tell its users"))
-    }
-
-    /// The open sessions at each server that answers. `None` if the target does not tell; a rejection if it
-    /// hides them from the administrative user.
-    async fn sessions(&self) -> Result<Option<Vec<Session>>, Fault> {
-        Ok(None)
-    }
-
-    /// What these users and roles may do, as far as they exist.
-    async fn rights(&self, _names: &BTreeSet<String>) -> Result<Rights, Fault> {
-        Ok(Rights::new())
-    }
-
-    /// The right by which `role` reaches all data at the target, if it has one.
-    async fn right_to_all_data(&self, _role: &str) -> Result<Option<String>, Fault> {
-        Ok(None)
-    }
-
-    /// Lists why a temporary user cannot be given exactly these permissions. Changes nothing.
-    async fn check_permissions(&self, _may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
-        Ok(vec![Obstacle::refused("this kind of target has no `may`: name a `role`")])
-    }
-
-    /// The data that a user may read and write, by its roles and by default too. Empty if the target does not tell.
-    async fn granted(&self, _principal: &str) -> Result<BTreeSet<Right>, Fault> {
-        Ok(BTreeSet::new())
-    }
-
-    /// What a user has done, at all places together. For a temporary user it is asked after its sessions were cut, before it is removed.
-    async fn used(&self, _principal: &str) -> Result<Usage, Fault> {
-        Ok(Usage::unmeasured("this kind of target does not tell what a login did"))
-    }
-
-    /// The same for a temporary user whose password only a gate had, joined with what that gate has recorded.
-    async fn used_through_gate(&self, principal: &str, _gate: &GateEvidence) -> Result<Usage, Fault> {
-        self.used(principal).await
-    }
+    /// Makes the target accept a login. Returns a note for users.
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault>;
 
     /// Attempts a login on a connection of its own.
     async fn probe(&self, login: &Login) -> Probe;
 
-    /// Attempts a login at each place of the target, and says where; they may differ for a while.
-    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        vec![(String::new(), self.probe(login).await)]
-    }
+    /// Makes the target refuse a login from now on. Open sessions are not closed. It fails only if no place responds: the places that
+    /// it has missed are found by [`Topology::probe_everywhere`].
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault>;
 
-    /// Logs in successfully after deliberate failures, to reset the target's lockout counter.
-    async fn clear_failures(&self, _survivor: &Login) {}
+    /// Closes the sessions opened with a login at each place that responds, and returns once they are gone.
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault>;
 
-    /// Attempts a login where consumers connect, and says where; `None` if [`Provider::probe`] asks the same address.
-    /// The place has no name if not even that could be found out.
-    async fn probe_for_consumers(&self, _login: &Login) -> Option<(String, Probe)> {
-        None
-    }
-
-    /// Who has opened sessions, or done anything, with a login since `since`. Looks for a second or so where sessions are short.
-    async fn usage(&self, _login: &Login, _since: Time) -> Result<Use, Fault> {
-        Ok(Use::Untold)
-    }
-
-    /// Makes the target accept a login. Returns a note for users.
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault>;
-
-    /// Has the target make a value for `account`. `key` is the same for every repetition of one attempt.
-    async fn issue(&self, _account: &str, _key: &str) -> Result<Login, Fault> {
-        Err(Fault::permanent("this kind of target issues no values"))
-    }
-
-    /// Lists the ids of the values that `account` has at the target.
-    async fn issued(&self, _account: &str) -> Result<Vec<String>, Fault> {
-        Err(Fault::permanent("this kind of target issues no values"))
-    }
-
-    /// The command that removes a value of `account` by hand, if there is one.
-    fn removal(&self, _account: &str, _principal: &str) -> Option<String> {
-        None
+    /// Runs at the start of an install, and fails if a requirement is not met. It changes no login, but may prepare an idle user if
+    /// the target is declared to allow that.
+    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
+        pass(&self.check(wanted).await?)
     }
 
     /// Proves that `login` is accepted and that a wrong password is not.
@@ -300,37 +229,58 @@ pub trait Provider: Send + Sync {
         verify(self, login).await.map(Verification::from)
     }
 
-    /// Makes the target refuse a login from now on. Open sessions live on. It fails only if no place answers: the others are found by
-    /// [`Provider::probe_everywhere`].
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault>;
-
-    /// Ends every password of a user, though none is known. `stand_in` has the name, and a password that nobody has.
-    async fn close_user(&self, _stand_in: &Login) -> Result<String, Fault> {
-        Err(unknown_password())
+    fn accounts(&self) -> &dyn AccountControl {
+        &Unsupported
     }
 
-    /// Closes the sessions opened with a login at each place that answers, and returns once they are gone.
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault>;
+    fn inspector(&self) -> &dyn Inspector {
+        &Unsupported
+    }
 
-    /// The same at these places alone, by their names: elsewhere the login has ended, and its user may go on with the next one.
-    async fn sever_at(
+    fn issuer(&self) -> &dyn KeyIssuer {
+        &Unsupported
+    }
+
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        &Unsupported
+    }
+
+    /// `None` if the target is a single place.
+    fn topology(&self) -> Option<&dyn Topology> {
+        None
+    }
+}
+
+/// The operations of [`Topology`] for any target. One that has no topology is a single place without a name.
+impl dyn Provider + '_ {
+    pub async fn places(&self) -> Result<Vec<Place>, Fault> {
+        match self.topology() {
+            Some(topology) => topology.places().await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    pub async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        match self.topology() {
+            Some(topology) => topology.probe_everywhere(login).await,
+            None => vec![(String::new(), self.probe(login).await)],
+        }
+    }
+
+    pub async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
+        self.topology()?.probe_for_consumers(login).await
+    }
+
+    pub async fn sever_at(
         &self,
-        ending: &RetireRequest<'_>,
-        _places: &[String],
+        request: &RetireRequest<'_>,
+        places: &[String],
     ) -> Result<ClosedSessions, Fault> {
-        self.sever(ending).await
+        match self.topology() {
+            Some(topology) => topology.sever_at(request, places).await,
+            None => self.sever(request).await,
+        }
     }
-
-    /// Where sessions may go on that [`Provider::sever`] does not see, for display.
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
-        Ok(None)
-    }
-
-    /// Makes a temporary user, or makes an existing one as described.
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault>;
-
-    /// Removes a temporary user; what it owns goes to `role`.
-    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault>;
 }
 
 /// What several servers have listed. It fails only if none answers.

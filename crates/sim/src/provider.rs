@@ -9,7 +9,7 @@ use model::resource::{
 };
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, Obstacle, Origin, Password, Probe,
-    Provider, Requirements, RetireRequest, Temporary, bundle::Bundle, store::Store,
+    Provider, Requirements, RetireRequest, Temporary, TemporaryUsers, bundle::Bundle, store::Store,
 };
 use secrecy::SecretString;
 use workers::{Tools, task::StorePlacement};
@@ -107,6 +107,13 @@ impl Provider for SimTools {
         Ok(1.into())
     }
 
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+}
+
+#[async_trait]
+impl TemporaryUsers for SimTools {
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
         let Temporary { login, valid_until: until, .. } = temporary;
         let (user, secret) = (login.principal.clone(), number(login));

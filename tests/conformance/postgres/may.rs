@@ -30,7 +30,7 @@ async fn many_leases_on_one_table_come_and_go_at_once() {
     join_all((0..12).map(async |_| {
         let (name, session) = shop.lease(&may).await;
         assert_eq!(number(&session, "SELECT count(*) FROM shop.orders").await, 3);
-        shop.provider().remove(&name, "no-such-role").await.unwrap();
+        shop.provider().temporary_users().remove(&name, "no-such-role").await.unwrap();
     }))
     .await;
     assert_eq!(shop.all_rights().await, before);
@@ -67,15 +67,15 @@ async fn tables_and_columns(shop: &Shop) {
         &format!("UPDATE {ODD} SET c = 1"),
     ];
     assert_denied(&session, &denied).await;
-    assert_eq!(shop.provider().granted(&name).await.unwrap(), may.rights());
+    assert_eq!(shop.provider().inspector().granted(&name).await.unwrap(), may.rights());
 
     let less = super::shop::may(&["shop.items"], &[]);
     shop.install(&name, &less).await.unwrap();
-    assert_eq!(shop.provider().granted(&name).await.unwrap(), less.rights());
-    let note = shop.provider().remove(&name, TEMPLATE).await.unwrap();
+    assert_eq!(shop.provider().inspector().granted(&name).await.unwrap(), less.rights());
+    let note = shop.provider().temporary_users().remove(&name, TEMPLATE).await.unwrap();
     assert!(note.contains("removed with what it made: large object"), "{note}");
     assert_eq!(shop.all_rights().await, before);
-    shop.provider().remove(&name, TEMPLATE).await.unwrap();
+    shop.provider().temporary_users().remove(&name, TEMPLATE).await.unwrap();
 }
 
 async fn rows(shop: &Shop) {
@@ -102,7 +102,7 @@ async fn rows(shop: &Shop) {
     .await;
     assert_eq!(number(&all, "SELECT sum(id) FROM shop.orders").await, 6);
     for name in [name, other] {
-        shop.provider().remove(&name, TEMPLATE).await.unwrap();
+        shop.provider().temporary_users().remove(&name, TEMPLATE).await.unwrap();
     }
     assert_eq!(shop.all_rights().await, before);
 }
@@ -155,10 +155,18 @@ async fn everybody(shop: &Shop) {
         assert!(note.contains(right), "{note}");
     }
     assert!(!note.contains("reports.daily"), "its schema is closed: {note}");
-    let granted = shop.provider().granted("revolve_bg_1_y").await.unwrap();
+    let granted = shop.provider().inspector().granted("revolve_bg_1_y").await.unwrap();
     assert_eq!(granted, super::shop::may(&["shop.orders", "shop.staff"], &[]).rights());
 
-    for mend in shop.provider().check_permissions(&may).await.unwrap().into_iter().filter_map(|it| it.mend) {
+    for mend in shop
+        .provider()
+        .temporary_users()
+        .check_permissions(&may)
+        .await
+        .unwrap()
+        .into_iter()
+        .filter_map(|it| it.mend)
+    {
         shop.run(&mend).await;
     }
     assert!(!shop.install("revolve_bg_2_y", &may).await.unwrap().contains("everybody"));

@@ -55,7 +55,7 @@ impl Shop {
 
     /// What keeps a login from being made.
     pub async fn obstacles(&self, may: &Permissions) -> Vec<Obstacle> {
-        let mut found = self.provider().check_permissions(may).await.unwrap();
+        let mut found = self.provider().temporary_users().check_permissions(may).await.unwrap();
         found.retain(|it| it.weight > Weight::Notice);
         found
     }
@@ -72,7 +72,7 @@ impl Shop {
         let login = Login::new(name, SecretString::from(PASSWORD));
         let (role, may) = (TEMPLATE.to_owned(), Some(may.clone()));
         let temporary = Temporary { login, role, may, valid_until: Time(4_000_000_000_000) };
-        self.provider().install_temporary(&temporary).await
+        self.provider().temporary_users().install_temporary(&temporary).await
     }
 
     /// A new login, and a session of it.

@@ -220,7 +220,7 @@ async fn placed(place: &dyn Place, path: &str, keys: &[(&str, &str)]) -> Box<dyn
     let Opened { declared: store, access, node } = place.store();
     let keys = keys.iter().map(|(key, holds)| ((*key).to_owned(), (*holds).to_owned())).collect();
     let placed = StorePlacement { store, access, path: path.to_owned(), keys, claims: Claims::default() };
-    store::open(&placed, &node).await.unwrap()
+    workers::placement::open(&placed, &node).await.unwrap()
 }
 
 async fn a_secret_belongs_to_one_credential(place: &dyn Place) {

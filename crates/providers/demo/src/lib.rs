@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
     Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary,
+    Origin, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary, TemporaryUsers,
     params::{Description, Form, Param, ParamError, Params},
     target::{Kind, refused},
 };
@@ -184,6 +184,13 @@ impl Provider for DemoProvider {
             .ok_or_else(|| Fault::retryable("the demo service gave an unknown answer"))
     }
 
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+}
+
+#[async_trait]
+impl TemporaryUsers for DemoProvider {
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
         let login = &temporary.login;
         check_user(&login.principal).map_err(Fault::permanent)?;

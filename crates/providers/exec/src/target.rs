@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer,
+    Login, Material, NodeSettings, Obstacle, Origin, Probe, Provider, Requirements, RetireRequest,
+    TEMPORARY_PREFIX, Temporary, TemporaryUsers,
     bundle::KEYS,
     params::{Description, Form, Param, ParamError, Params},
     secret::PASSWORD,
@@ -230,10 +231,6 @@ impl Provider for System {
         self.find(wanted).await
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        provider_sdk::preflight::pass(&self.find(wanted).await?)
-    }
-
     async fn probe(&self, login: &Login) -> Probe {
         let asked =
             async { self.programs.required("probe")?.ask::<Answer>(json!({}), &[("login", login)]).await };
@@ -252,6 +249,39 @@ impl Provider for System {
         Ok(note)
     }
 
+    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        if let Some(note) = self.values.replaced(ending) {
+            return Ok(note);
+        }
+        let Note { note } = self.programs.required("retire")?.ask(json!({}), &logins(ending)).await?;
+        Ok(note)
+    }
+
+    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        let Some(sever) = self.programs.optional("sever")? else { return Ok(ClosedSessions::default()) };
+        let Cut { sessions } = sever.ask(json!({}), &logins(ending)).await?;
+        Ok(sessions.into())
+    }
+
+    fn issuer(&self) -> &dyn KeyIssuer {
+        self
+    }
+
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+
+    fn accounts(&self) -> &dyn AccountControl {
+        self
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+}
+
+#[async_trait]
+impl KeyIssuer for System {
     async fn issue(&self, account: &str, key: &str) -> Result<Login, Fault> {
         let asked = json!({ "account": account, "key": key });
         let issued: IssueOutput = self.programs.required("issue")?.ask(asked, &[]).await?;
@@ -275,30 +305,10 @@ impl Provider for System {
             self.programs.required("list")?.ask(json!({ "account": account }), &[]).await?;
         Ok(listed.principals)
     }
+}
 
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        self.values.close_user(self, stand_in).await
-    }
-
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        if let Some(note) = self.values.replaced(ending) {
-            return Ok(note);
-        }
-        let Note { note } = self.programs.required("retire")?.ask(json!({}), &logins(ending)).await?;
-        Ok(note)
-    }
-
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        let Some(sever) = self.programs.optional("sever")? else { return Ok(ClosedSessions::default()) };
-        let Cut { sessions } = sever.ask(json!({}), &logins(ending)).await?;
-        Ok(sessions.into())
-    }
-
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
-        let is_there = self.programs.optional("sever")?.is_some();
-        Ok((!is_there).then(|| "there is no program `sever`: open sessions go on".to_owned()))
-    }
-
+#[async_trait]
+impl TemporaryUsers for System {
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
         let asked = json!({ "role": temporary.role, "valid_until": temporary.valid_until.to_string() });
         let Note { note } =
@@ -313,6 +323,21 @@ impl Provider for System {
         let asked = json!({ "principal": principal, "role": role });
         let Note { note } = self.programs.required("remove")?.ask(asked, &[]).await?;
         Ok(note)
+    }
+}
+
+#[async_trait]
+impl AccountControl for System {
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        self.values.close_user(self, stand_in).await
+    }
+}
+
+#[async_trait]
+impl Inspector for System {
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        let is_there = self.programs.optional("sever")?.is_some();
+        Ok((!is_there).then(|| "there is no program `sever`: open sessions go on".to_owned()))
     }
 }
 

@@ -20,11 +20,11 @@ use model::{
     },
 };
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Password, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer,
+    Login, Material, NodeSettings, Obstacle, Origin, Password, Probe, Provider, Requirements, RetireRequest,
+    TEMPORARY_PREFIX, Temporary, TemporaryUsers,
     http::{Http as Client, Reply, check_url, shortened},
     params::{Description, Form, Param, ParamError, Params},
-    preflight::pass,
     secret::PASSWORD,
     target::{Kind, refused},
     tls::{CA_CERT, CA_FILE, TrustedCa, client_config_as},
@@ -323,10 +323,6 @@ impl Provider for Service {
         self.find(wanted).await
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        pass(&self.find(wanted).await?)
-    }
-
     async fn probe(&self, login: &Login) -> Probe {
         let (account, id) = self.parts(&login.principal);
         let variables = [("account", account), ("principal", id), (PASSWORD, login.password())];
@@ -359,6 +355,43 @@ impl Provider for Service {
         Ok(format!("`{account}` has its new value"))
     }
 
+    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        if let Some(note) = self.values.replaced(ending) {
+            return Ok(note);
+        }
+        self.protect_access(ending)?;
+        if self.end(Verb::Retire, ending.login).await? == StatusCode::NOT_FOUND {
+            return Ok(self.explain_not_found(ending.login).await);
+        }
+        Ok(format!("`{}` is ended", ending.login.principal))
+    }
+
+    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        if self.requests.get(Verb::Sever).is_some() {
+            self.end(Verb::Sever, ending.login).await?;
+        }
+        Ok(ClosedSessions::default())
+    }
+
+    fn issuer(&self) -> &dyn KeyIssuer {
+        self
+    }
+
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+
+    fn accounts(&self) -> &dyn AccountControl {
+        self
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+}
+
+#[async_trait]
+impl KeyIssuer for Service {
     async fn issue(&self, account: &str, key: &str) -> Result<Login, Fault> {
         let request = self.request(Verb::Issue)?;
         let reply = self.caller.ask(request, &[("account", account), ("key", key)]).await?;
@@ -391,36 +424,10 @@ impl Provider for Service {
         }
         Err(Fault::rejected(format!("`list`: there are more than {PAGES} pages")))
     }
+}
 
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        self.values.close_user(self, stand_in).await
-    }
-
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        if let Some(note) = self.values.replaced(ending) {
-            return Ok(note);
-        }
-        self.protect_access(ending)?;
-        if self.end(Verb::Retire, ending.login).await? == StatusCode::NOT_FOUND {
-            return Ok(self.explain_not_found(ending.login).await);
-        }
-        Ok(format!("`{}` is ended", ending.login.principal))
-    }
-
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        if self.requests.get(Verb::Sever).is_some() {
-            self.end(Verb::Sever, ending.login).await?;
-        }
-        Ok(ClosedSessions::default())
-    }
-
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
-        Ok(Some(match self.requests.get(Verb::Sever) {
-            Some(_) => "`sever` does not tell how many there were".to_owned(),
-            None => "there is no request `sever`: sessions, where there are any, go on".to_owned(),
-        }))
-    }
-
+#[async_trait]
+impl TemporaryUsers for Service {
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
         let (login, until) = (&temporary.login, temporary.valid_until.to_string());
         let variables = [
@@ -445,6 +452,23 @@ impl Provider for Service {
             ));
         }
         Ok(format!("`{principal}` is removed"))
+    }
+}
+
+#[async_trait]
+impl AccountControl for Service {
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        self.values.close_user(self, stand_in).await
+    }
+}
+
+#[async_trait]
+impl Inspector for Service {
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        Ok(Some(match self.requests.get(Verb::Sever) {
+            Some(_) => "`sever` does not tell how many there were".to_owned(),
+            None => "there is no request `sever`: sessions, where there are any, go on".to_owned(),
+        }))
     }
 }
 

@@ -7,9 +7,10 @@ use model::{
     time::{Span, Time},
 };
 use provider_sdk::{
-    ClosedSessions, Effect, Fault, InstallRequest, Login, Obstacle, Place, PlaceKind, Probe, Provider,
-    Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary, Use, Verification, Weight, network::Endpoint,
-    preflight::pass, provider::verify, target::protect_admin,
+    AccountControl, ClosedSessions, Effect, Fault, Inspector, InstallRequest, Login, Obstacle, Place,
+    PlaceKind, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary, TemporaryUsers,
+    Topology, Use, Verification, Weight, network::Endpoint, preflight::pass, provider::verify,
+    target::protect_admin,
 };
 use tokio::sync::OnceCell;
 
@@ -283,19 +284,6 @@ impl Provider for Server {
         pass(&found)
     }
 
-    async fn places(&self) -> Result<Vec<Place>, Fault> {
-        let servers = self.servers().await;
-        if servers.len() == 1 {
-            return Ok(Vec::new());
-        }
-        Ok(join_all(servers.iter().map(async |server| {
-            let hindrance =
-                self.connector.administer(server, &self.admin).await.err().map(|fault| fault.message);
-            Place { name: server.to_string(), kind: PlaceKind::Server, hindrance }
-        }))
-        .await)
-    }
-
     /// At the first server that answers.
     async fn probe(&self, login: &Login) -> Probe {
         let dn = match self.entry(&login.principal) {
@@ -312,63 +300,6 @@ impl Provider for Server {
             unknown = unknown.or(Some(fault));
         }
         Probe::Unknown(unknown.unwrap_or_else(|| Fault::unreachable("no server is known")))
-    }
-
-    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let dn = match self.entry(&login.principal) {
-            Ok(dn) => dn,
-            Err(fault) => return vec![(String::new(), Probe::Unknown(fault))],
-        };
-        let servers = self.servers().await;
-        if let [only] = servers {
-            return vec![(String::new(), self.probe_at(only, &dn, login.password()).await)];
-        }
-        let probes = servers
-            .iter()
-            .map(async |server| (server.to_string(), self.probe_at(server, &dn, login.password()).await));
-        join_all(probes).await
-    }
-
-    async fn clear_failures(&self, survivor: &Login) {
-        self.probe_everywhere(survivor).await;
-    }
-
-    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        let address = self.settings().network.address(DESCRIPTION.name, None);
-        let consumers = Endpoint { host: address.host?, port: address.port? };
-        if self.servers().await.contains(&consumers) {
-            return None;
-        }
-        let dn = self.entry(&login.principal).ok()?;
-        Some((consumers.to_string(), self.connector.probe(&consumers, &dn, login.password()).await))
-    }
-
-    /// Uses the last login time, which each OpenLDAP server records separately if configured. Active Directory does not
-    /// record every login.
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
-        let dn = self.entry(&login.principal)?;
-        let asked = self.servers().await.iter().map(async |server| {
-            let mut session = self.connector.administer(server, &self.admin).await?;
-            let entry = session.entry(&dn, "(objectClass=*)", &LAST_LOGIN).await?;
-            let last = entry.and_then(|entry| {
-                LAST_LOGIN.iter().find_map(|name| password::read_time(first(&entry, name)?))
-            });
-            Ok::<_, Fault>((server, last))
-        });
-        let asked = join_all(asked).await;
-        let replies: Vec<_> = asked.iter().filter_map(|one| one.as_ref().ok()).collect();
-        // Some keep whole seconds: a login in the same one may have been before.
-        let is_later = |last: Time| last.0 > since.plus(Span::seconds(1)).0;
-        let seen = replies
-            .iter()
-            .find_map(|(server, last)| last.filter(|last| is_later(*last)).map(|last| (server, last)));
-        Ok(match seen {
-            Some((server, last)) => Use::Seen(format!("a login at {server}, {last}")),
-            None if replies.len() == asked.len() && replies.iter().all(|(_, last)| last.is_some()) => {
-                Use::Unseen
-            }
-            None => Use::Untold,
-        })
     }
 
     async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
@@ -407,10 +338,6 @@ impl Provider for Server {
         Ok(Verification { note, places: if places.len() > 1 { places } else { Vec::new() } })
     }
 
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        provider_sdk::provider::close_user(self, stand_in, self.is_admin(&stand_in.principal)).await
-    }
-
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
         protect_admin(ending, |name| self.is_admin(name))?;
         let dn = self.entry(&ending.login.principal)?;
@@ -438,10 +365,66 @@ impl Provider for Server {
         Ok(ClosedSessions::default())
     }
 
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
-        Ok(Some("connections that are open at the directory go on until their clients close them".into()))
+    fn topology(&self) -> Option<&dyn Topology> {
+        Some(self)
     }
 
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+
+    fn accounts(&self) -> &dyn AccountControl {
+        self
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+}
+
+#[async_trait]
+impl Topology for Server {
+    async fn places(&self) -> Result<Vec<Place>, Fault> {
+        let servers = self.servers().await;
+        if servers.len() == 1 {
+            return Ok(Vec::new());
+        }
+        Ok(join_all(servers.iter().map(async |server| {
+            let hindrance =
+                self.connector.administer(server, &self.admin).await.err().map(|fault| fault.message);
+            Place { name: server.to_string(), kind: PlaceKind::Server, hindrance }
+        }))
+        .await)
+    }
+
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        let dn = match self.entry(&login.principal) {
+            Ok(dn) => dn,
+            Err(fault) => return vec![(String::new(), Probe::Unknown(fault))],
+        };
+        let servers = self.servers().await;
+        if let [only] = servers {
+            return vec![(String::new(), self.probe_at(only, &dn, login.password()).await)];
+        }
+        let probes = servers
+            .iter()
+            .map(async |server| (server.to_string(), self.probe_at(server, &dn, login.password()).await));
+        join_all(probes).await
+    }
+
+    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
+        let address = self.settings().network.address(DESCRIPTION.name, None);
+        let consumers = Endpoint { host: address.host?, port: address.port? };
+        if self.servers().await.contains(&consumers) {
+            return None;
+        }
+        let dn = self.entry(&login.principal).ok()?;
+        Some((consumers.to_string(), self.connector.probe(&consumers, &dn, login.password()).await))
+    }
+}
+
+#[async_trait]
+impl TemporaryUsers for Server {
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
         let dn = self.temporary(&temporary.login.principal)?;
         let mut tries = self.tries().await;
@@ -467,5 +450,51 @@ impl Provider for Server {
                 Err(fault) => tries.note(fault)?,
             }
         }
+    }
+}
+
+#[async_trait]
+impl AccountControl for Server {
+    async fn clear_failures(&self, survivor: &Login) {
+        self.probe_everywhere(survivor).await;
+    }
+
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        provider_sdk::provider::close_user(self, stand_in, self.is_admin(&stand_in.principal)).await
+    }
+}
+
+#[async_trait]
+impl Inspector for Server {
+    /// Uses the last login time, which each OpenLDAP server records separately if configured. Active Directory does not
+    /// record every login.
+    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+        let dn = self.entry(&login.principal)?;
+        let asked = self.servers().await.iter().map(async |server| {
+            let mut session = self.connector.administer(server, &self.admin).await?;
+            let entry = session.entry(&dn, "(objectClass=*)", &LAST_LOGIN).await?;
+            let last = entry.and_then(|entry| {
+                LAST_LOGIN.iter().find_map(|name| password::read_time(first(&entry, name)?))
+            });
+            Ok::<_, Fault>((server, last))
+        });
+        let asked = join_all(asked).await;
+        let replies: Vec<_> = asked.iter().filter_map(|one| one.as_ref().ok()).collect();
+        // Some keep whole seconds: a login in the same one may have been before.
+        let is_later = |last: Time| last.0 > since.plus(Span::seconds(1)).0;
+        let seen = replies
+            .iter()
+            .find_map(|(server, last)| last.filter(|last| is_later(*last)).map(|last| (server, last)));
+        Ok(match seen {
+            Some((server, last)) => Use::Seen(format!("a login at {server}, {last}")),
+            None if replies.len() == asked.len() && replies.iter().all(|(_, last)| last.is_some()) => {
+                Use::Unseen
+            }
+            None => Use::Untold,
+        })
+    }
+
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        Ok(Some("connections that are open at the directory go on until their clients close them".into()))
     }
 }

@@ -7,8 +7,8 @@ use model::resource::{
     target::{BY_HAND, Target},
 };
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Probe, Provider, Requirements, RetireRequest, Temporary,
+    Address, Capabilities, ClosedSessions, Fault, InstallRequest, KeyIssuer, Login, Material, NodeSettings,
+    Obstacle, Origin, Probe, Provider, Requirements, RetireRequest, Temporary, TemporaryUsers,
     params::{Description, Form, Param, ParamError, Params},
     target::Kind,
 };
@@ -99,10 +99,6 @@ impl Provider for People {
         Err(by_hand())
     }
 
-    async fn issued(&self, _: &str) -> Result<Vec<String>, Fault> {
-        Ok(Vec::new())
-    }
-
     async fn retire(&self, _: &RetireRequest<'_>) -> Result<String, Fault> {
         Err(by_hand())
     }
@@ -111,6 +107,28 @@ impl Provider for People {
         Err(by_hand())
     }
 
+    fn issuer(&self) -> &dyn KeyIssuer {
+        self
+    }
+
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+}
+
+#[async_trait]
+impl KeyIssuer for People {
+    async fn issue(&self, _: &str, _: &str) -> Result<Login, Fault> {
+        Err(by_hand())
+    }
+
+    async fn issued(&self, _: &str) -> Result<Vec<String>, Fault> {
+        Ok(Vec::new())
+    }
+}
+
+#[async_trait]
+impl TemporaryUsers for People {
     async fn install_temporary(&self, _: &Temporary) -> Result<String, Fault> {
         Err(by_hand())
     }

@@ -39,9 +39,9 @@ use model::{
 use permissions::TableGrant;
 use preflight::Connection;
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Password, Place, Probe, Provider, Requirements, RetireRequest, Rights, Temporary, Use,
-    Verification,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, Material,
+    NodeSettings, Obstacle, Origin, Password, Place, Probe, Provider, Requirements, RetireRequest, Rights,
+    Temporary, TemporaryUsers, Topology, Use, Verification,
     network::Endpoint,
     params::{Description, ParamError},
     preflight::pass,
@@ -297,18 +297,67 @@ impl Provider for Server {
         pass(&self.survey(wanted).await?.comparison.obstacles(false))
     }
 
+    async fn probe(&self, login: &Login) -> Probe {
+        self.probe_at_writer(login).await
+    }
+
+    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
+        let note = verify(self, login).await?;
+        let mut places = self.followed(login).await;
+        self.mark_lagging(login, &mut places).await?;
+        Ok(Verification { note, places })
+    }
+
+    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
+        self.users().await?.install(installing).await
+    }
+
+    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        self.protect_admin(ending)?;
+        let survivor = ending.survivor.filter(|survivor| survivor.principal == ending.login.principal);
+        self.users().await?.retire(ending.login, survivor).await
+    }
+
+    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(ending)?;
+        self.cut(&ending.login.principal).await
+    }
+
+    fn topology(&self) -> Option<&dyn Topology> {
+        Some(self)
+    }
+
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+
+    fn accounts(&self) -> &dyn AccountControl {
+        self
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+}
+
+#[async_trait]
+impl Topology for Server {
     async fn places(&self) -> Result<Vec<Place>, Fault> {
         self.all_servers().await
     }
 
-    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
-        self.sessions_everywhere().await.map(Some)
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        self.probe_each(login).await
     }
 
-    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
-        survey::rights(&mut self.administer().await?, names).await
+    async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(ending)?;
+        self.cut_late(&ending.login.principal, places).await
     }
+}
 
+#[async_trait]
+impl TemporaryUsers for Server {
     async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
         let grants = match TableGrant::all(may) {
             Ok(grants) => grants,
@@ -324,16 +373,6 @@ impl Provider for Server {
         Ok(found)
     }
 
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
-        let mut session = self.administer().await?;
-        let dialect = accounts::facts(&mut session).await?.dialect;
-        privileges::granted(&mut session, dialect, principal).await
-    }
-
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
-        self.statistics(principal).await
-    }
-
     async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
         const ON_DATA: [&str; 5] = ["SELECT", "INSERT", "UPDATE", "DELETE", "ALL PRIVILEGES"];
         let is_global = |right: &String| {
@@ -341,65 +380,6 @@ impl Provider for Server {
             ON_DATA.contains(&what) && ["*.* ", "`%`.* ", "`mysql`."].iter().any(|it| on.starts_with(it))
         };
         Ok(self.rights(&[role.to_owned()].into()).await?.into_values().flatten().find(is_global))
-    }
-
-    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        // Roles have no host; the others are the server's own.
-        const QUERY: &str = "SELECT User FROM mysql.user WHERE Host = ? AND Host <> '' \
-            AND User <> ? AND User <> '' AND User NOT LIKE 'mysql.%' AND User <> 'mariadb.sys' ORDER BY User";
-        let mut session = self.administer().await?;
-        let names = session.rows_for(QUERY, (self.user_host(), self.admin.principal.as_str())).await;
-        names.map_err(|error| answer::unsent(&error))
-    }
-
-    async fn probe(&self, login: &Login) -> Probe {
-        self.probe_at_writer(login).await
-    }
-
-    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        self.probe_each(login).await
-    }
-
-    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
-        let note = verify(self, login).await?;
-        let mut places = self.followed(login).await;
-        self.mark_lagging(login, &mut places).await?;
-        Ok(Verification { note, places })
-    }
-
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
-        self.clients_since(&login.principal, since).await
-    }
-
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        self.users().await?.install(installing).await
-    }
-
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        let closed =
-            provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal)
-                .await?;
-        self.users().await?.check_no_other_account(&stand_in.principal).await.map(|()| closed)
-    }
-
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        self.protect_admin(ending)?;
-        let survivor = ending.survivor.filter(|survivor| survivor.principal == ending.login.principal);
-        self.users().await?.retire(ending.login, survivor).await
-    }
-
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        self.protect_admin(ending)?;
-        self.cut(&ending.login.principal).await
-    }
-
-    async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
-        self.protect_admin(ending)?;
-        self.cut_late(&ending.login.principal, places).await
-    }
-
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
-        self.out_of_reach().await
     }
 
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
@@ -422,6 +402,54 @@ impl Provider for Server {
 
     async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {
         self.users().await?.remove(principal, role).await
+    }
+}
+
+#[async_trait]
+impl AccountControl for Server {
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        let closed =
+            provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal)
+                .await?;
+        self.users().await?.check_no_other_account(&stand_in.principal).await.map(|()| closed)
+    }
+}
+
+#[async_trait]
+impl Inspector for Server {
+    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+        self.sessions_everywhere().await.map(Some)
+    }
+
+    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        survey::rights(&mut self.administer().await?, names).await
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        let mut session = self.administer().await?;
+        let dialect = accounts::facts(&mut session).await?.dialect;
+        privileges::granted(&mut session, dialect, principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        self.statistics(principal).await
+    }
+
+    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
+        // Roles have no host; the others are the server's own.
+        const QUERY: &str = "SELECT User FROM mysql.user WHERE Host = ? AND Host <> '' \
+            AND User <> ? AND User <> '' AND User NOT LIKE 'mysql.%' AND User <> 'mariadb.sys' ORDER BY User";
+        let mut session = self.administer().await?;
+        let names = session.rows_for(QUERY, (self.user_host(), self.admin.principal.as_str())).await;
+        names.map_err(|error| answer::unsent(&error))
+    }
+
+    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+        self.clients_since(&login.principal, since).await
+    }
+
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        self.out_of_reach().await
     }
 }
 

@@ -48,9 +48,9 @@ use model::{
     usage::{GateEvidence, Right, Usage},
 };
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Password, Place, Probe, Provider, Requirements, RetireRequest, Rights, Temporary, Use,
-    Verification,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, Material,
+    NodeSettings, Obstacle, Origin, Password, Place, Probe, Provider, Requirements, RetireRequest, Rights,
+    Temporary, TemporaryUsers, Use, Verification,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
     clients::Users,
     params::{Description, ParamError},
@@ -213,84 +213,8 @@ impl Provider for Server {
         Ok(())
     }
 
-    async fn places(&self) -> Result<Vec<Place>, Fault> {
-        self.list_places().await
-    }
-
-    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
-        let seen = self.everywhere(|client| async move { survey::sessions(&client).await }).await?;
-        provider::from_all_that_answer(seen.into_iter().map(|(_, seen)| seen)).map(Some)
-    }
-
-    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
-        survey::rights(&*self.administer().await?, names).await
-    }
-
-    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
-        const QUERY: &str = "SELECT wide.rolname::text FROM pg_roles AS wide, pg_roles AS lent \
-            WHERE lent.rolname = $1 AND pg_has_role(lent.oid, wide.oid, 'MEMBER') \
-                AND (wide.rolsuper OR wide.rolname IN ('pg_read_all_data', 'pg_write_all_data')) ORDER BY 1 LIMIT 1";
-        let row = self.administer().await?.query_opt(QUERY, &[&role]).await;
-        Ok(row.map_err(|error| answer::unsent(&error))?.map(|row| row.get(0)))
-    }
-
-    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
-        let client = self.administer().await?;
-        let mut found = self.plan(&client, may).await?.obstacles;
-        found.extend(counters::Extension::find(&client).await?.advice.map(Obstacle::notice));
-        Ok(found)
-    }
-
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
-        catalog::granted(&*self.administer().await?, principal).await
-    }
-
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
-        self.find_used(principal, None).await
-    }
-
-    async fn used_through_gate(&self, principal: &str, gate: &GateEvidence) -> Result<Usage, Fault> {
-        self.find_used(principal, Some(gate)).await
-    }
-
-    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        const QUERY: &str = "SELECT rolname::text FROM pg_roles \
-            WHERE rolcanlogin AND rolname <> current_user AND rolname !~ '^pg_' ORDER BY 1";
-        let client = self.administer().await?;
-        let rows = client.query(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
-        Ok(rows.iter().map(|row| row.get(0)).collect())
-    }
-
     async fn probe(&self, login: &Login) -> Probe {
         self.probe_at_primary(login).await
-    }
-
-    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let mut seen = self.probe_each(login).await;
-        if let [(place, _)] = &mut seen[..] {
-            // One place alone needs no name.
-            place.clear();
-        }
-        seen
-    }
-
-    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        self.probe_consumer_address(login).await
-    }
-
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
-        let name = login.principal.as_str();
-        let mut users = Users::default();
-        let seen = self.everywhere(|client| async move { usage::watch(&client, name, since).await }).await?;
-        for (at, (_, seen)) in seen.into_iter().enumerate() {
-            match seen {
-                Ok(more) => users.extend(more),
-                // A standby that is down serves nobody either.
-                Err(_) if at > 0 => {}
-                Err(fault) => return Err(fault),
-            }
-        }
-        Ok(users.into())
     }
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
@@ -317,10 +241,6 @@ impl Provider for Server {
         }
         notes.dedup();
         Ok(notes.join("; "))
-    }
-
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
     }
 
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
@@ -356,6 +276,42 @@ impl Provider for Server {
         Ok(severed)
     }
 
+    fn topology(&self) -> Option<&dyn provider_sdk::Topology> {
+        Some(self)
+    }
+
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+
+    fn accounts(&self) -> &dyn AccountControl {
+        self
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+}
+
+#[async_trait]
+impl provider_sdk::Topology for Server {
+    async fn places(&self) -> Result<Vec<Place>, Fault> {
+        self.list_places().await
+    }
+
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        let mut seen = self.probe_each(login).await;
+        if let [(place, _)] = &mut seen[..] {
+            // One place alone needs no name.
+            place.clear();
+        }
+        seen
+    }
+
+    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
+        self.probe_consumer_address(login).await
+    }
+
     async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
         self.spare_admin(ending)?;
         let name = ending.login.principal.as_str();
@@ -363,13 +319,23 @@ impl Provider for Server {
         let cut = self.at_those(is_meant, |client| async move { roles::sever(&client, name).await }).await?;
         Ok(cut.into_iter().collect())
     }
+}
 
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
-        // Sessions are cut at the standbys even while the primary is down.
-        if self.topology(SessionSource::Cached).await.primaries.is_empty() {
-            return Ok(Some("no primary was found, so undeclared standbys are not known".to_owned()));
-        }
-        Ok(self.found().await?.unseen())
+#[async_trait]
+impl TemporaryUsers for Server {
+    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
+        const QUERY: &str = "SELECT wide.rolname::text FROM pg_roles AS wide, pg_roles AS lent \
+            WHERE lent.rolname = $1 AND pg_has_role(lent.oid, wide.oid, 'MEMBER') \
+                AND (wide.rolsuper OR wide.rolname IN ('pg_read_all_data', 'pg_write_all_data')) ORDER BY 1 LIMIT 1";
+        let row = self.administer().await?.query_opt(QUERY, &[&role]).await;
+        Ok(row.map_err(|error| answer::unsent(&error))?.map(|row| row.get(0)))
+    }
+
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        let client = self.administer().await?;
+        let mut found = self.plan(&client, may).await?.obstacles;
+        found.extend(counters::Extension::find(&client).await?.advice.map(Obstacle::notice));
+        Ok(found)
     }
 
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
@@ -382,6 +348,68 @@ impl Provider for Server {
 
     async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {
         self.remove_temporary(principal, role).await
+    }
+}
+
+#[async_trait]
+impl AccountControl for Server {
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
+    }
+}
+
+#[async_trait]
+impl Inspector for Server {
+    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+        let seen = self.everywhere(|client| async move { survey::sessions(&client).await }).await?;
+        provider::from_all_that_answer(seen.into_iter().map(|(_, seen)| seen)).map(Some)
+    }
+
+    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        survey::rights(&*self.administer().await?, names).await
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        catalog::granted(&*self.administer().await?, principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        self.find_used(principal, None).await
+    }
+
+    async fn used_through_gate(&self, principal: &str, gate: &GateEvidence) -> Result<Usage, Fault> {
+        self.find_used(principal, Some(gate)).await
+    }
+
+    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
+        const QUERY: &str = "SELECT rolname::text FROM pg_roles \
+            WHERE rolcanlogin AND rolname <> current_user AND rolname !~ '^pg_' ORDER BY 1";
+        let client = self.administer().await?;
+        let rows = client.query(QUERY, &[]).await.map_err(|error| answer::unsent(&error))?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
+    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+        let name = login.principal.as_str();
+        let mut users = Users::default();
+        let seen = self.everywhere(|client| async move { usage::watch(&client, name, since).await }).await?;
+        for (at, (_, seen)) in seen.into_iter().enumerate() {
+            match seen {
+                Ok(more) => users.extend(more),
+                // A standby that is down serves nobody either.
+                Err(_) if at > 0 => {}
+                Err(fault) => return Err(fault),
+            }
+        }
+        Ok(users.into())
+    }
+
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        // Sessions are cut at the standbys even while the primary is down.
+        if self.topology(SessionSource::Cached).await.primaries.is_empty() {
+            return Ok(Some("no primary was found, so undeclared standbys are not known".to_owned()));
+        }
+        Ok(self.found().await?.unseen())
     }
 }
 

@@ -26,9 +26,9 @@ use model::{
     usage::{Right, Usage},
 };
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Password, Place, PlaceKind, Probe, Provider, Requirements, RetireRequest, Rights,
-    TEMPORARY_PREFIX, Temporary, Use,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, Material,
+    NodeSettings, Obstacle, Origin, Password, Place, PlaceKind, Probe, Provider, Requirements, RetireRequest,
+    Rights, TEMPORARY_PREFIX, Temporary, TemporaryUsers, Topology, Use,
     certificate::ClientCertificate,
     network::{Endpoint, is_loopback, reach},
     params::{Description, ParamError},
@@ -194,28 +194,62 @@ impl Provider for Broker {
         pass(&self.survey(strategy, wanted.is_own_login).await?)
     }
 
-    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
-        survey::sessions(&self.api).await.map(Some)
+    async fn probe(&self, login: &Login) -> Probe {
+        self.log_in(&self.settings.amqp, self.tls.clone(), login).await
     }
 
-    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
-        survey::rights(&self.api, names).await
+    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
+        let login = installing.login;
+        let name = &login.principal;
+        let Some(user) = self.api.user(name).await? else {
+            return Err(Fault::rejected(format!(
+                "user `{name}` does not exist: create it with its permissions first"
+            )));
+        };
+        self.api.put_user(name, Some(login.password()), &user).await?;
+        Ok(format!("`{name}` has a new password"))
     }
 
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
-        statistics::granted(&self.api, principal).await
+    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        protect_admin(ending, |name| name == self.settings.admin_user)?;
+        let name = &ending.login.principal;
+        if lives_on(ending) {
+            return Ok(format!("`{name}` has one password, and it is a newer one"));
+        }
+        let Some(user) = self.api.user(name).await? else {
+            return Ok(format!("there is no user `{name}`"));
+        };
+        self.api.put_user(name, None, &user).await?;
+        Ok(format!("`{name}` has no password any more"))
     }
 
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
-        statistics::used(&self.api, principal).await
+    /// Where the user lives on, its connections are closed once: those with the new password come back.
+    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        protect_admin(ending, |name| name == self.settings.admin_user)?;
+        let count = connections::close(&self.api, &ending.login.principal, lives_on(ending)).await?;
+        let missed = self.away().await?.into_iter().map(|node| (node, AWAY.to_owned())).collect();
+        Ok(ClosedSessions { count, missed })
     }
 
-    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        let mut users = self.api.users().await?;
-        users.retain(|name| *name != self.settings.admin_user);
-        Ok(users)
+    fn topology(&self) -> Option<&dyn Topology> {
+        Some(self)
     }
 
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+
+    fn accounts(&self) -> &dyn AccountControl {
+        self
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+}
+
+#[async_trait]
+impl Topology for Broker {
     async fn places(&self) -> Result<Vec<Place>, Fault> {
         let nodes = self.api.nodes().await?.into_iter().map(|node| Place {
             name: node.name,
@@ -232,10 +266,6 @@ impl Provider for Broker {
             });
         }
         Ok(if places.len() > 1 { places } else { Vec::new() })
-    }
-
-    async fn probe(&self, login: &Login) -> Probe {
-        self.log_in(&self.settings.amqp, self.tls.clone(), login).await
     }
 
     /// What one node says of a login holds for all that it sees.
@@ -269,55 +299,16 @@ impl Provider for Broker {
         ))
     }
 
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
-        connections::watch(&self.api, &login.principal, since).await
-    }
-
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let login = installing.login;
-        let name = &login.principal;
-        let Some(user) = self.api.user(name).await? else {
-            return Err(Fault::rejected(format!(
-                "user `{name}` does not exist: create it with its permissions first"
-            )));
-        };
-        self.api.put_user(name, Some(login.password()), &user).await?;
-        Ok(format!("`{name}` has a new password"))
-    }
-
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.settings.admin_user)
-            .await
-    }
-
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        protect_admin(ending, |name| name == self.settings.admin_user)?;
-        let name = &ending.login.principal;
-        if lives_on(ending) {
-            return Ok(format!("`{name}` has one password, and it is a newer one"));
-        }
-        let Some(user) = self.api.user(name).await? else {
-            return Ok(format!("there is no user `{name}`"));
-        };
-        self.api.put_user(name, None, &user).await?;
-        Ok(format!("`{name}` has no password any more"))
-    }
-
-    /// Where the user lives on, its connections are closed once: those with the new password come back.
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        protect_admin(ending, |name| name == self.settings.admin_user)?;
-        let count = connections::close(&self.api, &ending.login.principal, lives_on(ending)).await?;
-        let missed = self.away().await?.into_iter().map(|node| (node, AWAY.to_owned())).collect();
-        Ok(ClosedSessions { count, missed })
-    }
-
     /// A broker closes the connections of a user at all nodes: that is done once more when none of these is down any longer.
     async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
         let away = self.away().await?.into_iter().filter(|node| places.contains(node));
         let missed: Vec<_> = away.map(|node| (node, AWAY.to_owned())).collect();
         if missed.is_empty() { self.sever(ending).await } else { Ok(ClosedSessions { count: 0, missed }) }
     }
+}
 
+#[async_trait]
+impl TemporaryUsers for Broker {
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
         let (name, role) = (check_temporary(&temporary.login.principal)?, &temporary.role);
         let account = preflight::account(&self.api, role).await?;
@@ -334,6 +325,43 @@ impl Provider for Broker {
     async fn remove(&self, principal: &str, _role: &str) -> Result<String, Fault> {
         self.api.delete_user(check_temporary(principal)?).await?;
         Ok(format!("`{principal}` is removed; queues and exchanges that it declared stay"))
+    }
+}
+
+#[async_trait]
+impl AccountControl for Broker {
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.settings.admin_user)
+            .await
+    }
+}
+
+#[async_trait]
+impl Inspector for Broker {
+    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+        survey::sessions(&self.api).await.map(Some)
+    }
+
+    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        survey::rights(&self.api, names).await
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        statistics::granted(&self.api, principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        statistics::used(&self.api, principal).await
+    }
+
+    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
+        let mut users = self.api.users().await?;
+        users.retain(|name| *name != self.settings.admin_user);
+        Ok(users)
+    }
+
+    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+        connections::watch(&self.api, &login.principal, since).await
     }
 }
 

@@ -29,9 +29,9 @@ use model::{
     usage::{Right, Usage},
 };
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Password, Place, PlaceKind, Probe, Provider, Requirements, RetireRequest, Rights,
-    TEMPORARY_PREFIX, Temporary, Use, Verification, Weight,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, Material,
+    NodeSettings, Obstacle, Origin, Password, Place, PlaceKind, Probe, Provider, Requirements, RetireRequest,
+    Rights, TEMPORARY_PREFIX, Temporary, TemporaryUsers, Topology, Use, Verification, Weight,
     params::{Description, ParamError},
     preflight::pass,
     target::{Kind, protect_admin, refused},
@@ -254,62 +254,6 @@ impl Provider for Redises {
         Ok(())
     }
 
-    async fn places(&self) -> Result<Vec<Place>, Fault> {
-        let servers = self.find().await;
-        let place = |server: &Server| Place {
-            name: server.endpoint.to_string(),
-            kind: PlaceKind::Server,
-            hindrance: server.session().err().map(|fault| fault.message),
-        };
-        Ok(if servers.len() == 1 { Vec::new() } else { servers.iter().map(place).collect() })
-    }
-
-    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
-        survey::sessions(&self.find().await).await.map(Some)
-    }
-
-    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
-        survey::rights(&self.find().await, names).await
-    }
-
-    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
-        let mut found = permissions::obstacles(may);
-        if found.is_empty() {
-            let servers = self.find().await;
-            found = self.survey(&servers, &Requirements::default(), true).await?.found;
-            if pass(&found).is_ok() {
-                found.extend(preflight::of_default_user(&servers).await?);
-            }
-        }
-        Ok(found)
-    }
-
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
-        survey::granted(&self.find().await, principal).await
-    }
-
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
-        Ok(statistics::used(&self.find().await, &self.admin.principal, principal).await)
-    }
-
-    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
-        let is_every_key = |rule: &str| {
-            let pattern = rule.trim_end_matches(')').split_once('~').map(|(_, pattern)| pattern);
-            pattern.is_some_and(|it| it.contains('*') && it.chars().all(|c| matches!(c, '*' | '?')))
-        };
-        let rights = self.rights(&[role.to_owned()].into()).await?;
-        Ok(rights.into_values().flatten().find(|right| right.split(' ').any(is_every_key)))
-    }
-
-    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        let servers = self.find().await;
-        let answering = servers.iter().find(|server| server.session().is_ok()).unwrap_or(&servers[0]);
-        // Each line is `user NAME` and the rules.
-        let lines: Vec<String> = answering.session()?.ask(&["ACL", "LIST"]).await?;
-        let names = lines.iter().filter_map(|line| line.split(' ').nth(1));
-        Ok(names.filter(|name| *name != self.admin.principal).map(str::to_owned).collect())
-    }
-
     /// A login is live only if every server accepts it, so that a partial install is repeated.
     async fn probe(&self, login: &Login) -> Probe {
         let servers = self.find().await;
@@ -323,27 +267,6 @@ impl Provider for Redises {
             join_all(tried).await.into_iter().filter(|probe| *probe != Probe::Live).collect();
         let refused = failed.iter().position(|probe| matches!(probe, Probe::Refused(_)));
         if failed.is_empty() { Probe::Live } else { failed.swap_remove(refused.unwrap_or_default()) }
-    }
-
-    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let servers = self.find().await;
-        let tried = servers.iter().map(|server| async move {
-            (server.endpoint.to_string(), self.connector.try_at(server, login).await)
-        });
-        join_all(tried).await
-    }
-
-    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        self.connector.try_for_consumers(login).await
-    }
-
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
-        let servers = self.find().await;
-        let sessions: Vec<_> = servers.iter().filter_map(|server| server.session().ok()).collect();
-        match sessions.is_empty() {
-            true => servers[0].session().map(|_| Use::Untold),
-            false => clients::usage(&sessions, &login.principal, since).await,
-        }
     }
 
     async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
@@ -394,10 +317,6 @@ impl Provider for Redises {
         Ok(Verification { note, places: if places.len() == 1 { Vec::new() } else { places } })
     }
 
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
-    }
-
     async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
         self.protect_admin(ending)?;
         let name = &ending.login.principal;
@@ -406,15 +325,6 @@ impl Provider for Redises {
             true => format!("`{name}` has one password less"),
             false => format!("`{name}` is off and has no password"),
         })
-    }
-
-    async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
-        self.protect_admin(ending)?;
-        let all = self.find().await;
-        let servers: Vec<Server> =
-            all.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
-        let cut = Self::at_each(&servers, |server| change::cut(server, &ending.login.principal)).await;
-        Ok(servers.iter().map(|server| server.endpoint.to_string()).zip(cut).collect())
     }
 
     async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
@@ -429,12 +339,78 @@ impl Provider for Redises {
         Ok(relevant.map(|(server, cut)| (server.endpoint.to_string(), cut)).collect())
     }
 
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
+    fn topology(&self) -> Option<&dyn Topology> {
+        Some(self)
+    }
+
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+
+    fn accounts(&self) -> &dyn AccountControl {
+        self
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+}
+
+#[async_trait]
+impl Topology for Redises {
+    async fn places(&self) -> Result<Vec<Place>, Fault> {
         let servers = self.find().await;
-        let unseen = servers.iter().filter(|server| !server.is_awaited());
-        let unseen: Vec<String> =
-            unseen.filter_map(|it| it.session().err()).map(|fault| fault.message).collect();
-        Ok((!unseen.is_empty()).then(|| format!("sessions may go on at {}", unseen.join("; "))))
+        let place = |server: &Server| Place {
+            name: server.endpoint.to_string(),
+            kind: PlaceKind::Server,
+            hindrance: server.session().err().map(|fault| fault.message),
+        };
+        Ok(if servers.len() == 1 { Vec::new() } else { servers.iter().map(place).collect() })
+    }
+
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        let servers = self.find().await;
+        let tried = servers.iter().map(|server| async move {
+            (server.endpoint.to_string(), self.connector.try_at(server, login).await)
+        });
+        join_all(tried).await
+    }
+
+    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
+        self.connector.try_for_consumers(login).await
+    }
+
+    async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(ending)?;
+        let all = self.find().await;
+        let servers: Vec<Server> =
+            all.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
+        let cut = Self::at_each(&servers, |server| change::cut(server, &ending.login.principal)).await;
+        Ok(servers.iter().map(|server| server.endpoint.to_string()).zip(cut).collect())
+    }
+}
+
+#[async_trait]
+impl TemporaryUsers for Redises {
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        let mut found = permissions::obstacles(may);
+        if found.is_empty() {
+            let servers = self.find().await;
+            found = self.survey(&servers, &Requirements::default(), true).await?.found;
+            if pass(&found).is_ok() {
+                found.extend(preflight::of_default_user(&servers).await?);
+            }
+        }
+        Ok(found)
+    }
+
+    async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
+        let is_every_key = |rule: &str| {
+            let pattern = rule.trim_end_matches(')').split_once('~').map(|(_, pattern)| pattern);
+            pattern.is_some_and(|it| it.contains('*') && it.chars().all(|c| matches!(c, '*' | '?')))
+        };
+        let rights = self.rights(&[role.to_owned()].into()).await?;
+        Ok(rights.into_values().flatten().find(|right| right.split(' ').any(is_every_key)))
     }
 
     async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
@@ -465,6 +441,58 @@ impl Provider for Redises {
             }
         }
         Ok(format!("`{name}` is removed"))
+    }
+}
+
+#[async_trait]
+impl AccountControl for Redises {
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
+    }
+}
+
+#[async_trait]
+impl Inspector for Redises {
+    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+        survey::sessions(&self.find().await).await.map(Some)
+    }
+
+    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        survey::rights(&self.find().await, names).await
+    }
+
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        survey::granted(&self.find().await, principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        Ok(statistics::used(&self.find().await, &self.admin.principal, principal).await)
+    }
+
+    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
+        let servers = self.find().await;
+        let answering = servers.iter().find(|server| server.session().is_ok()).unwrap_or(&servers[0]);
+        // Each line is `user NAME` and the rules.
+        let lines: Vec<String> = answering.session()?.ask(&["ACL", "LIST"]).await?;
+        let names = lines.iter().filter_map(|line| line.split(' ').nth(1));
+        Ok(names.filter(|name| *name != self.admin.principal).map(str::to_owned).collect())
+    }
+
+    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+        let servers = self.find().await;
+        let sessions: Vec<_> = servers.iter().filter_map(|server| server.session().ok()).collect();
+        match sessions.is_empty() {
+            true => servers[0].session().map(|_| Use::Untold),
+            false => clients::usage(&sessions, &login.principal, since).await,
+        }
+    }
+
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        let servers = self.find().await;
+        let unseen = servers.iter().filter(|server| !server.is_awaited());
+        let unseen: Vec<String> =
+            unseen.filter_map(|it| it.session().err()).map(|fault| fault.message).collect();
+        Ok((!unseen.is_empty()).then(|| format!("sessions may go on at {}", unseen.join("; "))))
     }
 }
 

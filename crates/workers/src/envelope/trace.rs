@@ -182,10 +182,10 @@ async fn evidence(
             return Ok(Some(format!("`{name}` has the password that `revolve breakglass open` sets")));
         }
         // A server that refuses the administrative user too may be another one, or half restored.
-        provider.list_logins().await?;
+        provider.inspector().list_logins().await?;
         return Ok(Some(format!("the sealed password of `{name}` was changed or removed")));
     }
-    Ok(match provider.usage(login, since).await? {
+    Ok(match provider.inspector().usage(login, since).await? {
         Use::Seen(by) => Some(format!("`{name}` was used: {by}")),
         Use::Untold | Use::Unseen => None,
     })

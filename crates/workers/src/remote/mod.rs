@@ -8,9 +8,11 @@
 
 mod call;
 mod networks;
+mod operations;
 mod provider;
 #[cfg(test)]
 mod tests;
+mod wire;
 mod worker;
 
 use std::{fmt, time::Duration};

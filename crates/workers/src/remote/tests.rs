@@ -15,7 +15,7 @@ use provider_sdk::{Effect, InstallRequest, Login, Probe, Provider, RetireRequest
 use secrecy::SecretString;
 use tokio::{net::TcpListener, sync::mpsc, time::Instant};
 
-use super::*;
+use super::{operations::Operation, wire::Argument as _, *};
 use crate::{RealTools, Tools, deadline};
 
 struct Scene {
@@ -109,8 +109,8 @@ async fn only_a_worker_of_its_own_network_reaches_a_target() {
     assert_eq!(remote.verify(&app).await, scene.provider(None).verify(&app).await);
     assert_eq!(remote.probe_for_consumers(&app).await, None);
     assert_eq!(
-        remote.issued("app").await,
-        scene.provider(None).issued("app").await,
+        remote.issuer().issued("app").await,
+        scene.provider(None).issuer().issued("app").await,
         "a fault stays as it is"
     );
     remote.retire(&RetireRequest { login: &app, survivor: None }).await.unwrap();
@@ -155,7 +155,7 @@ async fn permissions_and_their_use_go_through_a_worker_as_they_are() {
             let operation = call::Call::read(&call)?.operation;
             assert!(changes);
             assert!(
-                matches!(operation, call::Operation::InstallTemporary { may: Some(may), .. } if may == self.0)
+                matches!(operation, Operation::InstallTemporary(user) if user.view().may.as_ref() == Some(&self.0))
             );
             Ok(br#"{"Ok": "made"}"#.to_vec().into())
         }
@@ -169,12 +169,21 @@ async fn permissions_and_their_use_go_through_a_worker_as_they_are() {
         rows: [("shop.orders".to_owned(), [("region".to_owned(), "eu".to_owned())].into())].into(),
         ..Permissions::default()
     };
-    assert_eq!(remote.check_permissions(&may).await.unwrap(), local.check_permissions(&may).await.unwrap());
-    assert_eq!(remote.granted("app").await.unwrap(), local.granted("app").await.unwrap());
-    assert_eq!(remote.used("app").await.unwrap(), local.used("app").await.unwrap());
+    assert_eq!(
+        remote.temporary_users().check_permissions(&may).await.unwrap(),
+        local.temporary_users().check_permissions(&may).await.unwrap()
+    );
+    assert_eq!(
+        remote.inspector().granted("app").await.unwrap(),
+        local.inspector().granted("app").await.unwrap()
+    );
+    assert_eq!(remote.inspector().used("app").await.unwrap(), local.inspector().used("app").await.unwrap());
     let gate = model::usage::GateEvidence::default();
-    assert_eq!(remote.used_through_gate("app", &gate).await.unwrap(), local.used("app").await.unwrap());
-    assert_eq!(remote.right_to_all_data("app").await, Ok(None));
+    assert_eq!(
+        remote.inspector().used_through_gate("app", &gate).await.unwrap(),
+        local.inspector().used("app").await.unwrap()
+    );
+    assert_eq!(remote.temporary_users().right_to_all_data("app").await, Ok(None));
 
     let read = scene.provider_through(Arc::new(Reader(may.clone())), Some("dmz"));
     let temporary = Temporary {
@@ -183,7 +192,7 @@ async fn permissions_and_their_use_go_through_a_worker_as_they_are() {
         may: Some(may),
         valid_until: Time::MAX,
     };
-    assert_eq!(read.install_temporary(&temporary).await.unwrap(), "made");
+    assert_eq!(read.temporary_users().install_temporary(&temporary).await.unwrap(), "made");
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ pub async fn list_logins(
     let secrets = check.secrets();
     let list = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let mut found = timeout(within, provider.list_logins()).await.map_err(silent)??;
+        let mut found = timeout(within, provider.inspector().list_logins()).await.map_err(silent)??;
         found.retain(|name| !name.starts_with(TEMPORARY_PREFIX));
         Ok(found)
     };
@@ -52,7 +52,7 @@ pub async fn list_issued(
     let secrets = trial.access.iter().cloned().collect();
     let list = async move {
         let provider = tools.provider(&trial.target, trial.access.as_ref())?;
-        timeout(within, provider.issued(&account)).await.map_err(silent)?
+        timeout(within, provider.issuer().issued(&account)).await.map_err(silent)?
     };
     thread_pool::run(secrets, list).await?
 }
@@ -69,7 +69,7 @@ pub async fn survey(
     let secrets = check.secrets();
     let look = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let (sessions, are_sessions_hidden) = match provider.sessions().await {
+        let (sessions, are_sessions_hidden) = match provider.inspector().sessions().await {
             Ok(None) => return Ok(None),
             Ok(Some(sessions)) => (sessions, false),
             Err(fault) if fault.class == model::process::attempt::FailureClass::RejectedByTarget => {
@@ -78,9 +78,13 @@ pub async fn survey(
             Err(fault) => return Err(fault),
         };
         let Some(watched) = watched else { return Ok(Some(Survey { sessions, accounts: None })) };
-        let logins =
-            provider.list_logins().await?.into_iter().filter(|name| !name.starts_with(TEMPORARY_PREFIX));
-        let rights = provider.rights(&watched).await?;
+        let logins = provider
+            .inspector()
+            .list_logins()
+            .await?
+            .into_iter()
+            .filter(|name| !name.starts_with(TEMPORARY_PREFIX));
+        let rights = provider.inspector().rights(&watched).await?;
         let accounts = Accounts { logins: logins.collect(), rights, are_sessions_hidden };
         Ok(Some(Survey { sessions, accounts: Some(accounts) }))
     };
@@ -130,7 +134,7 @@ async fn ask_about_template(
     template: &TemplateAccess,
 ) -> Result<Vec<Obstacle>, Fault> {
     if let Some(may) = &template.may {
-        return provider.check_permissions(may).await;
+        return provider.temporary_users().check_permissions(may).await;
     }
     // The role has to be there, as for break-glass.
     let roles = std::slice::from_ref(&template.role);
@@ -144,7 +148,7 @@ async fn ask_about_template(
 
 /// Why an autonomous identity gets `role` only by an exception. Each lease asks again, because roles change at the target.
 pub(super) async fn too_wide(provider: &dyn Provider, role: &str) -> Result<Option<Obstacle>, Fault> {
-    Ok(provider.right_to_all_data(role).await?.map(|right| {
+    Ok(provider.temporary_users().right_to_all_data(role).await?.map(|right| {
         Obstacle::refused(format!(
             "`{role}` reaches all data ({right}), and is for an autonomous identity: name the data in `may`, or declare an `exception` with owner, reason and end"
         ))

@@ -46,7 +46,7 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
                 may: grant.may.clone(),
                 valid_until: grant.valid_until,
             };
-            let note = provider.install_temporary(&temporary).await?;
+            let note = provider.temporary_users().install_temporary(&temporary).await?;
             crash_point!("grant.install.done");
             provider.verify(login).await.map_err(lasting)?;
             Ok(done(note))
@@ -60,7 +60,7 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
         Step::Retire => provider.retire(&ending).await.map(done),
         Step::Sever => sever(&ending, provider).await,
         Step::ProveRefused => prove_refused(task, grant, tools, login, provider).await,
-        Step::Remove => provider.remove(&login.principal, &grant.role).await.map(done),
+        Step::Remove => provider.temporary_users().remove(&login.principal, &grant.role).await.map(done),
         Step::Prepare | Step::Publish | Step::Rollback | Step::Watch => Err(no_such_step(task.step, "grant")),
     }
 }

@@ -63,7 +63,7 @@ pub(super) async fn end(
 }
 
 async fn close(provider: &dyn Provider, stand_in: &Login) -> Result<String, Fault> {
-    let note = provider.close_user(stand_in).await?;
+    let note = provider.accounts().close_user(stand_in).await?;
     let servers = provider.places().await?.into_iter().filter(|it| it.kind == PlaceKind::Server);
     everywhere(note, servers.filter_map(|it| Some((it.name, it.hindrance?))).collect())
 }

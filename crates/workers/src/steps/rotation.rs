@@ -50,7 +50,7 @@ pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) ->
             if let Some(survivor) = rotation.survivor.as_ref().map(|held| &held.login)
                 && rotation.retiring.iter().any(|held| held.login.principal == survivor.principal)
             {
-                provider.clear_failures(survivor).await;
+                provider.accounts().clear_failures(survivor).await;
             }
             proven
         }
@@ -92,7 +92,7 @@ pub(super) async fn unrecorded_obstacle(
     provider: &dyn Provider,
 ) -> Result<Option<Obstacle>, Fault> {
     let unknown = unrecorded(recorded, account, provider).await?;
-    let removals: Vec<_> = unknown.iter().filter_map(|one| provider.removal(account, one)).collect();
+    let removals: Vec<_> = unknown.iter().filter_map(|one| provider.issuer().removal(account, one)).collect();
     Ok((!unknown.is_empty()).then(|| Obstacle {
         weight: Weight::Missing,
         what: format!(
@@ -108,7 +108,7 @@ async fn unrecorded(
     account: &str,
     provider: &dyn Provider,
 ) -> Result<Vec<String>, Fault> {
-    let mut there = provider.issued(account).await?;
+    let mut there = provider.issuer().issued(account).await?;
     there.retain(|principal| !recorded.contains(principal));
     Ok(there)
 }
@@ -142,7 +142,7 @@ async fn issue(
         store.check(&placed.path, &like).await.map_err(within)?;
     }
     let key = format!("{}-{}", rotation.credential, reserved.number);
-    let login = provider.issue(account, &key).await?;
+    let login = provider.issuer().issue(account, &key).await?;
     crash_point!("install.issued");
     let place = associated::version(&rotation.credential, reserved.number);
     let sealed = task.seal(&login.material, &place)?;
@@ -250,7 +250,7 @@ async fn sever(
         all.count += cut.count;
         all.missed.extend(cut.missed);
     }
-    Ok(places::severed(&rotation.retiring, &all, provider.unseen().await?))
+    Ok(places::severed(&rotation.retiring, &all, provider.inspector().unseen().await?))
 }
 
 /// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
@@ -261,7 +261,7 @@ async fn watch(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutco
     let mut is_reported = false;
     for held in rotation.retiring.iter().filter(|held| Some(&held.login.principal) != newest) {
         let name = &held.login.principal;
-        match provider.usage(&held.login, rotation.watched_since).await? {
+        match provider.inspector().usage(&held.login, rotation.watched_since).await? {
             // Some targets report use hours late. After a sighting, only a definite answer counts as quiet.
             Use::Untold if rotation.last_used.is_some() => {
                 users.push(format!("`{name}`: the target cannot confirm yet that its use has stopped"));

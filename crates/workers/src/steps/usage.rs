@@ -21,11 +21,18 @@ pub async fn measure(
     let ask = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
         let usage = match &gate {
-            Some(evidence) => provider.used_through_gate(&user, evidence).await?,
-            None => provider.used(&user).await?,
+            Some(evidence) => match provider.inspector().used_through_gate(&user, evidence).await {
+                // A worker of release 0.3 does not know the call.
+                Err(fault) if check.target.network.is_some() => {
+                    tracing::debug!(%fault, "measuring without the gate's records");
+                    provider.inspector().used(&user).await?
+                }
+                usage => usage?,
+            },
+            None => provider.inspector().used(&user).await?,
         };
         let mut measured = Measurement { usage: usage.corrected(), ..Measurement::default() };
-        match provider.granted(&user).await {
+        match provider.inspector().granted(&user).await {
             Ok(granted) => measured.granted = granted,
             Err(fault) => measured.usage.note_gap(&format!("its rights were not listed: {}", fault.message)),
         }

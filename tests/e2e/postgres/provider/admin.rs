@@ -22,7 +22,7 @@ async fn no_step_disables_the_administrative_user() {
     assert!(note(&retired).ends_with("it is unchanged"), "{retired:?}");
     let severed = stage.perform(Step::Sever, &ending(&login)).await;
     assert!(note(&severed).starts_with("0 sessions cut"), "{severed:?}");
-    assert!(stage.provider().close_user(&login).await.is_err());
+    assert!(stage.provider().accounts().close_user(&login).await.is_err());
     assert!(alive(&session).await);
     stage.introduced(&stage.single(), None, 1).await;
 }

@@ -56,7 +56,7 @@ async fn whoever_opens_sessions_with_an_old_login_is_seen() {
     let old = stage.introduced(&run, None, 1).await;
     let _before = stage.session(&old).await;
     let published = Time(u64::try_from(now().as_millis()).unwrap());
-    let usage = async || stage.provider().usage(&old.login, published).await.unwrap();
+    let usage = async || stage.provider().inspector().usage(&old.login, published).await.unwrap();
     assert_eq!(usage().await, Use::Unseen, "what was open before may be about to close");
     let session = stage.session(&old).await;
     session.batch_execute("SET application_name = 'shop'").await.unwrap();

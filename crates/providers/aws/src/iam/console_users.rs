@@ -236,7 +236,7 @@ mod tests {
             }
         };
         tokio::select! {
-            removed = iam.remove("revolve_bg_1", "admins") => assert_eq!(removed.unwrap(), "`revolve_bg_1` is removed"),
+            removed = iam.temporary_users().remove("revolve_bg_1", "admins") => assert_eq!(removed.unwrap(), "`revolve_bg_1` is removed"),
             () = serving => {}
         }
         assert!(attached.is_empty(), "{attached:?}");

@@ -18,10 +18,10 @@ use model::{
     usage::{Right, Usage},
 };
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Probe, Provider, Requirements, RetireRequest, Temporary, Use, Verification,
+    Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, Material,
+    NodeSettings, Obstacle, Origin, Probe, Provider, Requirements, RetireRequest, Temporary, TemporaryUsers,
+    Use, Verification,
     params::{Description, ParamError, Params},
-    preflight::pass,
     provider,
     target::{Kind, refused},
 };
@@ -198,18 +198,6 @@ impl Provider for Users {
         Ok(found)
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        pass(&self.check(wanted).await?)
-    }
-
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
-        self.allowed_services(principal).await
-    }
-
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
-        self.called_services(principal).await
-    }
-
     async fn probe(&self, login: &Login) -> Probe {
         if console_users::is_lent(login) {
             return self.has_password(login).await;
@@ -234,6 +222,58 @@ impl Provider for Users {
         Err(Fault::permanent(format!("AWS makes access keys itself: `{id}` cannot be brought back")))
     }
 
+    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
+        if !console_users::is_lent(login) {
+            return provider::verify(self, login).await.map(Verification::from);
+        }
+        match self.has_password(login).await {
+            Probe::Refused(why) => Err(Fault::retryable(why)),
+            Probe::Unknown(fault) => Err(fault),
+            Probe::Unasked(why) => Err(Fault::permanent(why)),
+            Probe::Live | Probe::Admitted(_) => {
+                let note =
+                    format!("IAM has the password of `{}`; AWS lets no program try it", login.principal);
+                Ok(note.into())
+            }
+        }
+    }
+
+    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
+        if console_users::is_lent(ending.login) {
+            return self.close(&ending.login.principal).await;
+        }
+        let id = &ending.login.principal;
+        let gone = || format!("the access key `{id}` was gone already");
+        let Some(owner) = self.owner(ending.login).await? else { return Ok(gone()) };
+        let deleted =
+            self.client().await.delete_access_key().user_name(&owner).access_key_id(id).send().await;
+        match deleted {
+            Ok(_) => Ok(format!("the access key `{id}` of `{owner}` is deleted")),
+            Err(error) if client::is(&error, MISSING) => Ok(gone()),
+            Err(error) => Err(client::fault(&error)),
+        }
+    }
+
+    /// Each request is signed and judged by itself.
+    async fn sever(&self, _: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        Ok(ClosedSessions::default())
+    }
+
+    fn issuer(&self) -> &dyn KeyIssuer {
+        self
+    }
+
+    fn temporary_users(&self) -> &dyn TemporaryUsers {
+        self
+    }
+
+    fn inspector(&self) -> &dyn Inspector {
+        self
+    }
+}
+
+#[async_trait]
+impl KeyIssuer for Users {
     async fn issue(&self, account: &str, _: &str) -> Result<Login, Fault> {
         let made = self.client().await.create_access_key().user_name(account).send().await;
         let key = made.map_err(|error| client::fault(&error))?.access_key;
@@ -250,21 +290,27 @@ impl Provider for Users {
     fn removal(&self, account: &str, principal: &str) -> Option<String> {
         Some(format!("aws iam delete-access-key --user-name {account} --access-key-id {principal}"))
     }
+}
 
-    async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
-        if !console_users::is_lent(login) {
-            return provider::verify(self, login).await.map(Verification::from);
-        }
-        match self.has_password(login).await {
-            Probe::Refused(why) => Err(Fault::retryable(why)),
-            Probe::Unknown(fault) => Err(fault),
-            Probe::Unasked(why) => Err(Fault::permanent(why)),
-            Probe::Live | Probe::Admitted(_) => {
-                let note =
-                    format!("IAM has the password of `{}`; AWS lets no program try it", login.principal);
-                Ok(note.into())
-            }
-        }
+#[async_trait]
+impl TemporaryUsers for Users {
+    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+        self.lend(temporary).await
+    }
+
+    async fn remove(&self, principal: &str, _: &str) -> Result<String, Fault> {
+        self.remove_lent(principal).await
+    }
+}
+
+#[async_trait]
+impl Inspector for Users {
+    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        self.allowed_services(principal).await
+    }
+
+    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+        self.called_services(principal).await
     }
 
     /// Relies on what AWS reports.
@@ -292,37 +338,8 @@ impl Provider for Users {
         })
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        if console_users::is_lent(ending.login) {
-            return self.close(&ending.login.principal).await;
-        }
-        let id = &ending.login.principal;
-        let gone = || format!("the access key `{id}` was gone already");
-        let Some(owner) = self.owner(ending.login).await? else { return Ok(gone()) };
-        let deleted =
-            self.client().await.delete_access_key().user_name(&owner).access_key_id(id).send().await;
-        match deleted {
-            Ok(_) => Ok(format!("the access key `{id}` of `{owner}` is deleted")),
-            Err(error) if client::is(&error, MISSING) => Ok(gone()),
-            Err(error) => Err(client::fault(&error)),
-        }
-    }
-
-    /// Each request is signed and judged by itself.
-    async fn sever(&self, _: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        Ok(ClosedSessions::default())
-    }
-
     async fn unseen(&self) -> Result<Option<String>, Fault> {
         Ok(Some("temporary credentials that were made with the key go on until they expire".to_owned()))
-    }
-
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
-        self.lend(temporary).await
-    }
-
-    async fn remove(&self, principal: &str, _: &str) -> Result<String, Fault> {
-        self.remove_lent(principal).await
     }
 }
 
@@ -407,7 +424,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_key_may_have_been_made_when_the_answer_is_lost() {
-        let fault = answered(None, async |iam| iam.issue("deploy", "").await).await.unwrap_err();
+        let fault = answered(None, async |iam| iam.issuer().issue("deploy", "").await).await.unwrap_err();
         assert_eq!((fault.class, fault.effect), (FailureClass::Retryable, Effect::Unknown), "{fault}");
     }
 }

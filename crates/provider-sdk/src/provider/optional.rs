@@ -1,0 +1,167 @@
+//! The operations that only some targets have. A provider implements the traits that apply to it, and returns itself from the
+//! matching method of [`Provider`].
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use model::{
+    resource::permissions::Permissions,
+    time::Time,
+    usage::{GateEvidence, Right, Usage},
+    watch::Session,
+};
+
+use super::{
+    ClosedSessions, Place, Probe, Provider, RetireRequest, Rights, Temporary, Use, unknown_password,
+};
+use crate::{Fault, Login, Obstacle};
+
+/// A target that creates the secrets itself, such as access keys.
+#[async_trait]
+pub trait KeyIssuer: Send + Sync {
+    /// Creates a key for `account`. `idempotency_key` is the same for every repetition of one attempt.
+    async fn issue(&self, account: &str, idempotency_key: &str) -> Result<Login, Fault>;
+
+    /// Lists the ids of the keys that `account` has.
+    async fn issued(&self, account: &str) -> Result<Vec<String>, Fault>;
+
+    /// The command that removes a key of `account` by hand, if there is one.
+    fn removal(&self, _account: &str, _principal: &str) -> Option<String> {
+        None
+    }
+}
+
+/// A target with users that expire, for leases and break-glass grants.
+#[async_trait]
+pub trait TemporaryUsers: Send + Sync {
+    /// Creates the user, or changes an existing one to match the description.
+    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault>;
+
+    /// Removes the user. What it owns goes to `role`.
+    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault>;
+
+    /// Lists why a temporary user cannot be given exactly these permissions. Changes nothing.
+    async fn check_permissions(&self, _may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+        Ok(vec![Obstacle::refused("this kind of target has no `may`: name a `role`")])
+    }
+
+    /// The right by which `role` reaches all data at the target, if it has one.
+    async fn right_to_all_data(&self, _role: &str) -> Result<Option<String>, Fault> {
+        Ok(None)
+    }
+}
+
+/// What a target reports about its users, sessions and rights. Nothing here changes the target. The default of each method says that
+/// the information is not available.
+#[async_trait]
+pub trait Inspector: Send + Sync {
+    /// The users that may log in, without the administrative user and the target's built-in ones.
+    async fn list_logins(&self) -> Result<Vec<String>, Fault> {
+        Err(Fault::permanent("this kind of target does not tell its users"))
+    }
+
+    /// The open sessions at each server that responds. It is rejected if the target hides them from the administrative user.
+    async fn sessions(&self) -> Result<Option<Vec<Session>>, Fault> {
+        Ok(None)
+    }
+
+    /// Describes where sessions may exist that [`Provider::sever`] cannot see.
+    async fn unseen(&self) -> Result<Option<String>, Fault> {
+        Ok(None)
+    }
+
+    /// What these users and roles may do. Names that do not exist are left out.
+    async fn rights(&self, _names: &BTreeSet<String>) -> Result<Rights, Fault> {
+        Ok(Rights::new())
+    }
+
+    /// The data that a user may read and write, including through its roles and by default.
+    async fn granted(&self, _principal: &str) -> Result<BTreeSet<Right>, Fault> {
+        Ok(BTreeSet::new())
+    }
+
+    /// The data that a user has accessed, at all places together. For a temporary user it is called after its sessions were closed
+    /// and before it is removed.
+    async fn used(&self, _principal: &str) -> Result<Usage, Fault> {
+        Ok(Usage::unmeasured("this kind of target does not tell what a login did"))
+    }
+
+    /// The same for a temporary user whose password only a gate had, joined with what that gate has recorded.
+    async fn used_through_gate(&self, principal: &str, _gate: &GateEvidence) -> Result<Usage, Fault> {
+        self.used(principal).await
+    }
+
+    /// Who has opened a session or run a statement with a login since `since`. Where sessions are short, it watches for about a second.
+    async fn usage(&self, _login: &Login, _since: Time) -> Result<Use, Fault> {
+        Ok(Use::Untold)
+    }
+}
+
+/// Operations on a whole account rather than on one of its secrets.
+#[async_trait]
+pub trait AccountControl: Send + Sync {
+    /// Revokes every password of a user, although none is known. `stand_in` has the user's name and a random password.
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault>;
+
+    /// Logs in successfully after deliberate failures, to reset the target's lockout counter.
+    async fn clear_failures(&self, _survivor: &Login) {}
+}
+
+/// A target that consists of several places, such as a primary, its replicas and a pooler.
+#[async_trait]
+pub trait Topology: Provider {
+    /// Discovers the places from the target itself. Those that cannot be reached are included.
+    async fn places(&self) -> Result<Vec<Place>, Fault>;
+
+    /// Attempts a login at each place, and returns the results by place. They may differ for a while after a change.
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)>;
+
+    /// Attempts a login at the address that consumers use. `None` if [`Provider::probe`] uses the same address. The name of the place
+    /// is empty if the address could not be determined.
+    async fn probe_for_consumers(&self, _login: &Login) -> Option<(String, Probe)> {
+        None
+    }
+
+    /// Like [`Provider::sever`], but only at the named places: elsewhere the user may already be in use with its next password.
+    async fn sever_at(
+        &self,
+        request: &RetireRequest<'_>,
+        _places: &[String],
+    ) -> Result<ClosedSessions, Fault> {
+        self.sever(request).await
+    }
+}
+
+/// Stands in for an optional trait that a provider does not implement.
+pub(super) struct Unsupported;
+
+impl Inspector for Unsupported {}
+
+#[async_trait]
+impl KeyIssuer for Unsupported {
+    async fn issue(&self, _: &str, _: &str) -> Result<Login, Fault> {
+        Err(Fault::permanent("this kind of target issues no values"))
+    }
+
+    async fn issued(&self, _: &str) -> Result<Vec<String>, Fault> {
+        Err(Fault::permanent("this kind of target issues no values"))
+    }
+}
+
+#[async_trait]
+impl TemporaryUsers for Unsupported {
+    async fn install_temporary(&self, _: &Temporary) -> Result<String, Fault> {
+        Err(Fault::permanent("this kind of target has no temporary users"))
+    }
+
+    async fn remove(&self, _: &str, _: &str) -> Result<String, Fault> {
+        Err(Fault::permanent("this kind of target has no temporary users"))
+    }
+}
+
+#[async_trait]
+impl AccountControl for Unsupported {
+    async fn close_user(&self, _: &Login) -> Result<String, Fault> {
+        Err(unknown_password())
+    }
+}

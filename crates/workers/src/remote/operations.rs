@@ -1,0 +1,199 @@
+//! The table of remote calls. One line gives a provider method its message, and generates the node's side and the worker's side.
+//! The names and shapes of the messages are those that released workers understand.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use model::{
+    resource::permissions::Permissions,
+    time::Time,
+    usage::{GateEvidence, Right, Usage},
+    watch::Session,
+};
+use provider_sdk::{
+    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, Material, Obstacle,
+    Place, Probe, Provider, Requirements, RetireRequest, Rights, Temporary, TemporaryUsers, Topology, Use,
+    Verification,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Payload,
+    call::write,
+    provider::RemoteProvider,
+    wire::{
+        Argument as _, FromView, Plain, Response, SentInstall, SentLogin, SentRequirements, SentRetire,
+        SentTemporary,
+    },
+};
+
+/// Whether a call changes the target. One that does is not repeated at another worker while the first may still be at work.
+#[derive(PartialEq, Eq)]
+enum Access {
+    Reads,
+    Changes,
+}
+
+/// A line is `Access method: Message(argument: Type as SentType, ..) -> Response;`. With braces, the arguments are sent by name.
+/// `via` names the method of [`Provider`] that leads to the trait, and `with` has the methods that need no call.
+macro_rules! operations {
+    ($(
+        impl $trait:ident via $select:expr => {$(
+            $access:ident $method:ident: $message:ident
+                $(($($positional:ident: $positional_type:ty as $positional_sent:ty),*))?
+                $({$($named:ident: $named_type:ty as $named_sent:ty),*})?
+                -> $response:ty;
+        )*} $(with {$($local:tt)*})?
+    )*) => {
+        #[derive(Serialize, Deserialize)]
+        pub(super) enum Operation {$($(
+            $message $(($($positional_sent),*))? $({$($named: $named_sent),*})?,
+        )*)*}
+
+        impl Operation {
+            pub(super) fn changes(&self) -> bool {
+                match self {$($(Self::$message { .. } => Access::$access == Access::Changes,)*)*}
+            }
+
+            pub(super) fn secrets(&self) -> Vec<&Material> {
+                let mut secrets = Vec::new();
+                match self {$($(
+                    Self::$message $(($($positional),*))? $({$($named),*})? => {
+                        $($(secrets.extend($positional.secrets());)*)?
+                        $($(secrets.extend($named.secrets());)*)?
+                    }
+                )*)*}
+                secrets
+            }
+
+            pub(super) async fn run(self, provider: &(dyn Provider + 'static)) -> Payload {
+                match self {$($(
+                    Self::$message $(($($positional),*))? $({$($named),*})? => {
+                        let response = $select(provider).$method(
+                            $($(FromView::from_view(&$positional.view())),*)?
+                            $($(FromView::from_view(&$named.view())),*)?
+                        ).await;
+                        write(&response.into_sent())
+                    }
+                )*)*}
+            }
+        }
+
+        $(
+            #[deny(clippy::missing_trait_methods, reason = "a default would respond in the place of the target")]
+            #[async_trait]
+            impl $trait for RemoteProvider {
+                $(
+                    async fn $method(
+                        &self, $($($positional: $positional_type),*)? $($($named: $named_type),*)?
+                    ) -> $response {
+                        let operation = Operation::$message
+                            $(($($positional.into()),*))? $({$($named: $named.into()),*})?;
+                        Response::from_sent(self.call(operation).await)
+                    }
+                )*
+                $($($local)*)?
+            }
+        )*
+    };
+}
+
+operations! {
+    impl Provider via std::convert::identity => {
+        Reads check: Check(wanted: Requirements<'_> as SentRequirements) -> Result<Vec<Obstacle>, Fault>;
+        Reads preflight: Preflight(wanted: Requirements<'_> as SentRequirements) -> Result<(), Fault>;
+        Changes install: Install(request: &InstallRequest<'_> as SentInstall) -> Result<String, Fault>;
+        Reads probe: Probe(login: &Login as SentLogin) -> Probe;
+        Reads verify: Verify(login: &Login as SentLogin) -> Result<Verification, Fault>;
+        Changes retire: Retire(request: &RetireRequest<'_> as SentRetire) -> Result<String, Fault>;
+        Changes sever: Sever(request: &RetireRequest<'_> as SentRetire) -> Result<ClosedSessions, Fault>;
+    } with {
+        fn accounts(&self) -> &dyn AccountControl { self }
+        fn inspector(&self) -> &dyn Inspector { self }
+        fn issuer(&self) -> &dyn KeyIssuer { self }
+        fn temporary_users(&self) -> &dyn TemporaryUsers { self }
+        fn topology(&self) -> Option<&dyn Topology> { Some(self) }
+    }
+
+    impl Topology via std::convert::identity => {
+        Reads places: Places -> Result<Vec<Place>, Fault>;
+        Reads probe_everywhere: ProbeEverywhere(login: &Login as SentLogin) -> Vec<(String, Probe)>;
+        Reads probe_for_consumers: ProbeForConsumers(login: &Login as SentLogin) -> Option<(String, Probe)>;
+        Changes sever_at: SeverAt { ending: &RetireRequest<'_> as SentRetire, places: &[String] as Vec<String> }
+            -> Result<ClosedSessions, Fault>;
+    }
+
+    impl KeyIssuer via Provider::issuer => {
+        Changes issue: Issue { account: &str as String, key: &str as String } -> Result<Login, Fault>;
+        Reads issued: Issued { account: &str as String } -> Result<Vec<String>, Fault>;
+    } with {
+        fn removal(&self, account: &str, principal: &str) -> Option<String> {
+            self.local_provider()?.issuer().removal(account, principal)
+        }
+    }
+
+    impl TemporaryUsers via Provider::temporary_users => {
+        Changes install_temporary: InstallTemporary(user: &Temporary as SentTemporary) -> Result<String, Fault>;
+        Changes remove: Remove { principal: &str as String, role: &str as String } -> Result<String, Fault>;
+        Reads check_permissions: CheckPermissions(may: &Permissions as Plain<Permissions>)
+            -> Result<Vec<Obstacle>, Fault>;
+        Reads right_to_all_data: RightToAllData(role: &str as String) -> Result<Option<String>, Fault>;
+    }
+
+    impl AccountControl via Provider::accounts => {
+        Changes close_user: CloseUser(stand_in: &Login as SentLogin) -> Result<String, Fault>;
+        Reads clear_failures: ClearFailures(survivor: &Login as SentLogin) -> ();
+    }
+
+    impl Inspector via Provider::inspector => {
+        Reads list_logins: ListLogins -> Result<Vec<String>, Fault>;
+        Reads sessions: Sessions -> Result<Option<Vec<Session>>, Fault>;
+        Reads unseen: Unseen -> Result<Option<String>, Fault>;
+        Reads rights: Rights(names: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<Rights, Fault>;
+        Reads granted: Granted(principal: &str as String) -> Result<BTreeSet<Right>, Fault>;
+        Reads used: Used(principal: &str as String) -> Result<Usage, Fault>;
+        Reads used_through_gate: UsedThroughGate(principal: &str as String, gate: &GateEvidence as Plain<GateEvidence>)
+            -> Result<Usage, Fault>;
+        Reads usage: Usage { login: &Login as SentLogin, since: Time as Time } -> Result<Use, Fault>;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::Operation;
+
+    /// The messages of release 0.3, one of each shape.
+    #[test]
+    fn released_messages_keep_their_form_and_name_their_secrets() {
+        let login = json!({ "principal": "app", "material": { "password": "p" } });
+        let retire = json!({ "login": login, "survivor": login });
+        let wanted = json!({ "strategy": null, "roles": ["r"], "current": login, "lifetime": 5, "is_own_login": true });
+        let install = json!({ "login": login, "current": login, "needed_until": 7, "is_urgent": true, "overlaps": false });
+        for (message, changes, secrets) in [
+            (json!("Places"), false, 0),
+            (json!({ "Check": wanted }), false, 1),
+            (json!({ "Rights": ["a", "b"] }), false, 0),
+            (json!({ "Used": "app" }), false, 0),
+            (json!({ "Probe": login }), false, 1),
+            (json!({ "Usage": { "login": login, "since": 7 } }), false, 1),
+            (json!({ "Install": install }), true, 2),
+            (json!({ "Issue": { "account": "a", "key": "k" } }), true, 0),
+            (json!({ "Issued": { "account": "a" } }), false, 0),
+            (json!({ "Retire": retire }), true, 2),
+            (json!({ "SeverAt": { "ending": retire, "places": ["db:1"] } }), true, 2),
+            (
+                json!({ "InstallTemporary": { "login": login, "role": "r", "may": null, "valid_until": 7 } }),
+                true,
+                1,
+            ),
+            (json!({ "Remove": { "principal": "u", "role": "r" } }), true, 0),
+        ] {
+            let operation: Operation = serde_json::from_value(message.clone()).unwrap();
+            assert_eq!((operation.changes(), operation.secrets().len()), (changes, secrets), "{message}");
+            let written: Value = serde_json::to_value(&operation).unwrap();
+            assert_eq!(written, message);
+        }
+    }
+}
