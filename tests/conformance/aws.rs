@@ -10,7 +10,9 @@ use model::{
     time::{Span, Time},
     usage::{Action, Coverage, Right},
 };
-use provider_sdk::{Login, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest, Use};
+use provider_sdk::{
+    Login, LoginActivity, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest,
+};
 use secrecy::SecretString;
 use serde_json::json;
 use workers::{RealTools, Tools as _};
@@ -29,11 +31,13 @@ async fn iam_users_keep_every_promise_of_a_target() {
 async fn what_stands_in_the_way_is_named_with_what_mends_it() {
     let (moto, access) = guarded(&["deploy", "other"]).await;
     let iam = provider(&examined(&moto).target(), access);
-    let (first, second) =
-        (iam.issuer().issue("deploy", "").await.unwrap(), iam.issuer().issue("deploy", "").await.unwrap());
-    let full = iam.issuer().issue("deploy", "").await.unwrap_err();
+    let (first, second) = (
+        iam.issuer().issue_key("deploy", "").await.unwrap(),
+        iam.issuer().issue_key("deploy", "").await.unwrap(),
+    );
+    let full = iam.issuer().issue_key("deploy", "").await.unwrap_err();
     assert_eq!(full.class, FailureClass::RejectedByTarget, "{full}");
-    let mut there = iam.issuer().issued("deploy").await.unwrap();
+    let mut there = iam.issuer().list_keys("deploy").await.unwrap();
     there.sort();
     let mut made = [first.principal.clone(), second.principal.clone()];
     made.sort();
@@ -49,16 +53,18 @@ async fn what_stands_in_the_way_is_named_with_what_mends_it() {
     assert_eq!(iam.verify(&unknown).await.unwrap_err().class, FailureClass::Retryable);
     iam.verify(&first).await.unwrap();
     let (used, key) = (Time(u64::try_from(now().as_millis()).unwrap()), &first);
-    let usage = async |since| iam.inspector().usage(key, since).await.unwrap();
-    assert!(matches!(usage(Time(used.0 - 60_000)).await, Use::Seen(by) if by.contains("sts in us-east-1")));
+    let usage = async |since| iam.inspector().logins_since(key, since).await.unwrap();
+    assert!(
+        matches!(usage(Time(used.0 - 60_000)).await, LoginActivity::Active(by) if by.contains("sts in us-east-1"))
+    );
     assert_eq!(
         usage(used.plus(Span::minutes(5))).await,
-        Use::Untold,
+        LoginActivity::Unsupported,
         "of uses that follow each other the first is told alone"
     );
-    assert_eq!(usage(used.plus(Span::minutes(30))).await, Use::Unseen);
+    assert_eq!(usage(used.plus(Span::minutes(30))).await, LoginActivity::Idle);
     // moto has no report of services.
-    let last = iam.inspector().used(&first.principal).await.unwrap();
+    let last = iam.inspector().access_stats(&first.principal).await.unwrap();
     assert_eq!((last.coverage, last.used), (Coverage::Partial, vec![(Right::new(Action::Other, "sts"), 1)]));
     assert!(last.gap.contains("iam:GenerateServiceLastAccessedDetails"), "{}", last.gap);
     let ending = RetireRequest { login: &first, survivor: Some(&second) };
@@ -73,10 +79,10 @@ async fn what_stands_in_the_way_is_named_with_what_mends_it() {
 async fn an_administrator_without_the_rights_is_told_from_a_missing_key() {
     let (moto, access) = guarded(&["deploy"]).await;
     let target = examined(&moto).target();
-    let key = provider(&target, access).issuer().issue("deploy", "").await.unwrap();
+    let key = provider(&target, access).issuer().issue_key("deploy", "").await.unwrap();
     let secret = key.material.get("secret_access_key").to_owned();
     let powerless = provider(&target, material(&key.principal, &secret));
-    let fault = powerless.issuer().issue("deploy", "").await.unwrap_err();
+    let fault = powerless.issuer().issue_key("deploy", "").await.unwrap_err();
     assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
     let fault = powerless.retire(&RetireRequest { login: &key, survivor: None }).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use harness::certificates::Client;
 use provider_sdk::{
-    Login, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest, Weight, target,
+    IssueSeverity, Login, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest, target,
 };
 use secrecy::SecretString;
 
@@ -31,7 +31,9 @@ pub async fn tls_modes(examined: &Examined<'_>, access: &Material, ca_file: &Pat
     ] {
         let provider = connect(host, mode, ca);
         let found = provider.check(Requirements::default()).await.unwrap();
-        let warns = found.iter().any(|it| it.weight == Weight::Notice && it.what.contains("`tls: require`"));
+        let warns = found
+            .iter()
+            .any(|it| it.severity == IssueSeverity::Notice && it.message.contains("`tls: require`"));
         assert_eq!(warns, mode == "require", "{mode}: {found:?}");
         let probe = provider.probe(&wrong).await;
         assert!(matches!(probe, Probe::Refused(_)), "{mode}: {probe:?}");

@@ -7,7 +7,7 @@ use model::resource::{
     credential::Strategy,
     target::{SecretPolicy, Target},
 };
-use provider_conformance::{Application, Exam, Finding, Outage, Verdict};
+use provider_conformance::{Application, ConformanceSuite, Finding, Outage, Verdict};
 use provider_sdk::{InstallRequest, Login, Material, NodeSettings, Probe, Rights};
 use secrecy::SecretString;
 use workers::RealTools;
@@ -46,7 +46,7 @@ impl Examined<'_> {
     }
 
     /// Where a kind can tell its users, those to be rotated are among them, and the administrator is not.
-    async fn find_accounts(&self, exam: &Exam<'_>) {
+    async fn find_accounts(&self, exam: &ConformanceSuite<'_>) {
         if !TELLING.contains(&self.kind) {
             return;
         }
@@ -60,7 +60,7 @@ impl Examined<'_> {
     }
 
     /// A login is seen with its session and rights, which no new password changes, and it is closed by somebody who lacks its password.
-    async fn watch_and_close(&self, exam: &Exam<'_>, rights_before: &Rights) {
+    async fn watch_and_close(&self, exam: &ConformanceSuite<'_>, rights_before: &Rights) {
         let provider = exam.tools.provider(&exam.target, exam.access.as_ref()).unwrap();
         let user = self.strategy.usernames()[0];
         let random = |name: &str| Login::new(name, exam.tools.password(&exam.target.secrets));
@@ -76,7 +76,7 @@ impl Examined<'_> {
             eventually("the session to show", exam.within, async || {
                 provider
                     .inspector()
-                    .sessions()
+                    .list_sessions()
                     .await
                     .unwrap()
                     .unwrap()
@@ -95,13 +95,13 @@ impl Examined<'_> {
         provider.accounts().close_user(&random(&self.params["admin_user"])).await.unwrap_err();
     }
 
-    async fn rights(&self, exam: &Exam<'_>) -> Rights {
+    async fn rights(&self, exam: &ConformanceSuite<'_>) -> Rights {
         let names = self.strategy.usernames().into_iter().chain(self.role).map(str::to_owned).collect();
         exam.tools
             .provider(&exam.target, exam.access.as_ref())
             .unwrap()
             .inspector()
-            .rights(&names)
+            .list_rights(&names)
             .await
             .unwrap()
     }
@@ -117,7 +117,7 @@ impl Examined<'_> {
         let target = self.target();
         assert_eq!(kind.check(&target), Ok(()));
         assert_eq!(kind.supports(&target, &self.strategy), Ok(()));
-        let exam = Exam {
+        let exam = ConformanceSuite {
             target,
             access,
             strategy: self.strategy.clone(),

@@ -8,8 +8,8 @@ use harness::{DirectoryServer, Samba, Slapd};
 use model::{resource::credential::Strategy, time::Span};
 use provider_conformance::Outage;
 use provider_sdk::{
-    InstallRequest, Login, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest, Use, Weight,
-    target,
+    InstallRequest, IssueSeverity, Login, LoginActivity, Material, NodeSettings, Probe, Provider,
+    Requirements, RetireRequest, target,
 };
 use secrecy::SecretString;
 use tokio::sync::Mutex;
@@ -121,7 +121,7 @@ fn provider(examined: &Examined<'_>) -> Box<dyn Provider> {
 /// What is said before a rotation whose values have to work for `lifetime`.
 async fn said_before(examined: &Examined<'_>, lifetime: Span) -> Vec<String> {
     let wanted = Requirements { lifetime: Some(lifetime), ..Requirements::rotation(&examined.strategy) };
-    provider(examined).check(wanted).await.unwrap().into_iter().map(|obstacle| obstacle.what).collect()
+    provider(examined).check(wanted).await.unwrap().into_iter().map(|obstacle| obstacle.message).collect()
 }
 
 fn overlapping() -> Strategy {
@@ -185,15 +185,15 @@ async fn what_is_missing_in_a_directory_is_named() {
     let keepers = ["cn=keepers,ou=groups,dc=example,dc=com".to_owned()];
     let wanted = Requirements { break_glass_roles: &keepers, ..Requirements::rotation(&differing) };
     let found = provider(&examined).check(wanted).await.unwrap();
-    assert!(found.len() == 2 && found[1].what.contains("outlive a grant"), "{found:?}");
-    let mend = found[0].mend.as_deref().unwrap();
+    assert!(found.len() == 2 && found[1].message.contains("outlive a grant"), "{found:?}");
+    let mend = found[0].fix.as_deref().unwrap();
     assert!(mend.contains("uid=lonely,ou=people,dc=example,dc=com") && mend.contains(OPERATORS), "{mend}");
 
     examined.params.insert("admin_user", "cn=guest,dc=example,dc=com".into());
     let strategy = overlapping();
     let wanted = Requirements::rotation(&strategy);
     let found = provider(&examined).check(wanted).await.unwrap();
-    assert!(found[0].what.contains("may not change the password"), "{found:?}");
+    assert!(found[0].message.contains("may not change the password"), "{found:?}");
 }
 
 /// A directory that demands a policy of all entries, as `limits` say.
@@ -392,7 +392,7 @@ async fn a_rotated_entry_does_not_have_to_change_its_password() {
     let fault = directory.verify(&new).await.unwrap_err();
     assert!(fault.message.contains("must change its password"), "{fault}");
     let wanted = Requirements { current: Some(&old), ..Requirements::rotation(&examined.strategy) };
-    assert!(directory.check(wanted).await.unwrap().iter().any(|it| it.weight == Weight::LockedOut));
+    assert!(directory.check(wanted).await.unwrap().iter().any(|it| it.severity == IssueSeverity::LockedOut));
 }
 
 /// The entry `lonely` has been marked by an administrator. A check reports that, and a new password works.
@@ -405,7 +405,7 @@ async fn a_must_change_mark_is_cleared(examined: &Examined<'_>, current: &str) {
     let wanted = Requirements { current: Some(&current), ..Requirements::rotation(&examined.strategy) };
     let found = directory.check(wanted).await.unwrap();
     assert!(
-        found.iter().any(|it| it.weight == Weight::LockedOut && it.what.contains("must change")),
+        found.iter().any(|it| it.severity == IssueSeverity::LockedOut && it.message.contains("must change")),
         "{found:?}"
     );
     directory.install(&InstallRequest::first(&new)).await.unwrap();
@@ -434,11 +434,14 @@ async fn who_logs_in_is_known_where_a_directory_notes_it() {
     let login = Login::new("lonely", SecretString::from("known to somebody"));
     let now =
         || model::time::Time(u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap());
-    assert_eq!(directory.inspector().usage(&login, now()).await, Ok(Use::Untold));
+    assert_eq!(directory.inspector().logins_since(&login, now()).await, Ok(LoginActivity::Unsupported));
     assert_eq!(directory.probe(&login).await, Probe::Live);
-    assert_eq!(directory.inspector().usage(&login, now().plus(Span::minutes(1))).await, Ok(Use::Unseen));
+    assert_eq!(
+        directory.inspector().logins_since(&login, now().plus(Span::minutes(1))).await,
+        Ok(LoginActivity::Idle)
+    );
     let before = model::time::Time(now().0 - 60_000);
-    assert!(matches!(directory.inspector().usage(&login, before).await, Ok(Use::Seen(_))));
+    assert!(matches!(directory.inspector().logins_since(&login, before).await, Ok(LoginActivity::Active(_))));
 }
 
 #[tokio::test]

@@ -10,8 +10,8 @@ use harness::{MySql, eventually, mysql::Client};
 use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
 use provider_conformance::{Application, Session};
 use provider_sdk::{
-    ClosedSessions, InstallRequest, Login, Material, NodeSettings, Obstacle, Probe, Provider, Requirements,
-    RetireRequest, Temporary, Use, Weight, target,
+    ClosedSessions, InstallRequest, IssueSeverity, Login, LoginActivity, Material, NodeSettings,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TemporaryUser, target,
 };
 use secrecy::SecretString;
 
@@ -119,10 +119,10 @@ async fn all_that_is_missing_at_mariadb_is_named_with_the_grants_that_mend_it() 
         Requirements { break_glass_roles: &["orders".to_owned()], ..Requirements::rotation(&strategy) };
     let found = provider.check(wanted).await.unwrap();
     assert_eq!(
-        provider.inspector().sessions().await.unwrap_err().class,
+        provider.inspector().list_sessions().await.unwrap_err().class,
         model::process::attempt::FailureClass::RejectedByTarget
     );
-    let mends: Vec<String> = found.into_iter().filter_map(|one| one.mend).collect();
+    let mends: Vec<String> = found.into_iter().filter_map(|one| one.fix).collect();
     for mend in &mends {
         server.run(mend).await;
     }
@@ -170,8 +170,9 @@ async fn a_password_against_the_policy_of_mariadb_changes_nothing_and_is_not_tol
 
     let overlapping = overlapping();
     let found = provider.check(Requirements::rotation(&overlapping)).await.unwrap();
-    let refused: Vec<&Obstacle> = found.iter().filter(|one| one.weight == Weight::Refused).collect();
-    assert!(refused.len() == 1 && refused[0].what.contains("simple_password_check"), "{found:?}");
+    let refused: Vec<&PreflightIssue> =
+        found.iter().filter(|one| one.severity == IssueSeverity::Refused).collect();
+    assert!(refused.len() == 1 && refused[0].message.contains("simple_password_check"), "{found:?}");
 
     provider.preflight(Requirements::rotation(&in_turn())).await.unwrap();
     let weak = login("app_a", "OnlyLettersAnd1Digit");
@@ -206,7 +207,7 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
         places.iter().any(|place| place.name == there && place.hindrance.is_none())
     })
     .await;
-    assert_eq!(provider.inspector().unseen().await.unwrap(), None);
+    assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
 
     let (old, new) = (login("app", "the old password"), login("app", "the new password"));
     provider.install(&InstallRequest::first(&old)).await.unwrap();
@@ -237,12 +238,12 @@ async fn a_login_ends_at_replicas_that_nobody_declared() {
 
     // Who may not ask for the addresses still learns that there is somebody.
     primary.run("REVOKE REPLICATION MASTER ADMIN ON *.* FROM revolve@'%'").await;
-    assert!(provider.inspector().unseen().await.unwrap().unwrap().contains("endpoints"));
+    assert!(provider.inspector().hidden_sessions().await.unwrap().unwrap().contains("endpoints"));
     examined.params.insert("endpoints", there);
-    assert_eq!(connect(&examined).inspector().unseen().await.unwrap(), None);
+    assert_eq!(connect(&examined).inspector().hidden_sessions().await.unwrap(), None);
     let follower = Strategy::SingleUser { username: "replica".into() };
     let told = connect(&examined).check(Requirements::rotation(&follower)).await.unwrap();
-    assert!(told.iter().any(|one| one.what.contains("replicas log in as")), "{told:?}");
+    assert!(told.iter().any(|one| one.message.contains("replicas log in as")), "{told:?}");
 }
 
 #[tokio::test]
@@ -321,20 +322,24 @@ async fn who_still_uses_a_login_is_seen_however_short_the_sessions() {
     let provider = connect(&examined(&server, overlapping(), &application));
     let old = login("app", "the old password");
     provider.install(&InstallRequest::first(&old)).await.unwrap();
-    let long_ago = async || provider.inspector().usage(&old, Time(0)).await.unwrap();
-    assert_eq!(long_ago().await, Use::Unseen);
+    let long_ago = async || provider.inspector().logins_since(&old, Time(0)).await.unwrap();
+    assert_eq!(long_ago().await, LoginActivity::Idle);
     let _idle = server.open("app", old.password()).await.unwrap();
-    let Use::Seen(by) = long_ago().await else { panic!("it has been used since then") };
+    let LoginActivity::Active(by) = long_ago().await else { panic!("it has been used since then") };
     assert!(by.starts_with("1 session from 127.0.0.1"), "{by}");
     let now = server.run("SELECT UNIX_TIMESTAMP()").await.parse::<u64>().unwrap();
     let later = Time((now + 60) * 1_000);
-    assert_eq!(provider.inspector().usage(&old, later).await.unwrap(), Use::Unseen, "it was before");
-    let (seen, ()) = tokio::join!(provider.inspector().usage(&old, later), async {
+    assert_eq!(
+        provider.inspector().logins_since(&old, later).await.unwrap(),
+        LoginActivity::Idle,
+        "it was before"
+    );
+    let (seen, ()) = tokio::join!(provider.inspector().logins_since(&old, later), async {
         for _ in 0..5 {
             server.open("app", old.password()).await.unwrap().ask("SELECT SLEEP(0.1)").await.unwrap();
         }
     });
-    assert!(matches!(seen.unwrap(), Use::Seen(by) if by.contains("from 127.0.0.1")));
+    assert!(matches!(seen.unwrap(), LoginActivity::Active(by) if by.contains("from 127.0.0.1")));
 }
 
 #[tokio::test]
@@ -393,13 +398,14 @@ async fn what_a_temporary_user_defined_is_listed_when_it_goes() {
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
     let lent = login("revolve_bg_1_test", "lent for a while");
-    let temporary = Temporary { login: lent.clone(), role: "orders".into(), may: None, valid_until: Time(0) };
-    provider.temporary_users().install_temporary(&temporary).await.unwrap();
+    let temporary =
+        TemporaryUser { login: lent.clone(), role: "orders".into(), may: None, valid_until: Time(0) };
+    provider.temporary_users().install_user(&temporary).await.unwrap();
     let mut session = server.open(&lent.principal, lent.password()).await.unwrap();
     session.ask("CREATE VIEW shop.seen AS SELECT 1 AS one").await.unwrap();
-    let said = provider.temporary_users().remove(&lent.principal, "orders").await.unwrap();
+    let said = provider.temporary_users().remove_user(&lent.principal, "orders").await.unwrap();
     assert!(said.contains("view shop.seen"), "{said}");
-    assert!(provider.temporary_users().remove("app", "orders").await.is_err());
+    assert!(provider.temporary_users().remove_user("app", "orders").await.is_err());
 }
 
 #[tokio::test]

@@ -2,7 +2,9 @@
 
 use harness::MySql;
 use model::{resource::credential::Strategy, time::Time};
-use provider_sdk::{InstallRequest, Login, Obstacle, Probe, Provider, Requirements, RetireRequest, Weight};
+use provider_sdk::{
+    InstallRequest, IssueSeverity, Login, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+};
 
 use crate::mariadb::{App, connect, examined, in_turn, login, may, overlapping, second_user};
 
@@ -123,7 +125,7 @@ async fn only_roles_and_revokes_that_have_an_effect_are_compared(server: &MySql)
     let fixes = async |change: &str| {
         server.run(change).await;
         let found = provider.check(Requirements::rotation(&strategy)).await.unwrap();
-        found.into_iter().filter_map(|obstacle| obstacle.mend).collect::<Vec<_>>().join("; ")
+        found.into_iter().filter_map(|obstacle| obstacle.fix).collect::<Vec<_>>().join("; ")
     };
     let default_role = "ALTER USER `app_b`@`%` DEFAULT ROLE `orders`@`%`";
     assert_eq!(fixes("SET DEFAULT ROLE NONE TO app_b").await, default_role);
@@ -153,9 +155,10 @@ async fn a_limit_of_refused_logins_is_told(server: &MySql) {
     let provider = connect(&examined(server, overlapping(), &application));
     let strategy = overlapping();
     let found = provider.check(Requirements::rotation(&strategy)).await.unwrap();
-    let missing: Vec<&Obstacle> = found.iter().filter(|one| one.weight == Weight::Missing).collect();
-    assert!(missing.len() == 1 && missing[0].what.contains("2 refused logins"), "{found:?}");
-    server.run(missing[0].mend.as_deref().unwrap()).await;
+    let missing: Vec<&PreflightIssue> =
+        found.iter().filter(|one| one.severity == IssueSeverity::Missing).collect();
+    assert!(missing.len() == 1 && missing[0].message.contains("2 refused logins"), "{found:?}");
+    server.run(missing[0].fix.as_deref().unwrap()).await;
     provider.preflight(Requirements::rotation(&strategy)).await.unwrap();
 
     server.run("ALTER USER app@'%' FAILED_LOGIN_ATTEMPTS 1").await;

@@ -14,7 +14,9 @@ use model::{
     usage::{Action, Coverage, Right},
 };
 use provider_conformance::{Application, Session};
-use provider_sdk::{InstallRequest, Login, NodeSettings, Probe, Provider, Requirements, Use, Weight, target};
+use provider_sdk::{
+    InstallRequest, IssueSeverity, Login, LoginActivity, NodeSettings, Probe, Provider, Requirements, target,
+};
 use secrecy::SecretString;
 use serde_json::{Value, json};
 use tokio::{
@@ -87,15 +89,15 @@ async fn rabbitmq_keeps_every_promise_of_a_target() {
         .await;
     let protected = Strategy::SingleUser { username: "operators".into() };
     let found = server.check(Requirements::rotation(&protected)).await.unwrap();
-    assert!(found.len() == 1 && found[0].what.contains("`protected`"), "{found:?}");
-    assert_eq!(found[0].mend.as_deref(), Some("rabbitmqctl set_user_tags operators monitoring"));
+    assert!(found.len() == 1 && found[0].message.contains("`protected`"), "{found:?}");
+    assert_eq!(found[0].fix.as_deref(), Some("rabbitmqctl set_user_tags operators monitoring"));
 }
 
 async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
     let server = provider(&examined(broker, false, None));
     let granted = [Right::new(Action::Read, ".* in /"), Right::new(Action::Write, "^shop in /")];
-    assert_eq!(server.inspector().granted("shop_b").await.unwrap(), granted.into());
-    assert_eq!(server.inspector().used("shop_a").await.unwrap().coverage, Coverage::Unmeasured);
+    assert_eq!(server.inspector().granted_rights("shop_b").await.unwrap(), granted.into());
+    assert_eq!(server.inspector().access_stats("shop_a").await.unwrap().coverage, Coverage::Unmeasured);
 
     let login = Login::new("shop_a", SecretString::from("a password of 24 letters"));
     server.install(&InstallRequest::first(&login)).await.unwrap();
@@ -108,7 +110,7 @@ async fn messages_are_counted_while_their_channel_is_open(broker: &RabbitMq) {
         stream.write_all(&[&[kind, 0, 1, 0, 0, 0, size], payload, &[0xCE]].concat()).await.unwrap();
     }
     eventually("the message in the statistics", Duration::from_secs(60), async || {
-        let usage = server.inspector().used("shop_a").await.unwrap();
+        let usage = server.inspector().access_stats("shop_a").await.unwrap();
         usage.coverage == Coverage::Partial && usage.used == [(Right::new(Action::Write, ".* in /"), 1)]
     })
     .await;
@@ -124,13 +126,13 @@ async fn users_that_differ_are_named_with_the_commands_that_mend_it_and_a_restar
     let found = server
         .check(Requirements { break_glass_roles: &["revolve".into()], ..Requirements::rotation(&shop) })
         .await;
-    let mut mends: Vec<_> = found.unwrap().into_iter().map(|one| (one.weight, one.mend)).collect();
+    let mut mends: Vec<_> = found.unwrap().into_iter().map(|one| (one.severity, one.fix)).collect();
     mends.sort();
-    let mend = |command: &str| (Weight::Refused, Some(command.to_owned()));
+    let mend = |command: &str| (IssueSeverity::Refused, Some(command.to_owned()));
     assert_eq!(
         mends,
         [
-            (Weight::Refused, None),
+            (IssueSeverity::Refused, None),
             mend("rabbitmqctl set_permissions -p / shop_b '.*' '.*' '.*'"),
             mend("rabbitmqctl set_topic_permissions -p / shop_b amq.topic '^shop' ''"),
             mend("rabbitmqctl set_user_tags shop_b"),
@@ -156,14 +158,14 @@ async fn users_that_differ_are_named_with_the_commands_that_mend_it_and_a_restar
     let published = Time(u64::try_from(now().as_millis()).unwrap());
     let (server, application) = (provider(&examined), App(broker.amqp(false)));
     assert_eq!(
-        server.inspector().usage(&login, published).await,
-        Ok(Use::Unseen),
+        server.inspector().logins_since(&login, published).await,
+        Ok(LoginActivity::Idle),
         "what was open before may be about to close"
     );
     let _after = application.open(&login).await.unwrap();
-    let used = server.inspector().usage(&login, published).await;
+    let used = server.inspector().logins_since(&login, published).await;
     assert!(
-        matches!(&used, Ok(Use::Seen(by)) if by.contains("1 session of") && by.contains("127.0.0.1")),
+        matches!(&used, Ok(LoginActivity::Active(by)) if by.contains("1 session of") && by.contains("127.0.0.1")),
         "{used:?}"
     );
 

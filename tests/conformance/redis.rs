@@ -10,8 +10,8 @@ use harness::{Redis, redis::Connection};
 use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
 use provider_conformance::{Application, Session};
 use provider_sdk::{
-    InstallRequest, Login, Material, NodeSettings, Obstacle, Probe, Provider, Requirements, RetireRequest,
-    Use, Weight, target,
+    InstallRequest, IssueSeverity, Login, LoginActivity, Material, NodeSettings, PreflightIssue, Probe,
+    Provider, Requirements, RetireRequest, target,
 };
 use secrecy::SecretString;
 
@@ -132,11 +132,15 @@ async fn what_revolve_lacks_at_redis_is_named_in_one_command_and_admin_rights_ar
         Requirements { break_glass_roles: &["operators".to_owned()], ..Requirements::rotation(&strategy) };
     let missing = provider.check(wanted).await.unwrap();
     assert_eq!(missing.len(), 1, "{missing:?}");
-    server.run(missing[0].mend.as_ref().unwrap()).await;
+    server.run(missing[0].fix.as_ref().unwrap()).await;
     let refused = provider.check(wanted).await.unwrap();
-    assert_eq!(refused.iter().map(|one| one.weight).collect::<Vec<_>>(), [Weight::Refused], "{refused:?}");
-    server.run(refused[0].mend.as_ref().unwrap()).await;
-    assert_eq!(provider.check(wanted).await.unwrap(), Vec::<Obstacle>::new());
+    assert_eq!(
+        refused.iter().map(|one| one.severity).collect::<Vec<_>>(),
+        [IssueSeverity::Refused],
+        "{refused:?}"
+    );
+    server.run(refused[0].fix.as_ref().unwrap()).await;
+    assert_eq!(provider.check(wanted).await.unwrap(), Vec::<PreflightIssue>::new());
 }
 
 #[tokio::test]
@@ -232,17 +236,20 @@ async fn who_uses_a_login_of_redis_is_told() {
     let provider = connect(&examined(&server, overlapping(), &application));
     let a_minute_ago = Time(u64::try_from(harness::certificates::now().as_millis()).unwrap() - 60_000);
     let old = login("the_old_password");
-    assert_eq!(provider.inspector().usage(&old, a_minute_ago).await.unwrap(), Use::Unseen);
+    assert_eq!(provider.inspector().logins_since(&old, a_minute_ago).await.unwrap(), LoginActivity::Idle);
     let mut open = server.open("app", old.password()).await.unwrap();
     open.ask("CLIENT SETNAME billing").await.unwrap();
-    let seen = provider.inspector().usage(&old, a_minute_ago).await.unwrap();
-    assert_eq!(seen, Use::Seen("127.0.0.1 (`billing`): 1 connection".into()));
+    let seen = provider.inspector().logins_since(&old, a_minute_ago).await.unwrap();
+    assert_eq!(seen, LoginActivity::Active("127.0.0.1 (`billing`): 1 connection".into()));
     server.run("ACL SETUSER revolve -client|list").await;
     assert_eq!(
-        provider.inspector().sessions().await.unwrap_err().class,
+        provider.inspector().list_sessions().await.unwrap_err().class,
         model::process::attempt::FailureClass::RejectedByTarget
     );
-    assert_eq!(provider.inspector().usage(&old, a_minute_ago).await.unwrap(), Use::Untold);
+    assert_eq!(
+        provider.inspector().logins_since(&old, a_minute_ago).await.unwrap(),
+        LoginActivity::Unsupported
+    );
 }
 
 #[tokio::test]
@@ -253,8 +260,12 @@ async fn redis_without_its_command_for_settings_is_rotated() {
     let application = App(&server);
     let provider = connect(&examined(&server, overlapping(), &application));
     let found = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
-    assert_eq!(found.iter().map(|one| one.weight).collect::<Vec<_>>(), [Weight::Notice], "{found:?}");
-    assert!(found[0].what.contains("after a restart"), "{found:?}");
+    assert_eq!(
+        found.iter().map(|one| one.severity).collect::<Vec<_>>(),
+        [IssueSeverity::Notice],
+        "{found:?}"
+    );
+    assert!(found[0].message.contains("after a restart"), "{found:?}");
     let new = login("the_new_password");
     provider.install(&InstallRequest::first(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();

@@ -16,7 +16,7 @@ use model::{
     },
 };
 use provider_sdk::{
-    Login, Material, Obstacle, Origin, Password, Probe, Requirements, Weight, preflight::pass,
+    IssueSeverity, Login, Material, Origin, Password, PreflightIssue, Probe, Requirements, preflight::pass,
 };
 use tokio::net::TcpSocket;
 use trial_rotation::TrialRotation;
@@ -27,7 +27,7 @@ const NOBODY: &str = "revolve_nobody_has_this_name";
 /// When to abandon an install, to imitate a node crash. Most installs finish before the last value.
 const GIVEN_UP_AFTER_MS: [u64; 6] = [0, 1, 4, 12, 40, 120];
 
-pub struct Exam<'a> {
+pub struct ConformanceSuite<'a> {
     /// The target as it is declared. Its break-glass roles are lent.
     pub target: Target,
     pub access: Option<Material>,
@@ -82,7 +82,7 @@ pub enum Verdict {
 
 type CheckResult = Result<Verdict, String>;
 
-impl Exam<'_> {
+impl ConformanceSuite<'_> {
     /// Runs the checks in order and reports each. Stops after a failure that later checks depend on.
     pub async fn run(&self, tell: &mut (dyn FnMut(&Finding) + Send)) -> Vec<Finding> {
         let mut road = TrialRotation::new(self);
@@ -148,9 +148,9 @@ impl Exam<'_> {
         };
         let declared = provider.check(wanted(&self.strategy)).await.map_err(|fault| fault.message)?;
         pass(&declared).map_err(|fault| fault.message)?;
-        let is_missing = |one: &Obstacle| one.weight > Weight::Notice;
+        let is_missing = |one: &PreflightIssue| one.severity > IssueSeverity::Notice;
         let said = match provider.check(wanted(&nobody)).await {
-            Ok(found) => found.into_iter().find(is_missing).map(|one| one.what),
+            Ok(found) => found.into_iter().find(is_missing).map(|one| one.message),
             Err(fault) => Some(fault.message),
         };
         let nothing =
@@ -247,7 +247,7 @@ impl Exam<'_> {
         };
         let provider = self.provider(self.access.as_ref())?;
         let account = self.strategy.usernames()[0];
-        let foreign = provider.issuer().issue(account, "exam").await.map_err(|fault| fault.message)?;
+        let foreign = provider.issuer().issue_key(account, "exam").await.map_err(|fault| fault.message)?;
         let said = road.prepared().await;
         let ending = provider_sdk::RetireRequest { login: &foreign, survivor: None };
         provider.retire(&ending).await.map_err(|fault| fault.message)?;

@@ -18,7 +18,7 @@ use workers::{
     task::{Grant, OpenedVersion, Rotation, Subject, Task},
 };
 
-use crate::{Application, Exam, Session, Verdict};
+use crate::{Application, ConformanceSuite, Session, Verdict};
 
 /// Attempts at a step that fails transiently.
 const TRIES: u32 = 12;
@@ -30,7 +30,7 @@ const LENT_FOR: Span = Span::minutes(10);
 const TELLING: usize = 8;
 
 pub(super) struct TrialRotation<'a> {
-    exam: &'a Exam<'a>,
+    exam: &'a ConformanceSuite<'a>,
     name: CredentialName,
     key: Arc<DataKey>,
     /// Those that are not ended, oldest first.
@@ -43,7 +43,7 @@ pub(super) struct TrialRotation<'a> {
 }
 
 impl<'a> TrialRotation<'a> {
-    pub(super) fn new(exam: &'a Exam<'a>) -> Self {
+    pub(super) fn new(exam: &'a ConformanceSuite<'a>) -> Self {
         Self {
             exam,
             name: "exam".parse().expect("it is a name"),
@@ -240,7 +240,7 @@ impl<'a> TrialRotation<'a> {
     pub(super) async fn values_at_target(&self) -> Result<Vec<String>, String> {
         let exam = self.exam;
         let provider = exam.provider(exam.access.as_ref())?;
-        provider.issuer().issued(exam.strategy.usernames()[0]).await.map_err(|fault| fault.message)
+        provider.issuer().list_keys(exam.strategy.usernames()[0]).await.map_err(|fault| fault.message)
     }
 
     /// Removes what the test created. Leaves the values in `before`, and all values if that is unknown: they may be in use.
@@ -362,7 +362,7 @@ impl<'a> TrialRotation<'a> {
     }
 
     fn task(&self, step: Step, subject: Subject) -> Task {
-        let Exam { target, access, .. } = self.exam;
+        let ConformanceSuite { target, access, .. } = self.exam;
         let key = Arc::clone(&self.key) as Arc<_>;
         Task { step, subject, target: target.clone(), access: access.clone(), key, failures: 0 }
     }

@@ -2,16 +2,16 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use crate::Use;
+use crate::LoginActivity;
 
 /// Users that are named.
 const SHOWN: usize = 5;
 
 /// How many sessions were seen of each application at each address.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Users(BTreeMap<(String, String), u64>);
+pub struct ClientCounts(BTreeMap<(String, String), u64>);
 
-impl Users {
+impl ClientCounts {
     pub fn add(&mut self, application: &str, address: &str) {
         *self.0.entry((application.to_owned(), address.to_owned())).or_default() += 1;
     }
@@ -25,10 +25,10 @@ impl Users {
     }
 }
 
-impl From<Users> for Use {
-    fn from(Users(users): Users) -> Self {
+impl From<ClientCounts> for LoginActivity {
+    fn from(ClientCounts(users): ClientCounts) -> Self {
         if users.is_empty() {
-            return Self::Unseen;
+            return Self::Idle;
         }
         let mut users: Vec<_> = users.into_iter().collect();
         users.sort_by_key(|(_, count)| Reverse(*count));
@@ -41,7 +41,7 @@ impl From<Users> for Use {
         if more > 0 {
             words += &format!(" and {more} more");
         }
-        Self::Seen(words)
+        Self::Active(words)
     }
 }
 
@@ -51,16 +51,16 @@ mod tests {
 
     #[test]
     fn the_busiest_users_are_named_first_and_many_are_counted() {
-        assert_eq!(Use::from(Users::default()), Use::Unseen);
-        let mut users = Users::default();
+        assert_eq!(LoginActivity::from(ClientCounts::default()), LoginActivity::Idle);
+        let mut users = ClientCounts::default();
         for application in ["cron", "shop", "shop"] {
             users.add(application, "10.0.0.5");
         }
         let two = "2 sessions of shop from 10.0.0.5, 1 session of cron from 10.0.0.5";
-        assert_eq!(Use::from(users), Use::Seen(two.into()));
-        let mut many = Users::default();
+        assert_eq!(LoginActivity::from(users), LoginActivity::Active(two.into()));
+        let mut many = ClientCounts::default();
         (0..9).for_each(|at| many.add(&at.to_string(), "::1"));
-        let Use::Seen(said) = many.into() else { panic!("nobody is seen") };
+        let LoginActivity::Active(said) = many.into() else { panic!("nobody is seen") };
         assert!(said.ends_with(" and 4 more"), "{said}");
     }
 }

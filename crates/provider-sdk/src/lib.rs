@@ -1,8 +1,8 @@
 //! What a provider implements, and the helpers that providers share. A provider crate depends on this crate and on the types of
 //! `model`, and on nothing else of Revolve.
 //!
-//! There are three extension points. A [`target::Kind`] describes a system whose logins Revolve rotates, and builds a [`Provider`]
-//! for it. A [`store::Kind`] describes a place where applications read secrets. A [`notify::Kind`] sends notifications.
+//! There are three extension points. A [`target::TargetKind`] describes a system whose logins Revolve rotates, and builds a [`Provider`]
+//! for it. A [`store::StoreKind`] describes a place where applications read secrets. A [`notify::NotifierKind`] sends notifications.
 //! The [`Registry`] lists the kinds that a binary has.
 
 pub mod bundle;
@@ -28,10 +28,10 @@ pub mod values;
 
 pub use fault::{Effect, Fault};
 pub use node::NodeSettings;
-pub use preflight::{Obstacle, Requirements, Weight};
+pub use preflight::{IssueSeverity, PreflightIssue, Requirements};
 pub use provider::{
-    ClosedSessions, InstallRequest, Place, PlaceKind, Probe, Provider, RetireRequest, Rights,
-    TEMPORARY_PREFIX, Temporary, Use, Verification,
+    ClosedSessions, InstallRequest, LoginActivity, Place, PlaceKind, Probe, Provider, RetireRequest, Rights,
+    TEMPORARY_PREFIX, TemporaryUser, Verification,
     optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology},
 };
 pub use registry::Registry;

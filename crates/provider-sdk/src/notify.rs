@@ -22,7 +22,7 @@ pub type Params = BTreeMap<String, String>;
 
 /// One sort of notification, such as Slack.
 #[async_trait]
-pub trait Kind: Send + Sync {
+pub trait NotifierKind: Send + Sync {
     fn description(&self) -> &'static Description;
 
     fn check(&self, params: &Params) -> Result<(), ParamError>;
@@ -49,17 +49,17 @@ pub trait Kind: Send + Sync {
 
 /// Every kind of notification that this binary has.
 #[must_use]
-pub fn kinds() -> Vec<&'static dyn Kind> {
+pub fn kinds() -> Vec<&'static dyn NotifierKind> {
     registry::kinds(|registry| registry.notifiers)
 }
 
-pub fn kind(name: &str) -> Result<&'static dyn Kind, ParamError> {
-    registry::find_by_name(&kinds(), name, Kind::description)
+pub fn kind(name: &str) -> Result<&'static dyn NotifierKind, ParamError> {
+    registry::find_by_name(&kinds(), name, NotifierKind::description)
 }
 
 /// Checks the secrets of a declaration: all that the kind needs, and none that it does not know. Errors never quote the
 /// content.
-pub fn check_access(kind: &dyn Kind, access: &Material) -> Result<(), String> {
+pub fn check_access(kind: &dyn NotifierKind, access: &Material) -> Result<(), String> {
     let description = kind.description();
     let names = access.iter().map(|(name, _)| name);
     description.check_access(names).map_err(|error| error.to_string())?;
@@ -74,7 +74,7 @@ pub fn check_access(kind: &dyn Kind, access: &Material) -> Result<(), String> {
 /// Sends a message under a timeout and returns the server's response, with secrets redacted. The message may have arrived
 /// despite an error.
 pub async fn send(
-    kind: &dyn Kind,
+    kind: &dyn NotifierKind,
     params: &Params,
     access: &Material,
     message: &Message,

@@ -27,17 +27,20 @@ impl<'a> Requirements<'a> {
     }
 }
 
-/// A problem that a preflight check found.
+/// A problem that a preflight check found. The serialized names are those that released workers send.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Obstacle {
-    pub weight: Weight,
-    pub what: String,
+pub struct PreflightIssue {
+    #[serde(rename = "weight")]
+    pub severity: IssueSeverity,
+    #[serde(rename = "what")]
+    pub message: String,
     /// The command that fixes it at the target.
-    pub mend: Option<String>,
+    #[serde(rename = "mend")]
+    pub fix: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Weight {
+pub enum IssueSeverity {
     /// Informational only.
     Notice,
     /// Blocks changes at the target until it is fixed.
@@ -48,45 +51,46 @@ pub enum Weight {
     LockedOut,
 }
 
-impl Obstacle {
-    pub fn notice(what: impl Into<String>) -> Self {
-        Self { weight: Weight::Notice, what: what.into(), mend: None }
+impl PreflightIssue {
+    pub fn notice(message: impl Into<String>) -> Self {
+        Self { severity: IssueSeverity::Notice, message: message.into(), fix: None }
     }
 
-    pub fn missing(what: impl Into<String>, mend: impl Into<String>) -> Self {
-        Self { weight: Weight::Missing, what: what.into(), mend: Some(mend.into()) }
+    pub fn missing(message: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { severity: IssueSeverity::Missing, message: message.into(), fix: Some(fix.into()) }
     }
 
     /// Blocks changes, and no command is known that fixes it.
-    pub fn blocking(what: impl Into<String>) -> Self {
-        Self { weight: Weight::Missing, what: what.into(), mend: None }
+    pub fn blocking(message: impl Into<String>) -> Self {
+        Self { severity: IssueSeverity::Missing, message: message.into(), fix: None }
     }
 
-    pub fn refused(what: impl Into<String>) -> Self {
-        Self { weight: Weight::Refused, what: what.into(), mend: None }
+    pub fn refused(message: impl Into<String>) -> Self {
+        Self { severity: IssueSeverity::Refused, message: message.into(), fix: None }
     }
 
-    pub fn locked_out(what: impl Into<String>) -> Self {
-        Self { weight: Weight::LockedOut, what: what.into(), mend: None }
+    pub fn locked_out(message: impl Into<String>) -> Self {
+        Self { severity: IssueSeverity::LockedOut, message: message.into(), fix: None }
     }
 
     #[must_use]
-    pub fn mended_by(self, statement: impl Into<String>) -> Self {
-        Self { mend: Some(statement.into()), ..self }
+    pub fn with_fix(self, statement: impl Into<String>) -> Self {
+        Self { fix: Some(statement.into()), ..self }
     }
 }
 
-/// Fails if any obstacle is more than a notice. The error lists them with their fixes.
-pub fn pass(obstacles: &[Obstacle]) -> Result<(), Fault> {
-    let blocking: Vec<&Obstacle> = obstacles.iter().filter(|one| one.weight > Weight::Notice).collect();
+/// Fails if any issue is more than a notice. The error lists them with their fixes.
+pub fn pass(issues: &[PreflightIssue]) -> Result<(), Fault> {
+    let blocking: Vec<&PreflightIssue> =
+        issues.iter().filter(|one| one.severity > IssueSeverity::Notice).collect();
     if blocking.is_empty() {
         return Ok(());
     }
-    let what: Vec<&str> = blocking.iter().map(|one| one.what.as_str()).collect();
-    let mut mends: Vec<&str> = blocking.iter().filter_map(|one| one.mend.as_deref()).collect();
-    mends.dedup();
-    let advice = if mends.is_empty() { String::new() } else { format!("; run: {}", mends.join("; ")) };
-    Err(Fault::rejected(format!("{}{advice}", what.join("; "))))
+    let message: Vec<&str> = blocking.iter().map(|one| one.message.as_str()).collect();
+    let mut fixes: Vec<&str> = blocking.iter().filter_map(|one| one.fix.as_deref()).collect();
+    fixes.dedup();
+    let advice = if fixes.is_empty() { String::new() } else { format!("; run: {}", fixes.join("; ")) };
+    Err(Fault::rejected(format!("{}{advice}", message.join("; "))))
 }
 
 #[cfg(test)]
@@ -94,12 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_that_is_missing_is_named_in_one_message_with_what_mends_it() {
-        assert_eq!(pass(&[Obstacle::notice("worth knowing")]), Ok(()));
+    fn one_message_lists_every_blocking_issue_and_its_fix() {
+        assert_eq!(pass(&[PreflightIssue::notice("worth knowing")]), Ok(()));
         let both = [
-            Obstacle::missing("`r` may not change `a`", "GRANT a TO r"),
-            Obstacle::notice("worth knowing"),
-            Obstacle::missing("`r` may not change `b`", "GRANT b TO r"),
+            PreflightIssue::missing("`r` may not change `a`", "GRANT a TO r"),
+            PreflightIssue::notice("worth knowing"),
+            PreflightIssue::missing("`r` may not change `b`", "GRANT b TO r"),
         ];
         let fault = pass(&both).unwrap_err();
         assert_eq!(

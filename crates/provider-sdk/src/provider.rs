@@ -14,7 +14,7 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 use self::optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology, Unsupported};
-use crate::{Fault, Login, Obstacle, Password, Requirements, preflight::pass};
+use crate::{Fault, Login, Password, PreflightIssue, Requirements, preflight::pass};
 
 /// Fresh logins in a row that must succeed before a version counts as verified.
 const VERIFICATIONS: u32 = 2;
@@ -162,15 +162,17 @@ impl From<u64> for ClosedSessions {
     }
 }
 
-/// Who uses a login, by what a target shows.
+/// Whether a login has been used since a given time. The serialized names are those that released workers send.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Use {
-    /// The target does not tell, or not of this login alone.
-    Untold,
-    /// Nobody has opened anything with it since then.
-    Unseen,
-    /// Somebody has, and who, for display: addresses, names of applications, counts.
-    Seen(String),
+pub enum LoginActivity {
+    /// The target does not report this, or not for a single login.
+    #[serde(rename = "Untold")]
+    Unsupported,
+    #[serde(rename = "Unseen")]
+    Idle,
+    /// With a description of the clients for display: addresses, application names and counts.
+    #[serde(rename = "Seen")]
+    Active(String),
 }
 
 /// What users and roles may do, by their names: one right in each text, and never a hash of a password.
@@ -187,7 +189,7 @@ pub struct RetireRequest<'a> {
 
 /// A user that expires.
 #[derive(Clone, Debug)]
-pub struct Temporary {
+pub struct TemporaryUser {
     /// Its name begins with [`TEMPORARY_PREFIX`].
     pub login: Login,
     /// The role it becomes a member of, unless it has `may`.
@@ -203,7 +205,7 @@ pub struct Temporary {
 #[async_trait]
 pub trait Provider: Send + Sync {
     /// Lists unmet requirements. Changes nothing.
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault>;
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault>;
 
     /// Makes the target accept a login. Returns a note for users.
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault>;

@@ -9,9 +9,9 @@ use crate::{
 /// A list of kinds. The `providers` crate submits one with [`inventory::submit`], so every binary that links that crate has its
 /// kinds, and the crates that look kinds up do not have to be compiled again when a provider changes.
 pub struct Registry {
-    pub targets: &'static [&'static dyn target::Kind],
-    pub stores: &'static [&'static dyn store::Kind],
-    pub notifiers: &'static [&'static dyn notify::Kind],
+    pub targets: &'static [&'static dyn target::TargetKind],
+    pub stores: &'static [&'static dyn store::StoreKind],
+    pub notifiers: &'static [&'static dyn notify::NotifierKind],
 }
 
 inventory::collect!(Registry);

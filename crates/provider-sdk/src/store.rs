@@ -16,7 +16,7 @@ use crate::{
 
 /// One sort of store, such as AWS Secrets Manager.
 #[async_trait]
-pub trait Kind: Send + Sync {
+pub trait StoreKind: Send + Sync {
     fn description(&self) -> &'static Description;
 
     fn check(&self, store: &Declared) -> Result<(), ParamError>;
@@ -95,12 +95,12 @@ pub trait Store: Send + Sync {
 
 /// Every kind of store that this binary has.
 #[must_use]
-pub fn kinds() -> Vec<&'static dyn Kind> {
+pub fn kinds() -> Vec<&'static dyn StoreKind> {
     registry::kinds(|registry| registry.stores)
 }
 
-pub fn kind(name: &str) -> Result<&'static dyn Kind, ParamError> {
-    registry::find_by_name(&kinds(), name, Kind::description)
+pub fn kind(name: &str) -> Result<&'static dyn StoreKind, ParamError> {
+    registry::find_by_name(&kinds(), name, StoreKind::description)
 }
 
 /// Builds a client without contacting the store.

@@ -1,4 +1,4 @@
-//! Targets: the systems whose logins Revolve rotates. A [`Kind`] describes one sort of system, validates its declarations, and
+//! Targets: the systems whose logins Revolve rotates. A [`TargetKind`] describes one sort of system, validates its declarations, and
 //! builds the [`Provider`] that talks to it.
 
 use model::{
@@ -38,7 +38,7 @@ pub fn check_own_login(target: &Target, strategy: &Strategy, has_value: bool) ->
 }
 
 /// One sort of target, such as PostgreSQL.
-pub trait Kind: Send + Sync {
+pub trait TargetKind: Send + Sync {
     fn description(&self) -> &'static Description;
 
     /// Validates a target's parameters and break-glass roles.
@@ -65,7 +65,7 @@ pub trait Kind: Send + Sync {
         false
     }
 
-    /// Whether [`Provider::usage`] sees activity on a session that was opened earlier. If not, a session that was seen once
+    /// Whether [`crate::Inspector::logins_since`] sees activity on a session that was opened earlier. If not, a session that was seen once
     /// counts as in use for as long as it is open.
     fn sees_session_activity(&self) -> bool {
         true
@@ -79,7 +79,7 @@ pub trait Kind: Send + Sync {
         self.address(target)
     }
 
-    /// The servers, as `host:port`, that may take over from the one at [`Kind::address`].
+    /// The servers, as `host:port`, that may take over from the one at [`TargetKind::address`].
     fn standbys(&self, _: &Target) -> Vec<String> {
         Vec::new()
     }
@@ -129,12 +129,12 @@ pub struct Address {
 
 /// Every kind of target that this binary has.
 #[must_use]
-pub fn kinds() -> Vec<&'static dyn Kind> {
+pub fn kinds() -> Vec<&'static dyn TargetKind> {
     registry::kinds(|registry| registry.targets)
 }
 
-pub fn kind(name: &str) -> Result<&'static dyn Kind, ParamError> {
-    registry::find_by_name(&kinds(), name, Kind::description)
+pub fn kind(name: &str) -> Result<&'static dyn TargetKind, ParamError> {
+    registry::find_by_name(&kinds(), name, TargetKind::description)
 }
 
 /// Builds a provider without connecting.

@@ -18,7 +18,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _};
 
 use crate::{
-    Fault, Obstacle,
+    Fault, PreflightIssue,
     certificate::ClientCertificate,
     http::PRIVATE_CA_ADVICE,
     network::is_loopback,
@@ -110,9 +110,9 @@ impl Tls {
     }
 
     /// The notice that checks give if the server is not authenticated.
-    pub fn unverified_notice(&self) -> Option<Obstacle> {
+    pub fn unverified_notice(&self) -> Option<PreflightIssue> {
         (self.mode == TlsMode::Require).then(|| {
-            Obstacle::notice(
+            PreflightIssue::notice(
                 "`tls: require` encrypts but does not verify the server, so an attacker on the network could impersonate it and read \
                  passwords: give its CA as `ca_cert`, and set `tls: verify-ca` or `tls: verify-full`",
             )

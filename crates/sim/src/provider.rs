@@ -8,8 +8,9 @@ use model::resource::{
     target::{SecretPolicy, Target as Declared},
 };
 use provider_sdk::{
-    Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, Obstacle, Origin, Password, Probe,
-    Provider, Requirements, RetireRequest, Temporary, TemporaryUsers, bundle::Bundle, store::Store,
+    Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, Origin, Password, PreflightIssue,
+    Probe, Provider, Requirements, RetireRequest, TemporaryUser, TemporaryUsers, bundle::Bundle,
+    store::Store,
 };
 use secrecy::SecretString;
 use workers::{Tools, task::StorePlacement};
@@ -66,7 +67,7 @@ impl Tools for SimTools {
 
 #[async_trait]
 impl Provider for SimTools {
-    async fn check(&self, _: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, _: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         Ok(Vec::new())
     }
 
@@ -114,13 +115,13 @@ impl Provider for SimTools {
 
 #[async_trait]
 impl TemporaryUsers for SimTools {
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
-        let Temporary { login, valid_until: until, .. } = temporary;
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
+        let TemporaryUser { login, valid_until: until, .. } = temporary;
         let (user, secret) = (login.principal.clone(), number(login));
         self.order(Request::InstallTemporary { user, secret, until: *until }).await
     }
 
-    async fn remove(&self, principal: &str, _: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, _: &str) -> Result<String, Fault> {
         self.order(Request::Remove { user: principal.to_owned() }).await
     }
 }

@@ -67,7 +67,7 @@ async fn a_web_api_that_issues_keys_keeps_every_promise_of_a_target() {
     // Keys of somebody else fill the first pages, and are none of our business.
     let provider = kind("http").unwrap().connect(&examined.target(), access(), &examined.node).unwrap();
     for _ in 0..3 {
-        provider.issuer().issue(other, "exam").await.unwrap();
+        provider.issuer().issue_key(other, "exam").await.unwrap();
     }
     examined.pass_with(Some(access())).await;
     assert_eq!(service.keys(), 3, "nothing is left over, and nothing of others is touched");

@@ -6,7 +6,7 @@ use model::{
     time::Time,
     usage::{Action, Coverage, Right},
 };
-use provider_sdk::{Obstacle, Provider, Temporary, Weight};
+use provider_sdk::{IssueSeverity, PreflightIssue, Provider, TemporaryUser};
 
 use super::{App, SETUP, WITHIN, connect, examined, login, overlapping};
 
@@ -21,7 +21,7 @@ const PASSWORD: &str = "lent for a while";
 async fn a_login_at_mariadb_has_what_may_names_and_no_more() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;
-    let usage = provider(&server).inspector().used("app").await.unwrap();
+    let usage = provider(&server).inspector().access_stats("app").await.unwrap();
     assert!(usage.coverage == Coverage::Unmeasured && usage.gap.contains("userstat = ON"), "{usage:?}");
     server.run("SET GLOBAL userstat = ON").await;
     server.run("GRANT ALL ON `test\\_%`.* TO PUBLIC; CREATE ROLE everybody; GRANT everybody TO PUBLIC").await;
@@ -42,7 +42,7 @@ pub async fn holds(server: &MySql, defaults: usize) {
     nothing_else_is_allowed(server).await;
     what_reaches_further_is_refused(server).await;
     the_only_table_is_named_as_used(server).await;
-    let standing = provider(server).inspector().granted("app_a").await.unwrap();
+    let standing = provider(server).inspector().granted_rights("app_a").await.unwrap();
     assert_eq!(standing, [Action::Read, Action::Write].map(|it| Right::new(it, "shop.*")).into());
 }
 
@@ -54,23 +54,23 @@ pub async fn holds_at_another(provider: &dyn Provider, primary: &MySql, other: &
         other.run("SET GLOBAL userstat = ON").await;
     }
     let name = "revolve_bg_far";
-    provider.temporary_users().install_temporary(&temporary(name, reading("shop.orders"))).await.unwrap();
+    provider.temporary_users().install_user(&temporary(name, reading("shop.orders"))).await.unwrap();
     let mut session = eventually("the login there", WITHIN, async || other.open(name, PASSWORD).await).await;
     assert_eq!(session.ask("SELECT id FROM shop.orders").await.unwrap(), "1");
     assert!(session.ask("SELECT id FROM shop.people").await.unwrap_err().contains("denied"));
     eventually("its use", WITHIN, async || {
-        let used = provider.inspector().used(name).await.unwrap().used;
+        let used = provider.inspector().access_stats(name).await.unwrap().used;
         used.iter().any(|(right, _)| *right == Right::new(Action::Read, "shop.orders"))
     })
     .await;
-    provider.temporary_users().remove(name, "nightly").await.unwrap();
+    provider.temporary_users().remove_user(name, "nightly").await.unwrap();
 }
 
 async fn what_is_in_the_way_is_mended_as_told(server: &MySql, defaults: usize) {
     let (provider, may) = (provider(server), nightly());
     let fault = provider
         .temporary_users()
-        .install_temporary(&temporary("revolve_bg_early", may.clone()))
+        .install_user(&temporary("revolve_bg_early", may.clone()))
         .await
         .unwrap_err();
     assert!(fault.message.contains("every account has"), "{fault}");
@@ -79,7 +79,7 @@ async fn what_is_in_the_way_is_mended_as_told(server: &MySql, defaults: usize) {
     let found = provider.temporary_users().check_permissions(&may).await.unwrap();
     assert_eq!(found.len(), defaults + may.rights().len(), "{found:#?}");
     for obstacle in found {
-        server.run(&obstacle.mend.unwrap()).await;
+        server.run(&obstacle.fix.unwrap()).await;
     }
     assert_eq!(provider.temporary_users().check_permissions(&may).await.unwrap(), []);
     server.run("GRANT orders TO revolve@'%' WITH ADMIN OPTION").await;
@@ -88,15 +88,15 @@ async fn what_is_in_the_way_is_mended_as_told(server: &MySql, defaults: usize) {
 async fn nothing_else_is_allowed(server: &MySql) {
     let (provider, name) = (provider(server), "revolve_bg_nightly");
     let lent = temporary(name, nightly());
-    provider.temporary_users().install_temporary(&lent).await.unwrap();
+    provider.temporary_users().install_user(&lent).await.unwrap();
     server.run(&format!("GRANT SELECT (card) ON shop.people TO {name}@'%'")).await;
     for _ in 0..2 {
-        provider.temporary_users().install_temporary(&lent).await.unwrap();
+        provider.temporary_users().install_user(&lent).await.unwrap();
     }
     provider.verify(&lent.login).await.unwrap();
-    assert_eq!(provider.inspector().granted(name).await.unwrap(), nightly().rights());
+    assert_eq!(provider.inspector().granted_rights(name).await.unwrap(), nightly().rights());
     assert_eq!(
-        provider.inspector().used(name).await.unwrap().refused,
+        provider.inspector().access_stats(name).await.unwrap().refused,
         [],
         "Revolve's own probes are not its doing"
     );
@@ -113,14 +113,14 @@ async fn nothing_else_is_allowed(server: &MySql) {
     ] {
         assert!(ask(statement).await.unwrap_err().contains("denied"), "{statement}");
     }
-    let usage = provider.inspector().used(name).await.unwrap();
+    let usage = provider.inspector().access_stats(name).await.unwrap();
     let rights: Vec<Right> = usage.used.iter().map(|(right, _)| right.clone()).collect();
     let expected =
         [Right::new(Action::Write, "shop.da`i.ly"), Right::new(Action::Other, "reading statements")];
     assert_eq!((usage.coverage, &rights[..]), (Coverage::Partial, &expected[..]), "{usage:?}");
     let refusals: u64 = usage.refused.iter().map(|(_, count)| count).sum();
     assert_eq!(refusals > 0, !server.run("SELECT VERSION()").await.contains("MariaDB"), "{usage:?}");
-    let said = provider.temporary_users().remove(name, "nightly").await.unwrap();
+    let said = provider.temporary_users().remove_user(name, "nightly").await.unwrap();
     assert!(said.contains("nothing was found that it made"), "{said}");
     assert!(server.open(name, PASSWORD).await.is_err());
 }
@@ -131,25 +131,24 @@ async fn what_reaches_further_is_refused(server: &MySql) {
         .await;
     let provider = provider(server);
     let only = async |may: Permissions| {
-        let [obstacle] =
-            <[Obstacle; 1]>::try_from(provider.temporary_users().check_permissions(&may).await.unwrap())
-                .unwrap();
-        assert!(
-            provider.temporary_users().install_temporary(&temporary("revolve_bg_wide", may)).await.is_err()
-        );
+        let [obstacle] = <[PreflightIssue; 1]>::try_from(
+            provider.temporary_users().check_permissions(&may).await.unwrap(),
+        )
+        .unwrap();
+        assert!(provider.temporary_users().install_user(&temporary("revolve_bg_wide", may)).await.is_err());
         obstacle
     };
     for _ in ["harmless", "hashes"] {
-        server.run(&only(reading("shop.harmless")).await.mend.unwrap()).await;
+        server.run(&only(reading("shop.harmless")).await.fix.unwrap()).await;
     }
     for table in ["mysql.user", "shop.hashes", "shop.harmless", "shop.*"] {
-        assert_eq!(only(reading(table)).await.weight, Weight::Refused, "{table}");
+        assert_eq!(only(reading(table)).await.severity, IssueSeverity::Refused, "{table}");
     }
-    assert!(only(reading("shop.typo")).await.what.contains("there is no table"));
+    assert!(only(reading("shop.typo")).await.message.contains("there is no table"));
     let columns = [("shop.orders".to_owned(), ["typo".to_owned()].into())].into();
-    assert!(only(Permissions { columns, ..reading("shop.orders") }).await.what.contains("no column"));
+    assert!(only(Permissions { columns, ..reading("shop.orders") }).await.message.contains("no column"));
     let rows = [("shop.orders".to_owned(), [("id".to_owned(), "1".to_owned())].into())].into();
-    assert!(only(Permissions { rows, ..reading("shop.orders") }).await.what.contains("create a view"));
+    assert!(only(Permissions { rows, ..reading("shop.orders") }).await.message.contains("create a view"));
     server
         .run("GRANT SHOW VIEW ON shop.first TO revolve@'%'; GRANT orders TO revolve@'%' WITH ADMIN OPTION")
         .await;
@@ -157,16 +156,16 @@ async fn what_reaches_further_is_refused(server: &MySql) {
 
 async fn the_only_table_is_named_as_used(server: &MySql) {
     let (provider, name) = (provider(server), "revolve_bg_reader");
-    provider.temporary_users().install_temporary(&temporary(name, reading("shop.first"))).await.unwrap();
+    provider.temporary_users().install_user(&temporary(name, reading("shop.first"))).await.unwrap();
     let is_read = async || {
-        let used = provider.inspector().used(name).await.unwrap().used;
+        let used = provider.inspector().access_stats(name).await.unwrap().used;
         used.iter().any(|(right, _)| *right == Right::new(Action::Read, "shop.first"))
     };
     let mut session = server.open(name, PASSWORD).await.unwrap();
     assert!(!is_read().await, "a statement without a table reads none");
     assert_eq!(session.ask("SELECT id FROM shop.first").await.unwrap(), "1");
     assert!(is_read().await);
-    provider.temporary_users().remove(name, "reader").await.unwrap();
+    provider.temporary_users().remove_user(name, "reader").await.unwrap();
 }
 
 fn provider(server: &MySql) -> Box<dyn Provider> {
@@ -186,6 +185,11 @@ fn nightly() -> Permissions {
     }
 }
 
-fn temporary(name: &str, may: Permissions) -> Temporary {
-    Temporary { login: login(name, PASSWORD), role: "nightly".into(), may: Some(may), valid_until: Time(0) }
+fn temporary(name: &str, may: Permissions) -> TemporaryUser {
+    TemporaryUser {
+        login: login(name, PASSWORD),
+        role: "nightly".into(),
+        may: Some(may),
+        valid_until: Time(0),
+    }
 }

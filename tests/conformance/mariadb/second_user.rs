@@ -2,7 +2,7 @@
 
 use harness::MySql;
 use model::resource::credential::Strategy;
-use provider_sdk::{InstallRequest, Obstacle, Probe, Provider, Requirements, Weight};
+use provider_sdk::{InstallRequest, IssueSeverity, PreflightIssue, Probe, Provider, Requirements};
 
 use super::{App, SETUP, connect, examined, login};
 
@@ -31,7 +31,7 @@ pub async fn is_as_good_as_the_first(server: &MySql, default_role: fn(&str, &str
 
     // The reported statements create a missing user, with everything that the first has.
     let found = problems(&*by_hand, "second").await;
-    assert!(found[0].what.contains("manage_second_user: true"), "{found:#?}");
+    assert!(found[0].message.contains("manage_second_user: true"), "{found:#?}");
     run_fixes(server, &found).await;
     takes_over(server, &*by_hand, "second").await;
 
@@ -43,7 +43,7 @@ pub async fn is_as_good_as_the_first(server: &MySql, default_role: fn(&str, &str
     ] {
         server.run(&change).await;
         let found = problems(&*by_hand, "second").await;
-        assert!(found.len() == 1 && found[0].what.contains(reported), "{change}: {found:#?}");
+        assert!(found.len() == 1 && found[0].message.contains(reported), "{change}: {found:#?}");
         preflight(&*by_hand, "second").await.unwrap_err();
         run_fixes(server, &found).await;
     }
@@ -85,15 +85,15 @@ async fn preflight(provider: &dyn Provider, second: &str) -> Result<(), provider
     provider.preflight(Requirements { current: Some(&current), ..Requirements::rotation(&strategy) }).await
 }
 
-async fn problems(provider: &dyn Provider, second: &str) -> Vec<Obstacle> {
+async fn problems(provider: &dyn Provider, second: &str) -> Vec<PreflightIssue> {
     let (strategy, current) = (strategy(second), login("one", "in use"));
     let found =
         provider.check(Requirements { current: Some(&current), ..Requirements::rotation(&strategy) }).await;
-    found.unwrap().into_iter().filter(|obstacle| obstacle.weight > Weight::Notice).collect()
+    found.unwrap().into_iter().filter(|obstacle| obstacle.severity > IssueSeverity::Notice).collect()
 }
 
-async fn run_fixes(server: &MySql, found: &[Obstacle]) {
+async fn run_fixes(server: &MySql, found: &[PreflightIssue]) {
     for obstacle in found {
-        server.run(obstacle.mend.as_deref().unwrap()).await;
+        server.run(obstacle.fix.as_deref().unwrap()).await;
     }
 }

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use harness::{Postgres, surroundings::other_postgres};
 use model::resource::permissions::Permissions;
-use provider_sdk::Weight;
+use provider_sdk::IssueSeverity;
 
 use super::shop::{Shop, TEMPLATE, assert_denied, may, number};
 
@@ -30,7 +30,7 @@ async fn many_leases_on_one_table_come_and_go_at_once() {
     join_all((0..12).map(async |_| {
         let (name, session) = shop.lease(&may).await;
         assert_eq!(number(&session, "SELECT count(*) FROM shop.orders").await, 3);
-        shop.provider().temporary_users().remove(&name, "no-such-role").await.unwrap();
+        shop.provider().temporary_users().remove_user(&name, "no-such-role").await.unwrap();
     }))
     .await;
     assert_eq!(shop.all_rights().await, before);
@@ -67,15 +67,15 @@ async fn tables_and_columns(shop: &Shop) {
         &format!("UPDATE {ODD} SET c = 1"),
     ];
     assert_denied(&session, &denied).await;
-    assert_eq!(shop.provider().inspector().granted(&name).await.unwrap(), may.rights());
+    assert_eq!(shop.provider().inspector().granted_rights(&name).await.unwrap(), may.rights());
 
     let less = super::shop::may(&["shop.items"], &[]);
     shop.install(&name, &less).await.unwrap();
-    assert_eq!(shop.provider().inspector().granted(&name).await.unwrap(), less.rights());
-    let note = shop.provider().temporary_users().remove(&name, TEMPLATE).await.unwrap();
+    assert_eq!(shop.provider().inspector().granted_rights(&name).await.unwrap(), less.rights());
+    let note = shop.provider().temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
     assert!(note.contains("removed with what it made: large object"), "{note}");
     assert_eq!(shop.all_rights().await, before);
-    shop.provider().temporary_users().remove(&name, TEMPLATE).await.unwrap();
+    shop.provider().temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
 }
 
 async fn rows(shop: &Shop) {
@@ -87,8 +87,8 @@ async fn rows(shop: &Shop) {
     let found = format!("{:?}", shop.obstacles(&may).await);
     assert!(found.contains("ENABLE ROW LEVEL SECURITY") && found.contains("only its owner"), "{found}");
     shop.mend(&may).await;
-    assert_eq!(shop.obstacles(&limited("id", "one")).await[0].weight, Weight::Refused);
-    assert!(shop.obstacles(&limited("lost", "1")).await[0].what.contains("no column `lost`"));
+    assert_eq!(shop.obstacles(&limited("id", "one")).await[0].severity, IssueSeverity::Refused);
+    assert!(shop.obstacles(&limited("lost", "1")).await[0].message.contains("no column `lost`"));
     let before = shop.all_rights().await;
 
     let (name, session) = shop.lease(&may).await;
@@ -102,7 +102,7 @@ async fn rows(shop: &Shop) {
     .await;
     assert_eq!(number(&all, "SELECT sum(id) FROM shop.orders").await, 6);
     for name in [name, other] {
-        shop.provider().temporary_users().remove(&name, TEMPLATE).await.unwrap();
+        shop.provider().temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
     }
     assert_eq!(shop.all_rights().await, before);
 }
@@ -124,10 +124,10 @@ async fn refusals(shop: &Shop) {
     ] {
         let may = may(&[table], &[]);
         let found = shop.obstacles(&may).await;
-        assert!(found[0].weight == Weight::Refused && found[0].what.contains(why), "{found:?}");
+        assert!(found[0].severity == IssueSeverity::Refused && found[0].message.contains(why), "{found:?}");
         assert!(shop.install("revolve_bg_refused", &may).await.unwrap_err().message.contains(why));
     }
-    assert!(shop.obstacles(&may(&["orders"], &[])).await[0].what.contains("`schema.table`"));
+    assert!(shop.obstacles(&may(&["orders"], &[])).await[0].message.contains("`schema.table`"));
     assert!(!shop.server.roles().await.contains(&"revolve_bg_refused".to_owned()));
 }
 
@@ -141,7 +141,7 @@ async fn everybody(shop: &Shop) {
          CREATE FUNCTION shop.today() RETURNS int LANGUAGE sql SECURITY DEFINER AS 'SELECT 1'",
     )
     .await;
-    let blocking: Vec<String> = shop.obstacles(&may).await.into_iter().filter_map(|it| it.mend).collect();
+    let blocking: Vec<String> = shop.obstacles(&may).await.into_iter().filter_map(|it| it.fix).collect();
     let expected =
         ["SELECT ON TABLE shop.above", "SELECT ON TABLE shop.orders", "EXECUTE ON ROUTINE shop.lookup()"];
     assert_eq!(blocking, expected.map(|right| format!("REVOKE {right} FROM PUBLIC")));
@@ -155,7 +155,7 @@ async fn everybody(shop: &Shop) {
         assert!(note.contains(right), "{note}");
     }
     assert!(!note.contains("reports.daily"), "its schema is closed: {note}");
-    let granted = shop.provider().inspector().granted("revolve_bg_1_y").await.unwrap();
+    let granted = shop.provider().inspector().granted_rights("revolve_bg_1_y").await.unwrap();
     assert_eq!(granted, super::shop::may(&["shop.orders", "shop.staff"], &[]).rights());
 
     for mend in shop
@@ -165,7 +165,7 @@ async fn everybody(shop: &Shop) {
         .await
         .unwrap()
         .into_iter()
-        .filter_map(|it| it.mend)
+        .filter_map(|it| it.fix)
     {
         shop.run(&mend).await;
     }

@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use harness::Postgres;
 use model::{resource::permissions::Permissions, time::Time};
-use provider_sdk::{Fault, Login, Material, NodeSettings, Obstacle, Provider, Temporary, Weight};
+use provider_sdk::{
+    Fault, IssueSeverity, Login, Material, NodeSettings, PreflightIssue, Provider, TemporaryUser,
+};
 use secrecy::SecretString;
 use tokio_postgres::{Client, error::SqlState};
 
@@ -54,16 +56,16 @@ impl Shop {
     }
 
     /// What keeps a login from being made.
-    pub async fn obstacles(&self, may: &Permissions) -> Vec<Obstacle> {
+    pub async fn obstacles(&self, may: &Permissions) -> Vec<PreflightIssue> {
         let mut found = self.provider().temporary_users().check_permissions(may).await.unwrap();
-        found.retain(|it| it.weight > Weight::Notice);
+        found.retain(|it| it.severity > IssueSeverity::Notice);
         found
     }
 
     /// Runs the statements that the check names, which must be enough.
     pub async fn mend(&self, may: &Permissions) {
         for obstacle in self.obstacles(may).await {
-            self.run(obstacle.mend.as_deref().unwrap_or_else(|| panic!("{obstacle:?}"))).await;
+            self.run(obstacle.fix.as_deref().unwrap_or_else(|| panic!("{obstacle:?}"))).await;
         }
         assert_eq!(self.obstacles(may).await, []);
     }
@@ -71,8 +73,8 @@ impl Shop {
     pub async fn install(&self, name: &str, may: &Permissions) -> Result<String, Fault> {
         let login = Login::new(name, SecretString::from(PASSWORD));
         let (role, may) = (TEMPLATE.to_owned(), Some(may.clone()));
-        let temporary = Temporary { login, role, may, valid_until: Time(4_000_000_000_000) };
-        self.provider().temporary_users().install_temporary(&temporary).await
+        let temporary = TemporaryUser { login, role, may, valid_until: Time(4_000_000_000_000) };
+        self.provider().temporary_users().install_user(&temporary).await
     }
 
     /// A new login, and a session of it.

@@ -12,7 +12,7 @@ const WITHIN: Duration = Duration::from_secs(30);
 #[tokio::test]
 async fn the_tables_of_a_login_are_counted_once_the_server_is_set_up_as_told() {
     let shop = Shop::open(Postgres::start().await).await;
-    let usage = shop.provider().inspector().used("revolve").await.unwrap();
+    let usage = shop.provider().inspector().access_stats("revolve").await.unwrap();
     assert_eq!(usage.coverage, Coverage::Unmeasured);
     assert!(
         usage.gap.contains("shared_preload_libraries") && usage.gap.contains("CREATE EXTENSION"),
@@ -45,12 +45,12 @@ async fn standbys_are_counted_and_lost_entries_are_noticed() {
     });
     there.await.batch_execute("TABLE shop.orders; TABLE shop.items").await.unwrap();
     eventually("the standby to be noticed", WITHIN, async || {
-        shop.provider().inspector().used(&name).await.unwrap().gap.contains("name it in `standbys`")
+        shop.provider().inspector().access_stats(&name).await.unwrap().gap.contains("name it in `standbys`")
     })
     .await;
 
     shop.standby = Some(standby);
-    let usage = shop.provider().inspector().used(&name).await.unwrap();
+    let usage = shop.provider().inspector().access_stats(&name).await.unwrap();
     assert_eq!(
         (usage.coverage, listed(&usage).as_str()),
         (Coverage::Whole, "read shop.items 1, read shop.orders 2"),
@@ -78,13 +78,14 @@ pub async fn tables(shop: &Shop) {
     ] {
         session.batch_execute(statement).await.unwrap();
     }
-    let (usage, version) = (shop.provider().inspector().used(&name).await.unwrap(), shop.version().await);
+    let (usage, version) =
+        (shop.provider().inspector().access_stats(&name).await.unwrap(), shop.version().await);
     assert_eq!(listed(&usage), "read shop.orders 3, write reports.daily 1");
     assert_eq!(usage.coverage, if version < 15 { Coverage::Partial } else { Coverage::Whole }, "{usage:?}");
     assert!(!format!("{usage:?}").contains("literal"));
 
     session.batch_execute("SELECT count(*) FROM orders t; SELECT count(*) FROM items t").await.unwrap();
-    let usage = shop.provider().inspector().used(&name).await.unwrap();
+    let usage = shop.provider().inspector().access_stats(&name).await.unwrap();
     assert!(listed(&usage).contains("shop.items") || usage.gap.contains("one alias"), "{version}: {usage:?}");
 }
 
@@ -115,7 +116,7 @@ async fn hidden_uses(shop: &Shop) {
     }
     let (name, session) = shop.lease(&may).await;
     session.batch_execute("TABLE shop.plain").await.unwrap();
-    let usage = shop.provider().inspector().used(&name).await.unwrap();
+    let usage = shop.provider().inspector().access_stats(&name).await.unwrap();
     assert_eq!(
         (usage.coverage, listed(&usage).as_str()),
         (Coverage::Whole, "read shop.plain 1"),
@@ -130,12 +131,12 @@ async fn standing_users(shop: &Shop) {
     )
     .await;
     assert_eq!(
-        shop.provider().inspector().granted("app").await.unwrap(),
+        shop.provider().inspector().granted_rights("app").await.unwrap(),
         may(&["shop.orders", "shop.items"], &[]).rights()
     );
     let session = shop.server.client("app", "app", "postgres").await.unwrap();
     session.batch_execute("TABLE shop.orders").await.unwrap();
-    let usage = shop.provider().inspector().used("app").await.unwrap();
+    let usage = shop.provider().inspector().access_stats("app").await.unwrap();
     assert_eq!(
         (usage.coverage, listed(&usage).as_str()),
         (Coverage::Whole, "read shop.orders 1"),
@@ -179,7 +180,7 @@ async fn lost_statements(shop: &Shop) {
             runs,
         });
         let evidence = GateEvidence { requests: requests.into(), gap: gap.map(Into::into) };
-        let usage = shop.provider().inspector().used_through_gate(&name, &evidence).await.unwrap();
+        let usage = shop.provider().inspector().access_stats_with_gate(&name, &evidence).await.unwrap();
         assert_eq!((usage.coverage, listed(&usage).as_str()), expected, "{evidence:?}: {usage:?}");
     }
 
@@ -195,14 +196,14 @@ async fn lost_statements(shop: &Shop) {
         (vec![request("postgres", "archive")], "another database"),
     ] {
         let evidence = GateEvidence { requests, gap: None };
-        let usage = shop.provider().inspector().used_through_gate(&name, &evidence).await.unwrap();
+        let usage = shop.provider().inspector().access_stats_with_gate(&name, &evidence).await.unwrap();
         assert!(usage.coverage == Coverage::Partial && usage.gap.contains(gap), "{evidence:?}: {usage:?}");
         assert_eq!(listed(&usage), unknown);
     }
 }
 
 async fn assert_partial(shop: &Shop, login: &str, gap: &str) {
-    let usage = shop.provider().inspector().used(login).await.unwrap();
+    let usage = shop.provider().inspector().access_stats(login).await.unwrap();
     assert!(usage.coverage == Coverage::Partial && usage.gap.contains(gap), "{gap}: {usage:?}");
 }
 

@@ -6,7 +6,7 @@ use model::{
     time::Time,
     usage::{Action, Coverage, Right},
 };
-use provider_sdk::{Login, Provider, Temporary, Weight};
+use provider_sdk::{IssueSeverity, Login, Provider, TemporaryUser};
 use secrecy::SecretString;
 
 use super::{App, connect, examined, overlapping, start};
@@ -20,10 +20,10 @@ async fn a_login_has_the_keys_that_may_names_and_no_more_also_after_a_restart() 
     let provider = provider(&server);
     assert_eq!(provider.temporary_users().check_permissions(&nightly()).await.unwrap(), []);
     for _ in 0..2 {
-        provider.temporary_users().install_temporary(&temporary(nightly())).await.unwrap();
+        provider.temporary_users().install_user(&temporary(nightly())).await.unwrap();
     }
     server.restart().await;
-    assert_eq!(provider.inspector().granted(NAME).await.unwrap(), nightly().rights());
+    assert_eq!(provider.inspector().granted_rights(NAME).await.unwrap(), nightly().rights());
     let mut session = server.open(NAME, PASSWORD).await.unwrap();
     for command in ["PING", "STRLEN in:1", "SET out:1 x", "INCR both:1", "EXISTS both:1", "DEL out:1"] {
         assert!(session.ask(command).await.is_ok(), "{command}");
@@ -34,19 +34,19 @@ async fn a_login_has_the_keys_that_may_names_and_no_more_also_after_a_restart() 
     for command in beyond.split(',') {
         assert!(session.ask(command).await.unwrap_err().starts_with("-NOPERM"), "{command}");
     }
-    provider.temporary_users().remove(NAME, "nightly").await.unwrap();
+    provider.temporary_users().remove_user(NAME, "nightly").await.unwrap();
     assert!(server.open(NAME, PASSWORD).await.is_err());
 
     let all = || ["*".to_owned(), "a".to_owned()].into();
     provider
         .temporary_users()
-        .install_temporary(&temporary(Permissions { read: all(), write: all(), ..nightly() }))
+        .install_user(&temporary(Permissions { read: all(), write: all(), ..nightly() }))
         .await
         .unwrap();
     server.restart().await;
     assert!(server.open(NAME, PASSWORD).await.unwrap().ask("INCR any").await.is_ok());
     let standing = [Action::Read, Action::Write].map(|action| Right::new(action, "app:*"));
-    assert_eq!(provider.inspector().granted("app").await.unwrap(), standing.into());
+    assert_eq!(provider.inspector().granted_rights("app").await.unwrap(), standing.into());
 }
 
 #[tokio::test]
@@ -54,9 +54,9 @@ async fn refusals_are_told_by_user_without_data_and_commands_by_server() {
     let server = start().await;
     let provider = provider(&server);
     let lent = temporary(nightly());
-    provider.temporary_users().install_temporary(&lent).await.unwrap();
+    provider.temporary_users().install_user(&lent).await.unwrap();
     provider.verify(&lent.login).await.unwrap();
-    let hidden = provider.inspector().used(NAME).await.unwrap();
+    let hidden = provider.inspector().access_stats(NAME).await.unwrap();
     assert_eq!(hidden.coverage, Coverage::Unmeasured);
     server.run(hidden.gap.split_once("run: ").unwrap().1).await;
 
@@ -65,12 +65,12 @@ async fn refusals_are_told_by_user_without_data_and_commands_by_server() {
     for command in ["GET session:token-1", "GET session:token-2", "GET token-3", "KEYS *"] {
         session.ask(command).await.unwrap_err();
     }
-    let usage = provider.inspector().used(NAME).await.unwrap();
+    let usage = provider.inspector().access_stats(NAME).await.unwrap();
     let refused = [("command keys", 1), ("key *", 1), ("key session:*", 2)];
     assert_eq!(usage.refused, refused.map(|(what, count)| (Right::new(Action::Other, what), count)));
     assert!(usage.coverage == Coverage::Partial && usage.used.is_empty(), "{usage:?}");
     assert!(usage.gap.contains("all users together (reads: 0, writes: 1)"), "{usage:?}");
-    assert_eq!(provider.inspector().used("app").await.unwrap().refused, []);
+    assert_eq!(provider.inspector().access_stats("app").await.unwrap().refused, []);
 }
 
 #[tokio::test]
@@ -81,22 +81,22 @@ async fn what_redis_cannot_limit_is_refused_or_told() {
     let rules = ["a +@all".to_owned()].into();
     for may in [Permissions { columns, ..nightly() }, Permissions { write: rules, ..nightly() }] {
         assert_eq!(
-            provider.temporary_users().check_permissions(&may).await.unwrap()[0].weight,
-            Weight::Refused
+            provider.temporary_users().check_permissions(&may).await.unwrap()[0].severity,
+            IssueSeverity::Refused
         );
-        provider.temporary_users().install_temporary(&temporary(may)).await.unwrap_err();
+        provider.temporary_users().install_user(&temporary(may)).await.unwrap_err();
     }
     assert!(server.open(NAME, PASSWORD).await.is_err());
     server.run("ACL SETUSER default nopass").await;
     let found = provider.temporary_users().check_permissions(&nightly()).await.unwrap();
-    server.run(found[0].mend.as_deref().unwrap()).await;
+    server.run(found[0].fix.as_deref().unwrap()).await;
     assert_eq!(provider.temporary_users().check_permissions(&nightly()).await.unwrap(), []);
 }
 
 /// The login has its rules at each server, which the first one names, and the refusals of all are added up.
 pub async fn holds_at_each(servers: &[&Redis]) {
     let provider = provider(servers[0]);
-    provider.temporary_users().install_temporary(&temporary(nightly())).await.unwrap();
+    provider.temporary_users().install_user(&temporary(nightly())).await.unwrap();
     for server in servers {
         server.run("ACL SETUSER revolve +acl|log").await;
         let mut session = server.open(NAME, PASSWORD).await.unwrap();
@@ -109,10 +109,10 @@ pub async fn holds_at_each(servers: &[&Redis]) {
     }
     let count = u64::try_from(servers.len()).unwrap();
     assert_eq!(
-        provider.inspector().used(NAME).await.unwrap().refused,
+        provider.inspector().access_stats(NAME).await.unwrap().refused,
         [(Right::new(Action::Other, "key out:*"), count)]
     );
-    provider.temporary_users().remove(NAME, "nightly").await.unwrap();
+    provider.temporary_users().remove_user(NAME, "nightly").await.unwrap();
     for server in servers {
         assert!(server.open(NAME, PASSWORD).await.is_err());
     }
@@ -130,7 +130,7 @@ fn nightly() -> Permissions {
     }
 }
 
-fn temporary(may: Permissions) -> Temporary {
+fn temporary(may: Permissions) -> TemporaryUser {
     let login = Login::new(NAME, SecretString::from(PASSWORD));
-    Temporary { login, role: "nightly".into(), may: Some(may), valid_until: Time(0) }
+    TemporaryUser { login, role: "nightly".into(), may: Some(may), valid_until: Time(0) }
 }

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use harness::{Redis, eventually, port, redis::Sentinel};
 use provider_conformance::Outage;
-use provider_sdk::{InstallRequest, Probe, Requirements, RetireRequest, Weight};
+use provider_sdk::{InstallRequest, IssueSeverity, Probe, Requirements, RetireRequest};
 use tokio::{runtime::Handle, sync::Mutex, task::block_in_place};
 
 use super::{App, connect, examined, login, may, overlapping, prepare};
@@ -160,13 +160,13 @@ async fn the_login_by_which_a_replica_follows_is_not_rotated() {
     let provider = connect(&examined(&primary, overlapping(), &application));
     let found = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
     assert!(
-        matches!(&found[..], [one] if one.weight == Weight::Notice && one.what.contains("endpoints")),
+        matches!(&found[..], [one] if one.severity == IssueSeverity::Notice && one.message.contains("endpoints")),
         "{found:?}"
     );
     replica.run("CONFIG SET masteruser app").await;
     let found = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
-    let shared = found.iter().find(|one| one.weight == Weight::Missing).unwrap();
-    assert!(shared.what.contains(&format!("127.0.0.1:{} copies", replica.port())), "{found:?}");
+    let shared = found.iter().find(|one| one.severity == IssueSeverity::Missing).unwrap();
+    assert!(shared.message.contains(&format!("127.0.0.1:{} copies", replica.port())), "{found:?}");
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use model::{
     command::PutTarget,
     resource::{credential::Strategy, target::Target},
 };
-use provider_conformance::{Exam, Finding, Verdict};
+use provider_conformance::{ConformanceSuite, Finding, Verdict};
 use provider_sdk::{Material, NodeSettings, secret::PASSWORD};
 use secrecy::SecretString;
 use workers::RealTools;
@@ -54,7 +54,7 @@ pub async fn run(app: &App, args: Args) -> Outcome {
         target.name
     );
     confirm(&app.output, args.yes, &question, target.name.as_str())?;
-    let exam = Exam {
+    let exam = ConformanceSuite {
         target,
         access,
         strategy,
@@ -99,7 +99,7 @@ fn declared(file: &PathBuf) -> Result<(Target, Option<Material>), CommandError> 
 
 /// Two accounts take turns; of one, several values live at a time where the target can do that.
 fn strategy(
-    kind: &dyn provider_sdk::target::Kind,
+    kind: &dyn provider_sdk::target::TargetKind,
     target: &Target,
     accounts: Vec<String>,
 ) -> Result<Strategy, CommandError> {

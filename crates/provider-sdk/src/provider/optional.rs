@@ -12,21 +12,22 @@ use model::{
 };
 
 use super::{
-    ClosedSessions, Place, Probe, Provider, RetireRequest, Rights, Temporary, Use, unknown_password,
+    ClosedSessions, LoginActivity, Place, Probe, Provider, RetireRequest, Rights, TemporaryUser,
+    unknown_password,
 };
-use crate::{Fault, Login, Obstacle};
+use crate::{Fault, Login, PreflightIssue};
 
 /// A target that creates the secrets itself, such as access keys.
 #[async_trait]
 pub trait KeyIssuer: Send + Sync {
     /// Creates a key for `account`. `idempotency_key` is the same for every repetition of one attempt.
-    async fn issue(&self, account: &str, idempotency_key: &str) -> Result<Login, Fault>;
+    async fn issue_key(&self, account: &str, idempotency_key: &str) -> Result<Login, Fault>;
 
     /// Lists the ids of the keys that `account` has.
-    async fn issued(&self, account: &str) -> Result<Vec<String>, Fault>;
+    async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault>;
 
     /// The command that removes a key of `account` by hand, if there is one.
-    fn removal(&self, _account: &str, _principal: &str) -> Option<String> {
+    fn removal_command(&self, _account: &str, _principal: &str) -> Option<String> {
         None
     }
 }
@@ -35,14 +36,14 @@ pub trait KeyIssuer: Send + Sync {
 #[async_trait]
 pub trait TemporaryUsers: Send + Sync {
     /// Creates the user, or changes an existing one to match the description.
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault>;
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault>;
 
     /// Removes the user. What it owns goes to `role`.
-    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault>;
+    async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault>;
 
     /// Lists why a temporary user cannot be given exactly these permissions. Changes nothing.
-    async fn check_permissions(&self, _may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
-        Ok(vec![Obstacle::refused("this kind of target has no `may`: name a `role`")])
+    async fn check_permissions(&self, _may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
+        Ok(vec![PreflightIssue::refused("this kind of target has no `may`: name a `role`")])
     }
 
     /// The right by which `role` reaches all data at the target, if it has one.
@@ -61,39 +62,39 @@ pub trait Inspector: Send + Sync {
     }
 
     /// The open sessions at each server that responds. It is rejected if the target hides them from the administrative user.
-    async fn sessions(&self) -> Result<Option<Vec<Session>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<Session>>, Fault> {
         Ok(None)
     }
 
     /// Describes where sessions may exist that [`Provider::sever`] cannot see.
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(None)
     }
 
     /// What these users and roles may do. Names that do not exist are left out.
-    async fn rights(&self, _names: &BTreeSet<String>) -> Result<Rights, Fault> {
+    async fn list_rights(&self, _names: &BTreeSet<String>) -> Result<Rights, Fault> {
         Ok(Rights::new())
     }
 
     /// The data that a user may read and write, including through its roles and by default.
-    async fn granted(&self, _principal: &str) -> Result<BTreeSet<Right>, Fault> {
+    async fn granted_rights(&self, _principal: &str) -> Result<BTreeSet<Right>, Fault> {
         Ok(BTreeSet::new())
     }
 
     /// The data that a user has accessed, at all places together. For a temporary user it is called after its sessions were closed
     /// and before it is removed.
-    async fn used(&self, _principal: &str) -> Result<Usage, Fault> {
+    async fn access_stats(&self, _principal: &str) -> Result<Usage, Fault> {
         Ok(Usage::unmeasured("this kind of target does not tell what a login did"))
     }
 
     /// The same for a temporary user whose password only a gate had, joined with what that gate has recorded.
-    async fn used_through_gate(&self, principal: &str, _gate: &GateEvidence) -> Result<Usage, Fault> {
-        self.used(principal).await
+    async fn access_stats_with_gate(&self, principal: &str, _gate: &GateEvidence) -> Result<Usage, Fault> {
+        self.access_stats(principal).await
     }
 
     /// Who has opened a session or run a statement with a login since `since`. Where sessions are short, it watches for about a second.
-    async fn usage(&self, _login: &Login, _since: Time) -> Result<Use, Fault> {
-        Ok(Use::Untold)
+    async fn logins_since(&self, _login: &Login, _since: Time) -> Result<LoginActivity, Fault> {
+        Ok(LoginActivity::Unsupported)
     }
 }
 
@@ -139,22 +140,22 @@ impl Inspector for Unsupported {}
 
 #[async_trait]
 impl KeyIssuer for Unsupported {
-    async fn issue(&self, _: &str, _: &str) -> Result<Login, Fault> {
+    async fn issue_key(&self, _: &str, _: &str) -> Result<Login, Fault> {
         Err(Fault::permanent("this kind of target issues no values"))
     }
 
-    async fn issued(&self, _: &str) -> Result<Vec<String>, Fault> {
+    async fn list_keys(&self, _: &str) -> Result<Vec<String>, Fault> {
         Err(Fault::permanent("this kind of target issues no values"))
     }
 }
 
 #[async_trait]
 impl TemporaryUsers for Unsupported {
-    async fn install_temporary(&self, _: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, _: &TemporaryUser) -> Result<String, Fault> {
         Err(Fault::permanent("this kind of target has no temporary users"))
     }
 
-    async fn remove(&self, _: &str, _: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, _: &str, _: &str) -> Result<String, Fault> {
         Err(Fault::permanent("this kind of target has no temporary users"))
     }
 }

@@ -13,7 +13,7 @@ use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
     params::{Description, ParamError, Params},
-    store::{Kind, Store, StoredSecret, refused},
+    store::{Store, StoreKind, StoredSecret, refused},
 };
 use secrecy::{ExposeSecret, SecretString};
 use sha2::{Digest, Sha256};
@@ -38,7 +38,7 @@ const PERIOD_MIN: Span = Span::minutes(15);
 pub struct AwsSecretsManager;
 
 #[async_trait]
-impl Kind for AwsSecretsManager {
+impl StoreKind for AwsSecretsManager {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }

@@ -7,10 +7,11 @@ use std::{collections::BTreeMap, time::Duration};
 use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Obstacle,
-    Origin, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary, TemporaryUsers,
+    Address, Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, Origin,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, TemporaryUser,
+    TemporaryUsers,
     params::{Description, Form, Param, ParamError, Params},
-    target::{Kind, refused},
+    target::{TargetKind, refused},
 };
 use tokio::{
     io::{AsyncWriteExt, BufReader},
@@ -37,7 +38,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 pub struct Demo;
 
-impl Kind for Demo {
+impl TargetKind for Demo {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }
@@ -138,9 +139,9 @@ impl DemoProvider {
 
 #[async_trait]
 impl Provider for DemoProvider {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let refused = wanted.strategy.map(supports).and_then(Result::err);
-        Ok(refused.map(Obstacle::refused).into_iter().collect())
+        Ok(refused.map(PreflightIssue::refused).into_iter().collect())
     }
 
     async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
@@ -191,14 +192,14 @@ impl Provider for DemoProvider {
 
 #[async_trait]
 impl TemporaryUsers for DemoProvider {
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let login = &temporary.login;
         check_user(&login.principal).map_err(Fault::permanent)?;
         self.command(format!("ADD {} {} {}", login.principal, hex(login), temporary.valid_until.0)).await?;
         Ok(format!("`{}` is honoured until {}", login.principal, temporary.valid_until))
     }
 
-    async fn remove(&self, principal: &str, _role: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, _role: &str) -> Result<String, Fault> {
         if !principal.starts_with(TEMPORARY_PREFIX) {
             return Err(Fault::permanent(format!("`{principal}` is not a temporary user")));
         }

@@ -7,7 +7,7 @@ use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
     params::{Description, ParamError, Params},
-    store::{Kind, Store, StoredSecret, refused, secrets},
+    store::{Store, StoreKind, StoredSecret, refused, secrets},
 };
 use secrecy::SecretString;
 use serde::Deserialize;
@@ -32,7 +32,7 @@ const PATH_BYTES: usize = 1_024;
 pub struct Exec;
 
 #[async_trait]
-impl Kind for Exec {
+impl StoreKind for Exec {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }

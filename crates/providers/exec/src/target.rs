@@ -7,12 +7,12 @@ use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
     AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer,
-    Login, Material, NodeSettings, Obstacle, Origin, Probe, Provider, Requirements, RetireRequest,
-    TEMPORARY_PREFIX, Temporary, TemporaryUsers,
+    Login, Material, NodeSettings, Origin, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+    TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers,
     bundle::KEYS,
     params::{Description, Form, Param, ParamError, Params},
     secret::PASSWORD,
-    target::{Kind, refused},
+    target::{TargetKind, refused},
     values::{DATABASE, OVERLAP, PORT, VALUE, Values},
 };
 use secrecy::{ExposeSecret as _, SecretString};
@@ -42,7 +42,7 @@ static DESCRIPTION: Description = Description {
 
 pub struct Exec;
 
-impl Kind for Exec {
+impl TargetKind for Exec {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }
@@ -189,7 +189,7 @@ impl Reply for Cut {
 
 impl System {
     /// The programs without which rotations, or grants, would come to a halt.
-    fn missing(&self, wanted: Requirements<'_>) -> impl Iterator<Item = Obstacle> {
+    fn missing(&self, wanted: Requirements<'_>) -> impl Iterator<Item = PreflightIssue> {
         let value: &[_] = match self.values.origin {
             Origin::Generated => &["install"],
             Origin::Issued => &["issue", "list"],
@@ -198,10 +198,10 @@ impl System {
         let needed = ["probe", "retire"].iter().chain(value).chain(lends);
         needed
             .filter_map(|verb| self.programs.required(verb).err())
-            .map(|fault| Obstacle::blocking(fault.message))
+            .map(|fault| PreflightIssue::blocking(fault.message))
     }
 
-    async fn find(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn find(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let missing: Vec<_> = self.missing(wanted).collect();
         if !missing.is_empty() {
             return Ok(missing);
@@ -211,11 +211,11 @@ impl System {
         let accounts = wanted.strategy.map(Strategy::usernames).unwrap_or_default();
         let asked = json!({ "strategy": strategy, "accounts": accounts, "roles": wanted.break_glass_roles });
         let found: CheckOutput = check.ask(asked, &[]).await?;
-        Ok(found.obstacles.into_iter().map(Obstacle::from).collect())
+        Ok(found.obstacles.into_iter().map(PreflightIssue::from).collect())
     }
 }
 
-impl From<Obstruction> for Obstacle {
+impl From<Obstruction> for PreflightIssue {
     fn from(Obstruction { what, mend, notice }: Obstruction) -> Self {
         match mend {
             _ if notice => Self::notice(what),
@@ -227,7 +227,7 @@ impl From<Obstruction> for Obstacle {
 
 #[async_trait]
 impl Provider for System {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         self.find(wanted).await
     }
 
@@ -282,7 +282,7 @@ impl Provider for System {
 
 #[async_trait]
 impl KeyIssuer for System {
-    async fn issue(&self, account: &str, key: &str) -> Result<Login, Fault> {
+    async fn issue_key(&self, account: &str, key: &str) -> Result<Login, Fault> {
         let asked = json!({ "account": account, "key": key });
         let issued: IssueOutput = self.programs.required("issue")?.ask(asked, &[]).await?;
         if issued.principal.is_empty()
@@ -300,7 +300,7 @@ impl KeyIssuer for System {
         Ok(Login::new(issued.principal, Material::new(issued.secrets)))
     }
 
-    async fn issued(&self, account: &str) -> Result<Vec<String>, Fault> {
+    async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault> {
         let listed: ListOutput =
             self.programs.required("list")?.ask(json!({ "account": account }), &[]).await?;
         Ok(listed.principals)
@@ -309,14 +309,14 @@ impl KeyIssuer for System {
 
 #[async_trait]
 impl TemporaryUsers for System {
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let asked = json!({ "role": temporary.role, "valid_until": temporary.valid_until.to_string() });
         let Note { note } =
             self.programs.required("lend")?.ask(asked, &[("login", &temporary.login)]).await?;
         Ok(note)
     }
 
-    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
         if !principal.starts_with(TEMPORARY_PREFIX) {
             return Err(Fault::permanent(format!("`{principal}` is not a temporary user")));
         }
@@ -335,7 +335,7 @@ impl AccountControl for System {
 
 #[async_trait]
 impl Inspector for System {
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         let is_there = self.programs.optional("sever")?.is_some();
         Ok((!is_there).then(|| "there is no program `sever`: open sessions go on".to_owned()))
     }

@@ -21,12 +21,12 @@ use model::{
 };
 use provider_sdk::{
     AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer,
-    Login, Material, NodeSettings, Obstacle, Origin, Password, Probe, Provider, Requirements, RetireRequest,
-    TEMPORARY_PREFIX, Temporary, TemporaryUsers,
+    Login, Material, NodeSettings, Origin, Password, PreflightIssue, Probe, Provider, Requirements,
+    RetireRequest, TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers,
     http::{Http as Client, Reply, check_url, shortened},
     params::{Description, Form, Param, ParamError, Params},
     secret::PASSWORD,
-    target::{Kind, refused},
+    target::{TargetKind, refused},
     tls::{CA_CERT, CA_FILE, TrustedCa, client_config_as},
     values::{DATABASE, OVERLAP, PORT, VALUE, Values},
 };
@@ -62,7 +62,7 @@ const NOT_FOUND_CAUSES: &str =
 
 pub struct Http;
 
-impl Kind for Http {
+impl TargetKind for Http {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }
@@ -241,7 +241,7 @@ impl Service {
     }
 
     /// What is missing for the accounts of a strategy, as far as `check` finds out, or `list` where there is no `check`.
-    async fn find(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn find(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut found = Vec::new();
         let request = self.requests.get(Verb::Check).or_else(|| self.requests.get(Verb::List));
         let Some(request) = request else { return Ok(found) };
@@ -249,7 +249,7 @@ impl Service {
             match self.caller.ask(request, &[("account", account), ("page", "1")]).await {
                 Ok(_) => {}
                 Err(fault) if fault.class == FailureClass::RejectedByTarget => {
-                    found.push(Obstacle::blocking(format!("`{account}`: {fault}")));
+                    found.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
                 }
                 Err(fault) => return Err(fault),
             }
@@ -319,7 +319,7 @@ fn text(value: &Value) -> Option<String> {
 
 #[async_trait]
 impl Provider for Service {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         self.find(wanted).await
     }
 
@@ -392,7 +392,7 @@ impl Provider for Service {
 
 #[async_trait]
 impl KeyIssuer for Service {
-    async fn issue(&self, account: &str, key: &str) -> Result<Login, Fault> {
+    async fn issue_key(&self, account: &str, key: &str) -> Result<Login, Fault> {
         let request = self.request(Verb::Issue)?;
         let reply = self.caller.ask(request, &[("account", account), ("key", key)]).await?;
         let answer: Value = reply.json().map_err(|fault| Fault::lost(fault.message))?;
@@ -405,7 +405,7 @@ impl KeyIssuer for Service {
         Ok(Login::new(self.name(account, &id)?, secret))
     }
 
-    async fn issued(&self, account: &str) -> Result<Vec<String>, Fault> {
+    async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault> {
         let request = self.request(Verb::List)?;
         let (mut found, mut last) = (Vec::new(), None);
         for page in 1..=PAGES {
@@ -428,7 +428,7 @@ impl KeyIssuer for Service {
 
 #[async_trait]
 impl TemporaryUsers for Service {
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let (login, until) = (&temporary.login, temporary.valid_until.to_string());
         let variables = [
             ("account", login.principal.as_str()),
@@ -440,7 +440,7 @@ impl TemporaryUsers for Service {
         Ok(format!("`{}` has `{}` until {until}", login.principal, temporary.role))
     }
 
-    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
         if !principal.starts_with(TEMPORARY_PREFIX) {
             return Err(Fault::permanent(format!("`{principal}` is not a temporary user")));
         }
@@ -464,7 +464,7 @@ impl AccountControl for Service {
 
 #[async_trait]
 impl Inspector for Service {
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(Some(match self.requests.get(Verb::Sever) {
             Some(_) => "`sever` does not tell how many there were".to_owned(),
             None => "there is no request `sever`: sessions, where there are any, go on".to_owned(),

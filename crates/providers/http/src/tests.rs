@@ -110,7 +110,8 @@ async fn values_reach_the_service_as_data_and_do_not_come_back_in_messages() {
     };
     let service = connect("to\"ken&").unwrap();
     let made = "201 X\r\nConnection: close\r\n\r\n{\"id\": 7, \"secret\": \"s3cr\"}";
-    let (login, heard) = tokio::join!(service.issuer().issue("a/../b\"", "k&x=y"), serve(&listener, made));
+    let (login, heard) =
+        tokio::join!(service.issuer().issue_key("a/../b\"", "k&x=y"), serve(&listener, made));
     let login = login.unwrap();
     assert_eq!((login.principal.as_str(), login.password()), ("7", "s3cr"));
     assert!(heard.starts_with("POST /v1/u/a%2F..%2Fb%22?k=k%26x%3Dy HTTP/1.1\r\n"), "{heard}");
@@ -127,12 +128,12 @@ async fn values_reach_the_service_as_data_and_do_not_come_back_in_messages() {
     assert_eq!(probe, Probe::Refused("`probe`: HTTP 401: not 7 with …, … or …".to_owned()));
 
     let failed = "502 X\r\nConnection: close\r\n\r\n{\"secret\": \"made\"}";
-    let (fault, _) = tokio::join!(service.issuer().issue("a", "k"), serve(&listener, failed));
+    let (fault, _) = tokio::join!(service.issuer().issue_key("a", "k"), serve(&listener, failed));
     let fault = fault.unwrap_err();
     assert!(!fault.message.contains("made") && fault.effect == Effect::Unknown, "{fault}");
 
     for (account, token) in [("..", "t"), ("", "t"), ("a", "t\r\nX-Admin: yes")] {
-        let fault = connect(token).unwrap().issuer().issue(account, "k").await.unwrap_err();
+        let fault = connect(token).unwrap().issuer().issue_key(account, "k").await.unwrap_err();
         assert_eq!((fault.class, fault.effect), (FailureClass::Permanent, Effect::None), "{fault}");
     }
     assert!(connect("").is_err(), "the access lacks what requests use");

@@ -16,7 +16,7 @@ use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
     params::{Description, ParamError},
-    store::{Kind, Store, StoredSecret, refused},
+    store::{Store, StoreKind, StoredSecret, refused},
 };
 use secrecy::SecretString;
 use settings::{DESCRIPTION, Settings};
@@ -24,7 +24,7 @@ use settings::{DESCRIPTION, Settings};
 pub struct KubernetesSecret;
 
 #[async_trait]
-impl Kind for KubernetesSecret {
+impl StoreKind for KubernetesSecret {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }

@@ -4,7 +4,7 @@ use std::{collections::HashSet, time::Duration};
 
 use ldap3::{LdapResult, Mod};
 use model::{resource::target::SecretPolicy, time::Time};
-use provider_sdk::{Fault, Login, Password, Temporary, secret::contains_name_part};
+use provider_sdk::{Fault, Login, Password, TemporaryUser, secret::contains_name_part};
 
 use crate::{
     answer::{CONSTRAINT_VIOLATION, ENTRY_EXISTS, NO_SUCH_ATTRIBUTE, NO_SUCH_OBJECT, SUCCESS, VALUE_EXISTS},
@@ -229,7 +229,7 @@ pub async fn add_temporary(
     session: &mut Session,
     directory: Directory,
     dn: &str,
-    temporary: &Temporary,
+    temporary: &TemporaryUser,
 ) -> Result<(), Fault> {
     let attributes = match directory {
         Directory::OpenLdap => person(&temporary.login),
@@ -244,7 +244,7 @@ pub async fn join(
     session: &mut Session,
     directory: Directory,
     dn: &str,
-    temporary: &Temporary,
+    temporary: &TemporaryUser,
     group: &Group,
 ) -> Result<String, Fault> {
     let member = Mod::Add(text(group.attribute), one(text(dn)));

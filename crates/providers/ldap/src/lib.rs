@@ -20,7 +20,7 @@ use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
     Address, Capabilities, Fault, Login, Material, NodeSettings, Origin, Provider,
     params::{Description, ParamError},
-    target::{Kind, refused},
+    target::{TargetKind, refused},
 };
 use server::Server;
 use session::Connector;
@@ -28,7 +28,7 @@ use settings::{DESCRIPTION, Directory, Settings};
 
 pub struct Ldap;
 
-impl Kind for Ldap {
+impl TargetKind for Ldap {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }

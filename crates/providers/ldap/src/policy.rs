@@ -8,7 +8,7 @@ use model::{
     resource::credential::Strategy,
     time::{Span, Time},
 };
-use provider_sdk::{Fault, Obstacle, Requirements};
+use provider_sdk::{Fault, PreflightIssue, Requirements};
 
 use crate::{
     must_change, names, password,
@@ -63,7 +63,7 @@ pub async fn of_entry(
     settings: &Settings,
     dn: &str,
     wanted: Requirements<'_>,
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     let mut found = match settings.directory {
         Directory::ActiveDirectory => active_directory(session, dn).await?,
         Directory::OpenLdap if session.is_389().await? => ruled_389(session, settings, dn).await?,
@@ -83,7 +83,7 @@ pub async fn of_entry(
     found.ends = found.ends.filter(|_| marked_by.is_none());
     let mut obstacles = found.judge(dn, wanted.lifetime, is_in_use.then(now));
     obstacles.extend(marked_by.map(|attribute| {
-        Obstacle::locked_out(format!(
+        PreflightIssue::locked_out(format!(
             "`{dn}` must change its password before it can work (`{attribute}`): clear that mark, or rotate the credential"
         ))
     }));
@@ -92,7 +92,7 @@ pub async fn of_entry(
 
 impl EntryPolicies {
     /// `now` is given where the entry has the password in use.
-    fn judge(&self, dn: &str, lifetime: Option<Span>, now: Option<Time>) -> Vec<Obstacle> {
+    fn judge(&self, dn: &str, lifetime: Option<Span>, now: Option<Time>) -> Vec<PreflightIssue> {
         let mut found = Vec::new();
         if let Some(attribute) = self.locked_by {
             found.push(missing(format!(
@@ -104,8 +104,8 @@ impl EntryPolicies {
             if self.policies.len() == 1 {
                 found.extend(judged);
             } else {
-                let maybe = |it: Obstacle| {
-                    Obstacle::notice(format!("if `{}` counts for it: {}", policy.place, it.what))
+                let maybe = |it: PreflightIssue| {
+                    PreflightIssue::notice(format!("if `{}` counts for it: {}", policy.place, it.message))
                 };
                 found.extend(judged.into_iter().map(maybe));
             }
@@ -116,11 +116,11 @@ impl EntryPolicies {
         };
         if let (Some(now), Some(ends)) = (now, self.ends.or(by_age)) {
             if ends <= now {
-                found.push(Obstacle::locked_out(format!(
+                found.push(PreflightIssue::locked_out(format!(
                     "the password of `{dn}` expired at {ends}, by the policy of the directory"
                 )));
             } else if self.policies.is_empty() && lifetime.is_some_and(|lifetime| ends < now.plus(lifetime)) {
-                found.push(Obstacle::notice(format!(
+                found.push(PreflightIssue::notice(format!(
                     "the password of `{dn}` expires at {ends}, by the policy of the directory"
                 )));
             }
@@ -130,7 +130,7 @@ impl EntryPolicies {
 }
 
 impl Policy {
-    fn judge(&self, dn: &str, lifetime: Option<Span>) -> Vec<Obstacle> {
+    fn judge(&self, dn: &str, lifetime: Option<Span>) -> Vec<PreflightIssue> {
         let place = &self.place;
         let mut found = Vec::new();
         if let Some((age, attribute)) = self.most_age
@@ -142,18 +142,18 @@ impl Policy {
                 }
                 None => "a schedule has to rotate it before".to_owned(),
             };
-            found.push(Obstacle::notice(format!(
+            found.push(PreflightIssue::notice(format!(
                 "a password of `{dn}` expires after {age} (`{attribute}` in `{place}`), and {wanted}"
             )));
         }
         if let Some((age, attribute)) = self.least_age {
-            found.push(Obstacle::notice(format!(
+            found.push(PreflightIssue::notice(format!(
                 "a password of `{dn}` cannot be changed for {age} (`{attribute}` in `{place}`): a leaked one would work as long, unless \
                  Revolve's entry may write `pwdReset`"
             )));
         }
         if let Some((_, attribute)) = self.history {
-            found.push(Obstacle::notice(format!(
+            found.push(PreflightIssue::notice(format!(
                 "`{place}` refuses former passwords (`{attribute}`): if a rotation of `{dn}` fails half way, its old one cannot be put \
                  back; two users in turn have no such gap"
             )));
@@ -164,7 +164,7 @@ impl Policy {
             )));
         }
         if let Some(((), attribute)) = self.wants_old {
-            found.push(Obstacle::notice(format!(
+            found.push(PreflightIssue::notice(format!(
                 "`{attribute}` in `{place}` lets nobody but the root entry change the password of `{dn}` without its old one: give it a \
                  policy without"
             )));
@@ -176,7 +176,7 @@ impl Policy {
             )));
         }
         if let Some(((), attribute)) = self.may_want_another {
-            found.push(Obstacle::notice(format!(
+            found.push(PreflightIssue::notice(format!(
                 "if Revolve's entry has `manage` access to `userPassword`, `{attribute}` in `{place}` makes `{dn}` change each new \
                  password before it can work: give it `write` access instead, or let it write `pwdReset`"
             )));
@@ -317,8 +317,8 @@ impl Policy {
     }
 }
 
-fn missing(what: String) -> Obstacle {
-    Obstacle { mend: None, ..Obstacle::missing(what, "") }
+fn missing(what: String) -> PreflightIssue {
+    PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") }
 }
 
 fn number(entry: &SearchEntry, name: &str) -> Option<u64> {

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use ldap3::Mod;
-use provider_sdk::{Fault, Obstacle, Password, shell::quoted};
+use provider_sdk::{Fault, Password, PreflightIssue, shell::quoted};
 
 use crate::{
     answer::{INSUFFICIENT_ACCESS, NO_SUCH_ATTRIBUTE, NO_SUCH_OBJECT},
@@ -19,8 +19,9 @@ pub async fn of_entry(
     session: &mut Session,
     settings: &Settings,
     dn: &str,
-) -> Result<Option<Obstacle>, Fault> {
-    let missing = || Obstacle { mend: None, ..Obstacle::missing(format!("there is no entry `{dn}`"), "") };
+) -> Result<Option<PreflightIssue>, Fault> {
+    let missing =
+        || PreflightIssue { fix: None, ..PreflightIssue::missing(format!("there is no entry `{dn}`"), "") };
     if settings.directory == Directory::ActiveDirectory {
         // It counts a password that is taken away and is not there as a wrong one, so the right to do so is not tried.
         let entry = session.entry(dn, "(objectClass=*)", &["objectClass"]).await?;
@@ -40,7 +41,7 @@ pub async fn of_entry(
                 format!("olcAccess: to attrs=userPassword by dn.exact=\"{admin}\" write by anonymous auth");
             let what =
                 format!("`{admin}` may not change the password of `{dn}`; it needs a rule such as `{rule}`");
-            Ok(Some(Obstacle { mend: None, ..Obstacle::missing(what, "") }))
+            Ok(Some(PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") }))
         }
         _ => Err(session.refused(&result)),
     }
@@ -51,7 +52,7 @@ pub async fn alike(
     session: &mut Session,
     settings: &Settings,
     [first, second]: [&str; 2],
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     let one = groups::of(session, settings.directory, first).await?;
     let other = groups::of(session, settings.directory, second).await?;
     let lacking = |has: &str, lacks: &str, group: &Group| {
@@ -59,7 +60,7 @@ pub async fn alike(
             "entries that take turns must be in the same groups: `{has}` is in `{}`, `{lacks}` is not",
             group.dn
         );
-        Obstacle::refused(what).mended_by(joining(settings, group, lacks))
+        PreflightIssue::refused(what).with_fix(joining(settings, group, lacks))
     };
     let second_lacks = one.difference(&other).map(|group| lacking(first, second, group));
     let first_lacks = other.difference(&one).map(|group| lacking(second, first, group));
@@ -85,15 +86,15 @@ pub async fn of_lent(
     session: &mut Session,
     settings: &Settings,
     dn: &str,
-) -> Result<Result<Group, Obstacle>, Fault> {
+) -> Result<Result<Group, PreflightIssue>, Fault> {
     let Some(group) = groups::group(session, settings.directory, dn).await? else {
-        return Ok(Err(Obstacle {
-            mend: None,
-            ..Obstacle::missing(format!("there is no group `{dn}`"), "")
+        return Ok(Err(PreflightIssue {
+            fix: None,
+            ..PreflightIssue::missing(format!("there is no group `{dn}`"), "")
         }));
     };
     if groups::has_member(session, &group, &settings.admin_user).await? {
-        return Ok(Err(Obstacle::refused(format!(
+        return Ok(Err(PreflightIssue::refused(format!(
             "`{}` is in `{dn}`, which may change passwords that outlive a grant: break-glass does not hand it out",
             settings.admin_user
         ))));

@@ -7,10 +7,10 @@ use model::{
     time::{Span, Time},
 };
 use provider_sdk::{
-    AccountControl, ClosedSessions, Effect, Fault, Inspector, InstallRequest, Login, Obstacle, Place,
-    PlaceKind, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, Temporary, TemporaryUsers,
-    Topology, Use, Verification, Weight, network::Endpoint, preflight::pass, provider::verify,
-    target::protect_admin,
+    AccountControl, ClosedSessions, Effect, Fault, Inspector, InstallRequest, IssueSeverity, Login,
+    LoginActivity, Place, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+    TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers, Topology, Verification, network::Endpoint,
+    preflight::pass, provider::verify, target::protect_admin,
 };
 use tokio::sync::OnceCell;
 
@@ -87,7 +87,11 @@ impl Server {
     }
 
     /// Finds what blocks a strategy.
-    async fn survey(&self, session: &mut Session, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn survey(
+        &self,
+        session: &mut Session,
+        wanted: Requirements<'_>,
+    ) -> Result<Vec<PreflightIssue>, Fault> {
         let Some(strategy) = wanted.strategy else { return Ok(Vec::new()) };
         let settings = self.settings();
         supports(settings, strategy).map_err(Fault::permanent)?;
@@ -166,7 +170,7 @@ impl Server {
         &self,
         session: &mut Session,
         dn: &str,
-        temporary: &Temporary,
+        temporary: &TemporaryUser,
         group: &groups::Group,
     ) -> Result<String, Fault> {
         let directory = self.settings().directory;
@@ -255,7 +259,7 @@ impl Tries<'_> {
 
 #[async_trait]
 impl Provider for Server {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut tries = self.tries().await;
         loop {
             let mut session = tries.next().await?;
@@ -280,7 +284,7 @@ impl Provider for Server {
         }
         let mut found = self.check(Requirements { break_glass_roles: &[], ..wanted }).await?;
         // A new password is what helps a login that has ended.
-        found.retain(|obstacle| obstacle.weight != Weight::LockedOut);
+        found.retain(|obstacle| obstacle.severity != IssueSeverity::LockedOut);
         pass(&found)
     }
 
@@ -425,13 +429,13 @@ impl Topology for Server {
 
 #[async_trait]
 impl TemporaryUsers for Server {
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let dn = self.temporary(&temporary.login.principal)?;
         let mut tries = self.tries().await;
         loop {
             let mut session = tries.next().await?;
             let lent = preflight::of_lent(&mut session, self.settings(), &temporary.role).await?;
-            let group = lent.map_err(|obstacle| Fault::rejected(obstacle.what))?;
+            let group = lent.map_err(|obstacle| Fault::rejected(obstacle.message))?;
             match self.lend(&mut session, &dn, temporary, &group).await {
                 Ok(done) => return Ok(done),
                 Err(fault) => tries.note(fault)?,
@@ -439,7 +443,7 @@ impl TemporaryUsers for Server {
         }
     }
 
-    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
         let dn = self.temporary(principal)?;
         let mut tries = self.tries().await;
         loop {
@@ -468,7 +472,7 @@ impl AccountControl for Server {
 impl Inspector for Server {
     /// Uses the last login time, which each OpenLDAP server records separately if configured. Active Directory does not
     /// record every login.
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+    async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         let dn = self.entry(&login.principal)?;
         let asked = self.servers().await.iter().map(async |server| {
             let mut session = self.connector.administer(server, &self.admin).await?;
@@ -486,15 +490,15 @@ impl Inspector for Server {
             .iter()
             .find_map(|(server, last)| last.filter(|last| is_later(*last)).map(|last| (server, last)));
         Ok(match seen {
-            Some((server, last)) => Use::Seen(format!("a login at {server}, {last}")),
+            Some((server, last)) => LoginActivity::Active(format!("a login at {server}, {last}")),
             None if replies.len() == asked.len() && replies.iter().all(|(_, last)| last.is_some()) => {
-                Use::Unseen
+                LoginActivity::Idle
             }
-            None => Use::Untold,
+            None => LoginActivity::Unsupported,
         })
     }
 
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(Some("connections that are open at the directory go on until their clients close them".into()))
     }
 }

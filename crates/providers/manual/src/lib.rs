@@ -8,9 +8,9 @@ use model::resource::{
 };
 use provider_sdk::{
     Address, Capabilities, ClosedSessions, Fault, InstallRequest, KeyIssuer, Login, Material, NodeSettings,
-    Obstacle, Origin, Probe, Provider, Requirements, RetireRequest, Temporary, TemporaryUsers,
+    Origin, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TemporaryUser, TemporaryUsers,
     params::{Description, Form, Param, ParamError, Params},
-    target::Kind,
+    target::TargetKind,
 };
 
 static DESCRIPTION: Description = Description {
@@ -32,7 +32,7 @@ static DESCRIPTION: Description = Description {
 
 pub struct Manual;
 
-impl Kind for Manual {
+impl TargetKind for Manual {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }
@@ -83,8 +83,8 @@ fn by_hand() -> Fault {
 
 #[async_trait]
 impl Provider for People {
-    async fn check(&self, _: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
-        Ok(vec![Obstacle::notice("people change this target: nothing can be asked of it")])
+    async fn check(&self, _: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        Ok(vec![PreflightIssue::notice("people change this target: nothing can be asked of it")])
     }
 
     async fn preflight(&self, _: Requirements<'_>) -> Result<(), Fault> {
@@ -118,22 +118,22 @@ impl Provider for People {
 
 #[async_trait]
 impl KeyIssuer for People {
-    async fn issue(&self, _: &str, _: &str) -> Result<Login, Fault> {
+    async fn issue_key(&self, _: &str, _: &str) -> Result<Login, Fault> {
         Err(by_hand())
     }
 
-    async fn issued(&self, _: &str) -> Result<Vec<String>, Fault> {
+    async fn list_keys(&self, _: &str) -> Result<Vec<String>, Fault> {
         Ok(Vec::new())
     }
 }
 
 #[async_trait]
 impl TemporaryUsers for People {
-    async fn install_temporary(&self, _: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, _: &TemporaryUser) -> Result<String, Fault> {
         Err(by_hand())
     }
 
-    async fn remove(&self, _: &str, _: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, _: &str, _: &str) -> Result<String, Fault> {
         Err(by_hand())
     }
 }

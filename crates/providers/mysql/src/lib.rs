@@ -39,14 +39,14 @@ use model::{
 use permissions::TableGrant;
 use preflight::Connection;
 use provider_sdk::{
-    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, Material,
-    NodeSettings, Obstacle, Origin, Password, Place, Probe, Provider, Requirements, RetireRequest, Rights,
-    Temporary, TemporaryUsers, Topology, Use, Verification,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login,
+    LoginActivity, Material, NodeSettings, Origin, Password, Place, PreflightIssue, Probe, Provider,
+    Requirements, RetireRequest, Rights, TemporaryUser, TemporaryUsers, Topology, Verification,
     network::Endpoint,
     params::{Description, ParamError},
     preflight::pass,
     provider::{refuses_any_password, verify},
-    target::{Kind, protect_admin, refused},
+    target::{TargetKind, protect_admin, refused},
 };
 use second_user::UserComparison;
 use session::{Connector, Session};
@@ -58,7 +58,7 @@ const USER_CHARACTERS: usize = 80;
 
 pub struct MySql;
 
-impl Kind for MySql {
+impl TargetKind for MySql {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }
@@ -131,7 +131,7 @@ struct Server {
 /// What the read-only checks have found.
 #[derive(Default)]
 struct Survey {
-    obstacles: Vec<Obstacle>,
+    obstacles: Vec<PreflightIssue>,
     /// The users that log in at present.
     live: Vec<String>,
     /// How two alternating users differ.
@@ -251,7 +251,7 @@ impl Server {
 
     /// Switches a role on for a temporary user from its next login on. It does that itself: for others it would take the right to
     /// write to the tables of accounts.
-    async fn switch_on(&self, temporary: &Temporary) -> Result<(), Fault> {
+    async fn switch_on(&self, temporary: &TemporaryUser) -> Result<(), Fault> {
         let login = &temporary.login;
         let opened = self.connector.open(self.primary(), login, None).await;
         let mut own = opened.map_err(|error| match answer::login_refused(&error) {
@@ -266,14 +266,14 @@ impl Server {
 
 #[async_trait]
 impl Provider for Server {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let Survey { obstacles: mut found, live, .. } = self.survey(wanted).await?;
-        found.extend(self.unseen().await?.map(Obstacle::notice));
+        found.extend(self.hidden_sessions().await?.map(PreflightIssue::notice));
         found.extend(self.connector.settings().network.tls.unverified_notice());
         for name in live {
             match self.refuses_any(&name, wanted).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
-                    found.push(Obstacle { mend: None, ..Obstacle::missing(fault.message, "") });
+                    found.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
                 }
                 checked => checked?,
             }
@@ -358,7 +358,7 @@ impl Topology for Server {
 
 #[async_trait]
 impl TemporaryUsers for Server {
-    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
         let grants = match TableGrant::all(may) {
             Ok(grants) => grants,
             Err(refused) => return Ok(refused),
@@ -379,10 +379,10 @@ impl TemporaryUsers for Server {
             let (what, on) = right.split_once(" on ").unwrap_or_default();
             ON_DATA.contains(&what) && ["*.* ", "`%`.* ", "`mysql`."].iter().any(|it| on.starts_with(it))
         };
-        Ok(self.rights(&[role.to_owned()].into()).await?.into_values().flatten().find(is_global))
+        Ok(self.list_rights(&[role.to_owned()].into()).await?.into_values().flatten().find(is_global))
     }
 
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         if let Some(may) = &temporary.may {
             pass(&self.check_permissions(may).await?)?;
             let grants = TableGrant::all(may).expect("what cannot be granted is an obstacle");
@@ -400,7 +400,7 @@ impl TemporaryUsers for Server {
         Ok(said)
     }
 
-    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
         self.users().await?.remove(principal, role).await
     }
 }
@@ -417,21 +417,21 @@ impl AccountControl for Server {
 
 #[async_trait]
 impl Inspector for Server {
-    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
         self.sessions_everywhere().await.map(Some)
     }
 
-    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
         survey::rights(&mut self.administer().await?, names).await
     }
 
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
         let mut session = self.administer().await?;
         let dialect = accounts::facts(&mut session).await?.dialect;
         privileges::granted(&mut session, dialect, principal).await
     }
 
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+    async fn access_stats(&self, principal: &str) -> Result<Usage, Fault> {
         self.statistics(principal).await
     }
 
@@ -444,11 +444,11 @@ impl Inspector for Server {
         names.map_err(|error| answer::unsent(&error))
     }
 
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+    async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         self.clients_since(&login.principal, since).await
     }
 
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         self.out_of_reach().await
     }
 }

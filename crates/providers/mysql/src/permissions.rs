@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::resource::permissions::Permissions;
-use provider_sdk::{Fault, Obstacle};
+use provider_sdk::{Fault, PreflightIssue};
 
 use crate::{
     accounts::{Dialect, identifier, literal, quoted},
@@ -32,16 +32,16 @@ pub struct TableGrant<'a> {
 
 impl<'a> TableGrant<'a> {
     /// The grants for `may`, or why no server gives them.
-    pub fn all(may: &'a Permissions) -> Result<Vec<Self>, Vec<Obstacle>> {
+    pub fn all(may: &'a Permissions) -> Result<Vec<Self>, Vec<PreflightIssue>> {
         let (mut grants, mut refused) = (Vec::new(), Vec::new());
         for object in may.read.union(&may.write) {
             match Self::new(may, object) {
                 Ok(grant) => grants.push(grant),
-                Err(why) => refused.push(Obstacle::refused(why)),
+                Err(why) => refused.push(PreflightIssue::refused(why)),
             }
         }
         refused.extend(may.rows.keys().map(|object| {
-            Obstacle::refused(format!(
+            PreflightIssue::refused(format!(
                 "MariaDB and MySQL cannot limit the `rows` of `{object}`: create a view of these rows `WITH CHECK OPTION`, and name \
                  the view instead"
             ))
@@ -107,7 +107,7 @@ pub async fn obstacles(
     session: &mut Session,
     admin: &Admin,
     grants: &[TableGrant<'_>],
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     let dialect = admin.facts.dialect;
     let held = privileges::effective(session, dialect, vec![admin.holder.clone()]).await?;
     let account = quoted(&admin.holder.0, &admin.holder.1);
@@ -118,16 +118,16 @@ pub async fn obstacles(
         } else {
             let name = grant.name();
             let mend = format!("GRANT {} ON {name} TO {account} WITH GRANT OPTION", grant.verbs.join(", "));
-            found.push(Obstacle::missing(format!("{account} may not hand out {name}"), mend));
+            found.push(PreflightIssue::missing(format!("{account} may not hand out {name}"), mend));
         }
     }
     Ok(found)
 }
 
 /// The server would refuse a login that asks for a database in which it has nothing.
-pub fn of_database(database: Option<&str>, grants: &[TableGrant<'_>]) -> Option<Obstacle> {
+pub fn of_database(database: Option<&str>, grants: &[TableGrant<'_>]) -> Option<PreflightIssue> {
     let database = database.filter(|name| grants.iter().all(|grant| grant.database != *name))?;
-    Some(Obstacle::notice(format!(
+    Some(PreflightIssue::notice(format!(
         "`may` names no table in `{database}`, the `database` of the target: the login must connect without it"
     )))
 }
@@ -158,7 +158,7 @@ async fn of_table(
     session: &mut Session,
     grant: &TableGrant<'_>,
     admin: &str,
-) -> Result<Option<Obstacle>, Fault> {
+) -> Result<Option<PreflightIssue>, Fault> {
     const TYPE: &str =
         "SELECT TABLE_TYPE FROM information_schema.TABLES WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
     const COLUMNS: &str =
@@ -166,7 +166,7 @@ async fn of_table(
     let (name, place) = (grant.name(), (grant.database, grant.table));
     let absent = |what: String| {
         let what = format!("there is no {what}: create it first, or correct `may`");
-        Some(Obstacle { mend: None, ..Obstacle::missing(what, "") })
+        Some(PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") })
     };
     let types: Vec<String> = session.rows_for(TYPE, place).await.map_err(unsent)?;
     if types.is_empty() {
@@ -180,7 +180,7 @@ async fn of_table(
 }
 
 /// A view reads with the rights of its definer. Follows the views that the administrative user sees.
-async fn of_view(session: &mut Session, name: String, admin: &str) -> Result<Option<Obstacle>, Fault> {
+async fn of_view(session: &mut Session, name: String, admin: &str) -> Result<Option<PreflightIssue>, Fault> {
     const VIEWS: &str =
         "SELECT TABLE_SCHEMA, TABLE_NAME, COALESCE(VIEW_DEFINITION, '') FROM information_schema.VIEWS";
     let views: Vec<(String, String, String)> = session.rows(VIEWS).await.map_err(unsent)?;
@@ -191,14 +191,14 @@ async fn of_view(session: &mut Session, name: String, admin: &str) -> Result<Opt
         let Some(text) = views.remove(&view) else { continue };
         if text.is_empty() {
             let mend = format!("GRANT SELECT, SHOW VIEW ON {view} TO {admin}");
-            return Ok(Some(Obstacle::missing(format!("{admin} may not see what {view} reads"), mend)));
+            return Ok(Some(PreflightIssue::missing(format!("{admin} may not see what {view} reads"), mend)));
         }
         // The server writes each table with its database, and both in backticks.
         let lower = text.to_lowercase();
         if lower.contains("load_file(")
             || SYSTEM_DATABASES.iter().any(|it| lower.contains(&format!("`{it}`.")))
         {
-            return Ok(Some(Obstacle::refused(format!(
+            return Ok(Some(PreflightIssue::refused(format!(
                 "the view {name} reads files or the server's own tables: name a view of your own tables"
             ))));
         }
@@ -212,10 +212,10 @@ async fn of_everybody(
     session: &mut Session,
     dialect: Dialect,
     grants: &[TableGrant<'_>],
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     const ANONYMOUS: &str = "SELECT DISTINCT Db FROM mysql.db WHERE User = ''";
     let beyond = |what: String, mend: String| {
-        Obstacle::missing(format!("every account has {what}, which `may` does not name"), mend)
+        PreflightIssue::missing(format!("every account has {what}, which `may` does not name"), mend)
     };
     let mut found = Vec::new();
     for database in session.rows::<String>(ANONYMOUS).await.map_err(unsent)? {

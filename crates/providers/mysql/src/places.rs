@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use model::{process::attempt::FailureClass, time::Time};
 use provider_sdk::{
-    ClosedSessions, Fault, Login, Place, PlaceKind, Probe, TEMPORARY_PREFIX, Use, network::Endpoint,
+    ClosedSessions, Fault, Login, LoginActivity, Place, PlaceKind, Probe, TEMPORARY_PREFIX, network::Endpoint,
 };
 use tokio::time::sleep;
 
@@ -255,7 +255,7 @@ impl Server {
     }
 
     /// Who has used a login since then, at any server.
-    pub(super) async fn clients_since(&self, username: &str, since: Time) -> Result<Use, Fault> {
+    pub(super) async fn clients_since(&self, username: &str, since: Time) -> Result<LoginActivity, Fault> {
         let found = self.members().await?.found;
         let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&found).collect();
         let seen = join_all(all.iter().map(|server| self.used_at(server, username, since))).await;
@@ -268,10 +268,10 @@ impl Server {
             }));
         }
         Ok(match (clients.is_empty(), missed) {
-            (false, _) => Use::Seen(clients.join(", ")),
+            (false, _) => LoginActivity::Active(clients.join(", ")),
             // It may be in use at a server that was not checked.
-            (true, true) => Use::Untold,
-            (true, false) => Use::Unseen,
+            (true, true) => LoginActivity::Unsupported,
+            (true, false) => LoginActivity::Idle,
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::{resource::credential::Strategy, time::Span};
-use provider_sdk::{Fault, Obstacle};
+use provider_sdk::{Fault, PreflightIssue};
 
 use crate::{
     accounts,
@@ -124,11 +124,11 @@ impl Admin {
     }
 
     /// What keeps the server from being changed at all, and what the administrative user lacks.
-    pub fn obstacles(&self) -> Vec<Obstacle> {
+    pub fn obstacles(&self) -> Vec<PreflightIssue> {
         let mut found = Vec::new();
         if self.facts.read_only {
             let what = "the server is read-only and takes no changes: name the primary as `host`";
-            found.push(Obstacle { mend: None, ..Obstacle::missing(what, "") });
+            found.push(PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") });
         }
         let cut = match self.facts.dialect {
             Dialect::MariaDb if self.facts.version < (10, 5) => "SUPER",
@@ -152,17 +152,17 @@ impl Admin {
     }
 
     /// Says that replicas log in as a user that is to be rotated.
-    pub fn followed_as(&self, name: &str) -> Option<Obstacle> {
+    pub fn followed_as(&self, name: &str) -> Option<PreflightIssue> {
         self.followers.iter().any(|follower| follower == name).then(|| {
-            Obstacle::notice(format!(
+            PreflightIssue::notice(format!(
                 "replicas log in as `{name}`: they stop at their next connection unless they are told each new password, so give them \
                  a user of their own"
             ))
         })
     }
 
-    fn lacks(&self, what: &str, grant: String) -> Obstacle {
-        Obstacle::missing(format!("{} may not {what}", self.account), grant)
+    fn lacks(&self, what: &str, grant: String) -> PreflightIssue {
+        PreflightIssue::missing(format!("{} may not {what}", self.account), grant)
     }
 }
 
@@ -173,21 +173,21 @@ pub struct Connection {
 }
 
 /// Checks how an account authenticates, and whether a refused login would prove anything.
-pub fn of_account(name: &str, host: &str, account: Option<&Account>, own: Connection) -> Vec<Obstacle> {
+pub fn of_account(name: &str, host: &str, account: Option<&Account>, own: Connection) -> Vec<PreflightIssue> {
     let quoted = quoted(name, host);
     let Some(account) = account else {
         let what = format!("there is no user {quoted}: create it with its grants first");
-        return vec![Obstacle::missing(what, format!("CREATE USER {quoted} ACCOUNT LOCK"))];
+        return vec![PreflightIssue::missing(what, format!("CREATE USER {quoted} ACCOUNT LOCK"))];
     };
     if account.needs_certificate && !own.has_certificate {
         let what = format!(
             "{quoted} requires a client certificate: give the target one, as `client_certificate` and `client_key` in `access`"
         );
-        return vec![Obstacle::refused(what)];
+        return vec![PreflightIssue::refused(what)];
     }
     if account.needs_tls && !own.has_tls {
         // Without TLS the server refuses the right password as it does a wrong one.
-        return vec![Obstacle::refused(format!(
+        return vec![PreflightIssue::refused(format!(
             "{quoted} requires TLS: declare `tls: verify-full` or `tls: verify-ca`"
         ))];
     }
@@ -195,10 +195,15 @@ pub fn of_account(name: &str, host: &str, account: Option<&Account>, own: Connec
 }
 
 /// Whether an account can have an old password beside the new one.
-pub fn of_overlap(name: &str, account: &Account, facts: &ServerInfo, overlaps: bool) -> Option<Obstacle> {
+pub fn of_overlap(
+    name: &str,
+    account: &Account,
+    facts: &ServerInfo,
+    overlaps: bool,
+) -> Option<PreflightIssue> {
     let is_able = facts.dialect == Dialect::MySql || account.keeps_several();
     (overlaps && !is_able).then(|| {
-        Obstacle::refused(format!(
+        PreflightIssue::refused(format!(
             "of several passwords for `{}`, which {} has, most clients try one: use alternating-users",
             account.plugin(),
             quoted(name, &account.host)
@@ -215,7 +220,7 @@ pub fn of_refusals(
     account: &Account,
     facts: &ServerInfo,
     strategy: &Strategy,
-) -> Option<Obstacle> {
+) -> Option<PreflightIssue> {
     let quoted = quoted(name, &account.host);
     let (limit, mend) = match account.refusals {
         Some(limit) => (limit, format!("ALTER USER {quoted} FAILED_LOGIN_ATTEMPTS 10")),
@@ -224,11 +229,11 @@ pub fn of_refusals(
     let after = format!("after {limit} refused logins in a row the server locks out {quoted}");
     if limit <= OWN_REFUSALS {
         let what = format!("{after}, and Revolve tries wrong and ended passwords on purpose");
-        return Some(Obstacle::missing(what, mend));
+        return Some(PreflightIssue::missing(what, mend));
     }
     let is_shared = !matches!(strategy, Strategy::AlternatingUsers { .. });
     (is_shared && limit <= FEW_REFUSALS).then(|| {
-        Obstacle::notice(format!(
+        PreflightIssue::notice(format!(
             "{after}: one program that keeps an old password shuts out all others, unless users take turns (alternating-users)"
         ))
     })
@@ -243,38 +248,38 @@ pub fn of_lifetime(
     account: &Account,
     facts: &ServerInfo,
     needed: Option<Span>,
-) -> Option<Obstacle> {
+) -> Option<PreflightIssue> {
     const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
     let days = u64::try_from(account.lifetime.unwrap_or(facts.lifetime)).ok().filter(|days| *days > 0)?;
     let needed = needed?.0.div_ceil(DAY_MS);
     (!account.is_locked && days < needed).then(|| {
         let quoted = quoted(name, &account.host);
-        Obstacle::notice(format!(
+        PreflightIssue::notice(format!(
             "passwords of {quoted} end after {days} days, before the next rotation: new ones are given {needed}, the one in use is not"
         ))
     })
 }
 
 /// Whether the server lets two passwords stand side by side, and any be set at all.
-pub fn of_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option<Obstacle> {
+pub fn of_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option<PreflightIssue> {
     const MEND: &str = "SET GLOBAL strict_password_validation = OFF";
     let plugins = facts.checkers.as_ref();
     if facts.dialect == Dialect::MySql {
         let what = "MySQL takes new passwords unhashed, so they need TLS: declare `tls: verify-full` or `tls: verify-ca`";
-        return (!is_private).then(|| Obstacle::refused(what));
+        return (!is_private).then(|| PreflightIssue::refused(what));
     }
     let plugins = plugins?;
     let takes = format!("the server checks passwords itself (`{plugins}`) and takes no hash");
     if overlaps {
         let what =
             format!("{takes}, so that it cannot keep the old one beside the new: use alternating-users");
-        return Some(Obstacle::refused(what).mended_by(MEND));
+        return Some(PreflightIssue::refused(what).with_fix(MEND));
     }
     if !is_private {
         let what = format!("{takes}, and without TLS anyone on the way could read the password");
-        return Some(Obstacle::refused(what).mended_by(MEND));
+        return Some(PreflightIssue::refused(what).with_fix(MEND));
     }
-    Some(Obstacle::notice(format!("{takes}: new passwords may show in its log of queries")))
+    Some(PreflightIssue::notice(format!("{takes}: new passwords may show in its log of queries")))
 }
 
 /// Other accounts of the same name; or one of them is meant. At `shared_hosts`, either alternating user gets new passwords.
@@ -284,12 +289,12 @@ pub fn namesakes(
     others: &[Account],
     current: Option<&str>,
     shared_hosts: &BTreeSet<String>,
-) -> Vec<Obstacle> {
+) -> Vec<PreflightIssue> {
     let quoted = |account: &Account| quoted(name, &account.host);
     let Some(declared) = declared else {
         let there: Vec<String> = others.iter().map(quoted).collect();
         let refused = |other: &Account| {
-            Obstacle::refused(format!(
+            PreflightIssue::refused(format!(
                 "there is {}: declare `user_host: {}` to rotate it",
                 there.join(", "),
                 other.host
@@ -309,7 +314,7 @@ pub fn namesakes(
                  users apart by name alone"
             }
         };
-        Obstacle::notice(format!("{} {what}", quoted(other)))
+        PreflightIssue::notice(format!("{} {what}", quoted(other)))
     };
     others.iter().map(notice).collect()
 }
@@ -325,18 +330,18 @@ pub fn right(line: &str, user: &str) -> (String, String) {
 }
 
 /// Checks that a break-glass role exists, can be granted and is not too privileged.
-pub async fn of_lent(session: &mut Session, admin: &Admin, role: &str) -> Result<Vec<Obstacle>, Fault> {
+pub async fn of_lent(session: &mut Session, admin: &Admin, role: &str) -> Result<Vec<PreflightIssue>, Fault> {
     let name = identifier(role);
     let grants = match session.rows(&format!("SHOW GRANTS FOR {name}")).await {
         Ok(lines) => Grants(lines),
         Err(error) if answer::code(&error) == Some(answer::NO_SUCH_GRANT) => {
             let what = format!("there is no role {name}: create it with its grants first");
-            return Ok(vec![Obstacle::missing(what, format!("CREATE ROLE {name}"))]);
+            return Ok(vec![PreflightIssue::missing(what, format!("CREATE ROLE {name}"))]);
         }
         Err(error) => return Err(answer::unsent(&error)),
     };
     if grants.has("*.*", &POWERS) || grants.has("`mysql`.*", &POWERS_OVER_ACCOUNTS) {
-        return Ok(vec![Obstacle::refused(format!(
+        return Ok(vec![PreflightIssue::refused(format!(
             "{name} may make logins that outlive a grant, or reach the files of the server: break-glass does not hand it out"
         ))]);
     }
@@ -347,7 +352,7 @@ pub async fn of_lent(session: &mut Session, admin: &Admin, role: &str) -> Result
 
 #[cfg(test)]
 mod tests {
-    use provider_sdk::Weight;
+    use provider_sdk::IssueSeverity;
 
     use super::*;
     use crate::method::Method;
@@ -399,15 +404,15 @@ mod tests {
         };
         let found = |refusals, strategy: &Strategy| {
             of_refusals("app", &Account { refusals, ..Account::default() }, &facts(None), strategy)
-                .map(|one| (one.weight, one.mend.is_some()))
+                .map(|one| (one.severity, one.fix.is_some()))
         };
         let one = Strategy::Overlapping { username: "app".into() };
         let two = Strategy::AlternatingUsers { usernames: ["app".into(), "b".into()] };
-        assert_eq!(found(Some(3), &two), Some((Weight::Missing, true)));
-        assert_eq!(found(Some(10), &one), Some((Weight::Notice, false)));
+        assert_eq!(found(Some(3), &two), Some((IssueSeverity::Missing, true)));
+        assert_eq!(found(Some(10), &one), Some((IssueSeverity::Notice, false)));
         assert_eq!((found(Some(10), &two), found(None, &one)), (None, None));
         let by_server = of_refusals("app", &Account::default(), &facts(Some(2)), &two).unwrap();
-        assert!(by_server.mend.unwrap().contains("max_password_errors"));
+        assert!(by_server.fix.unwrap().contains("max_password_errors"));
         assert_eq!(of_refusals("app", &Account::default(), &facts(Some(u64::from(u32::MAX))), &one), None);
     }
 

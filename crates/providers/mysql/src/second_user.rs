@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use provider_sdk::{Fault, Login, Obstacle, network::MANAGE_SECOND_USER_HINT};
+use provider_sdk::{Fault, Login, PreflightIssue, network::MANAGE_SECOND_USER_HINT};
 
 use crate::{
     accounts,
@@ -112,7 +112,7 @@ fn at_host<'a>(all: &'a [Account], host: &str) -> Option<&'a Account> {
 
 impl UserComparison {
     /// The differences, in the order in which their statements must run. They are only notices if Revolve will repair all.
-    pub fn obstacles(&self, is_managed: bool) -> Vec<Obstacle> {
+    pub fn obstacles(&self, is_managed: bool) -> Vec<PreflightIssue> {
         let will_repair =
             is_managed && self.differences.iter().all(|difference| difference.blocker.is_none());
         let mut hint = self
@@ -122,14 +122,14 @@ impl UserComparison {
             .then_some(MANAGE_SECOND_USER_HINT);
         let obstacle = |Difference { message, statement, blocker }: &Difference| {
             if will_repair {
-                return Obstacle::notice(format!("{message}; the next rotation will run: {statement}"));
+                return PreflightIssue::notice(format!("{message}; the next rotation will run: {statement}"));
             }
             let remark = if is_managed { *blocker } else { hint.take() };
             let message = remark.map_or_else(|| message.clone(), |remark| format!("{message} ({remark})"));
             // An account can still be created after the credential is declared.
             match self.lacks_account {
-                true => Obstacle::missing(message, statement),
-                false => Obstacle::refused(message).mended_by(statement),
+                true => PreflightIssue::missing(message, statement),
+                false => PreflightIssue::refused(message).with_fix(statement),
             }
         };
         self.differences.iter().map(obstacle).collect()

@@ -2,7 +2,7 @@
 
 use model::time::Time;
 use mysql_async::Error;
-use provider_sdk::{Fault, InstallRequest, Login, TEMPORARY_PREFIX, Temporary};
+use provider_sdk::{Fault, InstallRequest, Login, TEMPORARY_PREFIX, TemporaryUser};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -207,7 +207,7 @@ impl Users<'_> {
     }
 
     /// Makes a temporary user, or brings one that exists to the same state. It is a member of the role and does not have it on yet.
-    pub async fn install_temporary(&mut self, temporary: &Temporary) -> Result<String, Fault> {
+    pub async fn install_temporary(&mut self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let user = self.temporary(&temporary.login.principal)?;
         let role = identifier(&temporary.role);
         let mut grants = vec![format!("GRANT {role} TO {user}")];
@@ -221,7 +221,7 @@ impl Users<'_> {
     /// The same with these grants and no role.
     pub async fn install_with_grants(
         &mut self,
-        temporary: &Temporary,
+        temporary: &TemporaryUser,
         grants: &[TableGrant<'_>],
     ) -> Result<String, Fault> {
         let user = self.temporary(&temporary.login.principal)?;
@@ -239,7 +239,12 @@ impl Users<'_> {
     }
 
     /// Unlocks the user last, so that a replica that lets it in has its grants too. Returns the days that its password lasts.
-    async fn create(&mut self, user: &str, temporary: &Temporary, grants: &[String]) -> Result<u64, Fault> {
+    async fn create(
+        &mut self,
+        user: &str,
+        temporary: &TemporaryUser,
+        grants: &[String],
+    ) -> Result<u64, Fault> {
         let login = &temporary.login;
         let secret = match self.facts.takes_hashes() {
             true => alternatives(&[Method::password(NATIVE, login.password())]),

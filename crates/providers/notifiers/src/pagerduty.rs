@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use provider_sdk::{
     Fault, Material,
     http::{Http, check_url},
-    notify::{Kind, Message, Note, Params as Given, text::cut},
+    notify::{Message, Note, NotifierKind, Params as Given, text::cut},
     params::{Description, Form, Param, ParamError, Params},
 };
 use serde_json::{Value, json};
@@ -54,7 +54,7 @@ impl<'a> Settings<'a> {
 }
 
 #[async_trait]
-impl Kind for PagerDuty {
+impl NotifierKind for PagerDuty {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }

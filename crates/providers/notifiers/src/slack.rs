@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use provider_sdk::{
     Fault, Material,
     http::Http,
-    notify::{Kind, Message, Params as Given},
+    notify::{Message, NotifierKind, Params as Given},
     params::{Description, Form, Param, ParamError, Params},
 };
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ static DESCRIPTION: Description = Description {
 pub struct Slack;
 
 #[async_trait]
-impl Kind for Slack {
+impl NotifierKind for Slack {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }

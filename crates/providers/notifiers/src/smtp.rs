@@ -16,7 +16,7 @@ use lettre::message::{
 use provider_sdk::{
     Fault, Material,
     network::is_loopback,
-    notify::{Kind, Message, Params as Given},
+    notify::{Message, NotifierKind, Params as Given},
     params::{Description, Form, Param, ParamError, Params},
     tls::CA_FILE,
 };
@@ -118,7 +118,7 @@ fn address<T: std::str::FromStr>(params: Params<'_>, name: &'static str) -> Resu
 }
 
 #[async_trait]
-impl Kind for Smtp {
+impl NotifierKind for Smtp {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }

@@ -3,7 +3,7 @@ use std::time::Duration;
 use model::{process::attempt::FailureClass, time::Time};
 use provider_sdk::{
     Material,
-    notify::{Kind, Message, Params, check_access, send},
+    notify::{Message, NotifierKind, Params, check_access, send},
 };
 
 use crate::{pagerduty::PagerDuty, slack::Slack, smtp::Smtp, teams::Teams, webhook::Webhook};
@@ -14,11 +14,11 @@ fn material(pairs: &[(&str, &str)]) -> Material {
 
 #[test]
 fn a_declaration_has_the_secrets_that_its_kind_needs_and_no_others() {
-    let check = |kind: &dyn Kind, pairs: &[(&str, &str)]| check_access(kind, &material(pairs));
+    let check = |kind: &dyn NotifierKind, pairs: &[(&str, &str)]| check_access(kind, &material(pairs));
     assert!(check(&Slack, &[("url", "https://hooks.slack.com/services/T/B/x")]).is_ok());
     assert!(check(&Smtp, &[]).is_ok());
     for (kind, pairs) in [
-        (&Slack as &dyn Kind, &[][..]),
+        (&Slack as &dyn NotifierKind, &[][..]),
         (&Slack, &[("url", "http://hunter2.example.com/")]),
         (&Teams, &[("url", "hunter2")]),
         (&PagerDuty, &[("key", "hunter2")]),

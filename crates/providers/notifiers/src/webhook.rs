@@ -8,7 +8,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use provider_sdk::{
     Fault, Material,
     http::{Http, check_url},
-    notify::{Kind, Message, Note, Params as Given, text::cut},
+    notify::{Message, Note, NotifierKind, Params as Given, text::cut},
     params::{Description, Form, Param, ParamError, Params},
     tls::CA_FILE,
 };
@@ -58,7 +58,7 @@ impl<'a> Settings<'a> {
 }
 
 #[async_trait]
-impl Kind for Webhook {
+impl NotifierKind for Webhook {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }

@@ -2,7 +2,7 @@
 
 use model::{process::attempt::FailureClass, resource::credential::Strategy};
 use provider_sdk::{
-    Fault, Login, Obstacle, Password, Requirements, preflight::pass, provider::refuses_any_password,
+    Fault, Login, Password, PreflightIssue, Requirements, preflight::pass, provider::refuses_any_password,
 };
 
 use crate::{
@@ -14,16 +14,16 @@ use crate::{
 
 impl Server {
     /// Reports a split brain, and consumers that are sent to a former primary.
-    pub fn topology_problems(&self, topology: &Topology) -> Result<Option<Obstacle>, Fault> {
+    pub fn topology_problems(&self, topology: &Topology) -> Result<Option<PreflightIssue>, Fault> {
         let primary = topology.primary()?.connector.place();
         if let Err(fault) = topology.require_one_primary() {
-            return Ok(Some(Obstacle { mend: None, ..Obstacle::missing(fault.message, "") }));
+            return Ok(Some(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") }));
         }
         let host = self.connector.place();
         let is_misdirected =
             primary != host && self.connector.settings().consumer_endpoint().to_string() == host;
         Ok(is_misdirected.then(|| {
-            Obstacle::notice(format!(
+            PreflightIssue::notice(format!(
                 "the primary is now {primary}, and consumers are still sent to {host}: unless they find the primary \
                  themselves, set `consumer_host` to an address that follows it"
             ))
@@ -37,7 +37,7 @@ impl Server {
         strategy: &Strategy,
         wanted: &Requirements<'_>,
         mode: RepairMode,
-    ) -> Result<(Vec<Obstacle>, Vec<preflight::Role>), Fault> {
+    ) -> Result<(Vec<PreflightIssue>, Vec<preflight::Role>), Fault> {
         let client = &*primary.session;
         supports(strategy).map_err(Fault::permanent)?;
         let names = strategy.usernames();
@@ -62,7 +62,7 @@ impl Server {
                 UserPair { server: self, primary, admin: &admin, usernames, current, database: &database };
             let mut problems = pair.check(mode).await?;
             // The rights that the administrative user lacks are often the same for both.
-            problems.retain(|it| it.mend.is_none() || !found.iter().any(|known| known.mend == it.mend));
+            problems.retain(|it| it.fix.is_none() || !found.iter().any(|known| known.fix == it.fix));
             found.extend(problems);
             roles.extend(preflight::role(client, &usernames[1]).await?);
         }
@@ -75,14 +75,14 @@ impl Server {
         primary: &Primary,
         strategy: &Strategy,
         wanted: &Requirements<'_>,
-    ) -> Result<Vec<Obstacle>, Fault> {
+    ) -> Result<Vec<PreflightIssue>, Fault> {
         let client = &*primary.session;
         let current = wanted.current.map(|login| login.principal.as_str());
         let (mut found, roles) = self.survey(primary, strategy, wanted, RepairMode::DryRun).await?;
         for role in roles.iter().filter(|role| role.can_login) {
             match refuses_any_password(self, &anyone(&role.name)).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
-                    found.push(Obstacle { mend: None, ..Obstacle::missing(fault.message, "") });
+                    found.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
                 }
                 checked => checked?,
             }

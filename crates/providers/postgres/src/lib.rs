@@ -48,16 +48,16 @@ use model::{
     usage::{GateEvidence, Right, Usage},
 };
 use provider_sdk::{
-    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, Material,
-    NodeSettings, Obstacle, Origin, Password, Place, Probe, Provider, Requirements, RetireRequest, Rights,
-    Temporary, TemporaryUsers, Use, Verification,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login,
+    LoginActivity, Material, NodeSettings, Origin, Password, Place, PreflightIssue, Probe, Provider,
+    Requirements, RetireRequest, Rights, TemporaryUser, TemporaryUsers, Verification,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
-    clients::Users,
+    clients::ClientCounts,
     params::{Description, ParamError},
     preflight::pass,
     provider,
     provider::refuses_any_password,
-    target::{Kind, protect_admin, refused},
+    target::{TargetKind, protect_admin, refused},
 };
 use second_user::RepairMode;
 use session::Connector;
@@ -67,7 +67,7 @@ use topology::{SessionSource, Topology};
 
 pub struct Postgres;
 
-impl Kind for Postgres {
+impl TargetKind for Postgres {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }
@@ -182,7 +182,7 @@ impl Server {
 
 #[async_trait]
 impl Provider for Server {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let topology = self.topology(SessionSource::Fresh).await;
         let client = Arc::clone(&topology.primary()?.session);
         let admin = preflight::admin(&client).await?;
@@ -191,7 +191,7 @@ impl Provider for Server {
             Some(strategy) => self.look_ahead(topology.primary()?, strategy, &wanted).await?,
         };
         found.extend(self.topology_problems(&topology)?);
-        found.extend(self.found().await?.unseen().map(Obstacle::notice));
+        found.extend(self.found().await?.unseen().map(PreflightIssue::notice));
         for role in wanted.break_glass_roles {
             found.extend(preflight::of_lent(&client, &admin, role).await?);
         }
@@ -331,14 +331,14 @@ impl TemporaryUsers for Server {
         Ok(row.map_err(|error| answer::unsent(&error))?.map(|row| row.get(0)))
     }
 
-    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
         let client = self.administer().await?;
         let mut found = self.plan(&client, may).await?.obstacles;
-        found.extend(counters::Extension::find(&client).await?.advice.map(Obstacle::notice));
+        found.extend(counters::Extension::find(&client).await?.advice.map(PreflightIssue::notice));
         Ok(found)
     }
 
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         self.topology(SessionSource::Cached).await.require_one_primary()?;
         match &temporary.may {
             Some(may) => self.install_with(temporary, may).await,
@@ -346,7 +346,7 @@ impl TemporaryUsers for Server {
         }
     }
 
-    async fn remove(&self, principal: &str, role: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
         self.remove_temporary(principal, role).await
     }
 }
@@ -360,24 +360,24 @@ impl AccountControl for Server {
 
 #[async_trait]
 impl Inspector for Server {
-    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
         let seen = self.everywhere(|client| async move { survey::sessions(&client).await }).await?;
         provider::from_all_that_answer(seen.into_iter().map(|(_, seen)| seen)).map(Some)
     }
 
-    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
         survey::rights(&*self.administer().await?, names).await
     }
 
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
         catalog::granted(&*self.administer().await?, principal).await
     }
 
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+    async fn access_stats(&self, principal: &str) -> Result<Usage, Fault> {
         self.find_used(principal, None).await
     }
 
-    async fn used_through_gate(&self, principal: &str, gate: &GateEvidence) -> Result<Usage, Fault> {
+    async fn access_stats_with_gate(&self, principal: &str, gate: &GateEvidence) -> Result<Usage, Fault> {
         self.find_used(principal, Some(gate)).await
     }
 
@@ -389,9 +389,9 @@ impl Inspector for Server {
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+    async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         let name = login.principal.as_str();
-        let mut users = Users::default();
+        let mut users = ClientCounts::default();
         let seen = self.everywhere(|client| async move { usage::watch(&client, name, since).await }).await?;
         for (at, (_, seen)) in seen.into_iter().enumerate() {
             match seen {
@@ -404,7 +404,7 @@ impl Inspector for Server {
         Ok(users.into())
     }
 
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         // Sessions are cut at the standbys even while the primary is down.
         if self.topology(SessionSource::Cached).await.primaries.is_empty() {
             return Ok(Some("no primary was found, so undeclared standbys are not known".to_owned()));

@@ -6,7 +6,7 @@ use model::{
     time::{Span, Time},
 };
 use postgres_protocol::escape::escape_identifier;
-use provider_sdk::{Fault, Login, Obstacle};
+use provider_sdk::{Fault, Login, PreflightIssue};
 use zeroize::Zeroizing;
 
 use crate::{admin_session::AdminSession, answer, roles, settings::PasswordForm};
@@ -16,7 +16,7 @@ pub async fn followers_by(
     client: &AdminSession,
     strategy: &Strategy,
     current: Option<&str>,
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     const QUERY: &str = "SELECT usename::text, string_agg(DISTINCT coalesce(host(client_addr), 'its own machine'), ', ') \
         FROM pg_stat_replication WHERE usename = ANY($1) AND state IS DISTINCT FROM 'backup' GROUP BY usename ORDER BY 1";
     let names = strategy.usernames();
@@ -28,11 +28,13 @@ pub async fn followers_by(
             let (name, from): (&str, &str) = (row.get(0), row.get(1));
             let follows = format!("a server at {from} follows this one as `{name}`");
             if name == changed {
-                Obstacle::refused(format!(
+                PreflightIssue::refused(format!(
                     "{follows}, and a new password would cut it off: give it a login of its own"
                 ))
             } else {
-                Obstacle::notice(format!("{follows}: it has to move to the new login as every consumer does"))
+                PreflightIssue::notice(format!(
+                    "{follows}: it has to move to the new login as every consumer does"
+                ))
             }
         })
         .collect())
@@ -44,7 +46,7 @@ pub async fn refused_password(
     client: &AdminSession,
     login: &Login,
     form: PasswordForm,
-) -> Result<Option<Obstacle>, Fault> {
+) -> Result<Option<PreflightIssue>, Fault> {
     let name = &login.principal;
     let (password, _) = roles::stored(client, login, form).await?;
     let statement = Zeroizing::new(format!("ALTER ROLE {} PASSWORD {}", escape_identifier(name), *password));
@@ -56,12 +58,16 @@ pub async fn refused_password(
     let fault = roles::refused(&error, login, form);
     // Somebody else changes the role at this moment, say.
     Ok((!fault.class.may_pass()).then(|| {
-        Obstacle::refused(format!("the server takes no new password for `{name}`: {}", fault.message))
+        PreflightIssue::refused(format!("the server takes no new password for `{name}`: {}", fault.message))
     }))
 }
 
 /// Whether the login in use ends before the next one has taken its place. A new one is made to last by each rotation.
-pub async fn early_end(client: &AdminSession, name: &str, lifetime: Span) -> Result<Option<Obstacle>, Fault> {
+pub async fn early_end(
+    client: &AdminSession,
+    name: &str,
+    lifetime: Span,
+) -> Result<Option<PreflightIssue>, Fault> {
     const QUERY: &str = "SELECT (extract(epoch FROM rolvaliduntil) * 1000)::bigint FROM pg_roles \
         WHERE rolname = $1 AND isfinite(rolvaliduntil) \
             AND rolvaliduntil < clock_timestamp() + $2::bigint * interval '1 millisecond'";
@@ -69,15 +75,15 @@ pub async fn early_end(client: &AdminSession, name: &str, lifetime: Span) -> Res
     let row = client.query_opt(QUERY, &[&name, &lifetime]).await.map_err(|error| answer::unsent(&error))?;
     Ok(row.map(|row| {
         let end = Time(u64::try_from(row.get::<_, i64>(0)).unwrap_or_default());
-        Obstacle::notice(format!(
+        PreflightIssue::notice(format!(
             "the server lets `{name}` in until {end} only, which may be before its next rotation"
         ))
-        .mended_by(format!("ALTER ROLE {} VALID UNTIL 'infinity'", escape_identifier(name)))
+        .with_fix(format!("ALTER ROLE {} VALID UNTIL 'infinity'", escape_identifier(name)))
     }))
 }
 
 /// Whether the server has room for consumers that open new sessions before they close those of the login in use.
-pub async fn lack_of_room(client: &AdminSession, name: &str) -> Result<Option<Obstacle>, Fault> {
+pub async fn lack_of_room(client: &AdminSession, name: &str) -> Result<Option<PreflightIssue>, Fault> {
     const QUERY: &str = "SELECT current_setting('max_connections')::bigint \
             - current_setting('superuser_reserved_connections')::bigint - count(*), \
             count(*) FILTER (WHERE usename = $1) \
@@ -85,7 +91,7 @@ pub async fn lack_of_room(client: &AdminSession, name: &str) -> Result<Option<Ob
     let row = client.query_one(QUERY, &[&name]).await.map_err(|error| answer::unsent(&error))?;
     let (free, used): (i64, i64) = (row.get(0), row.get(1));
     Ok((free < used).then(|| {
-        Obstacle::notice(format!(
+        PreflightIssue::notice(format!(
             "`{name}` has {used} sessions, and the server takes {free} more: consumers that open new ones before they close the old \
              may be refused (`max_connections`)"
         ))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::resource::permissions::Permissions;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
-use provider_sdk::{Fault, Obstacle};
+use provider_sdk::{Fault, PreflightIssue};
 use tokio_postgres::Row;
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 /// What gives a login exactly its permissions.
 #[derive(Default)]
 pub struct Plan {
-    pub obstacles: Vec<Obstacle>,
+    pub obstacles: Vec<PreflightIssue>,
     /// What everybody has beyond the permissions, in words.
     pub beyond: Vec<String>,
     /// Such as `SELECT ON TABLE "shop"."orders"`. One privilege in each, because each may have another grantor.
@@ -95,7 +95,7 @@ impl Plan {
             "SELECT FROM pg_database WHERE datname = $1 AND datname <> current_database()";
         let (database, theirs) = (&settings.database, &settings.consumer_database);
         if theirs != database && !query(client, ELSEWHERE, &[theirs]).await?.is_empty() {
-            self.obstacles.push(Obstacle::refused(format!(
+            self.obstacles.push(PreflightIssue::refused(format!(
                 "`may` grants in `{database}`, and consumers are sent to `{theirs}`: declare it as the target's `database`"
             )));
             return Ok(Vec::new());
@@ -107,20 +107,22 @@ impl Plan {
         for name in names {
             let found: Vec<&Table> = tables.iter().filter(|table| table.name == *name).collect();
             let obstacle = match found[..] {
-                [] if name.contains('*') => Obstacle::refused(format!(
+                [] if name.contains('*') => PreflightIssue::refused(format!(
                     "`{name}` is a pattern, and PostgreSQL grants on single tables: name each one"
                 )),
                 [] => unmet(format!(
                     "the database `{database}` has no table or view `{name}`: create it, or write `schema.table` without quotes"
                 )),
-                [table] if table.is_system => Obstacle::refused(format!(
+                [table] if table.is_system => PreflightIssue::refused(format!(
                     "`{name}` is a system catalogue: name tables of an application"
                 )),
                 [table] => match sensitive.get(&table.oid) {
-                    Some(what) => Obstacle::refused(format!("`{name}` reaches {what}: take it out of `may`")),
+                    Some(what) => {
+                        PreflightIssue::refused(format!("`{name}` reaches {what}: take it out of `may`"))
+                    }
                     None => continue,
                 },
-                _ => Obstacle::refused(format!(
+                _ => PreflightIssue::refused(format!(
                     "`{name}` fits several tables: name a view without a dot in its name"
                 )),
             };
@@ -141,7 +143,7 @@ impl Plan {
         if table.kind == "m" && may.write.contains(name) {
             let what =
                 format!("`{name}` is a materialized view and cannot be written: take it out of `write`");
-            self.obstacles.push(Obstacle::refused(what));
+            self.obstacles.push(PreflightIssue::refused(what));
         }
         let list = columns.map_or(String::new(), |columns| {
             format!(" ({})", columns.iter().map(|it| escape_identifier(it)).collect::<Vec<_>>().join(", "))
@@ -165,7 +167,7 @@ impl Plan {
         let Table { name, quoted, owner, .. } = table;
         let Some(rows) = rows else {
             if table.has_row_security {
-                self.obstacles.push(Obstacle::notice(format!(
+                self.obstacles.push(PreflightIssue::notice(format!(
                     "`{name}` has row security: without `rows` the login has only the rows that a policy gives to everybody"
                 )));
             }
@@ -174,17 +176,17 @@ impl Plan {
         if !matches!(table.kind.as_str(), "r" | "p") {
             let what =
                 format!("`{name}` is no table and takes no `rows`: name a view that has only these rows");
-            self.obstacles.push(Obstacle::refused(what));
+            self.obstacles.push(PreflightIssue::refused(what));
             return Ok(());
         }
         if !table.has_row_security {
-            self.obstacles.push(Obstacle::missing(
+            self.obstacles.push(PreflightIssue::missing(
                 format!("`rows` needs row security on `{name}`: turn it on with a policy that keeps what others see, or name a view"),
                 format!("CREATE POLICY everybody ON {quoted} USING (true); ALTER TABLE {quoted} ENABLE ROW LEVEL SECURITY"),
             ));
         }
         if !table.is_owned {
-            self.obstacles.push(Obstacle::missing(
+            self.obstacles.push(PreflightIssue::missing(
                 format!("`rows` needs a policy on `{name}`, which only its owner can make: let `{admin}` act as `{owner}`, or name a view"),
                 format!("GRANT {} TO {}", escape_identifier(owner), escape_identifier(admin)),
             ));
@@ -197,7 +199,8 @@ impl Plan {
             match client.prepare(&format!("SELECT FROM {quoted} WHERE {condition}")).await {
                 Err(error) if answer::is_unfit_value(&error) => {
                     let why = answer::unsent(&error).message;
-                    self.obstacles.push(Obstacle::refused(format!("`rows` does not fit `{name}`: {why}")));
+                    self.obstacles
+                        .push(PreflightIssue::refused(format!("`rows` does not fit `{name}`: {why}")));
                 }
                 // The missing right on the schema has an obstacle of its own.
                 Err(error) if answer::is_denied(&error) => {}
@@ -241,7 +244,7 @@ impl Plan {
                 Some(true) => drop(self.grants.insert(grant)),
                 Some(false) => self.obstacles.push(not_grantable(admin, &grant)),
                 // Only the administrative user needs this one, to name the sequence.
-                None => self.obstacles.push(Obstacle::missing(
+                None => self.obstacles.push(PreflightIssue::missing(
                     format!("`{admin}` lacks {grant}, where a sequence is"),
                     format!("GRANT {grant} TO {}", escape_identifier(admin)),
                 )),
@@ -278,17 +281,19 @@ pub fn privileges(may: &Permissions, table: &str) -> Vec<&'static str> {
 }
 
 /// What cannot be said in SQL at all.
-fn malformed(may: &Permissions) -> Vec<Obstacle> {
+fn malformed(may: &Permissions) -> Vec<PreflightIssue> {
     let tables = may.read.iter().chain(&may.write);
     let values = may.rows.values().flatten().flat_map(|(column, value)| [column, value]);
     let mut found = Vec::new();
     if tables.chain(may.columns.values().flatten()).chain(values).any(|text| text.contains('\0')) {
-        found.push(Obstacle::refused("PostgreSQL takes no NUL in a name or a value: take it out of `may`"));
+        found.push(PreflightIssue::refused(
+            "PostgreSQL takes no NUL in a name or a value: take it out of `may`",
+        ));
     }
     let columns = may.columns.iter().map(|(table, columns)| (table, columns.is_empty()));
     for (table, is_empty) in columns.chain(may.rows.iter().map(|(table, rows)| (table, rows.is_empty()))) {
         if is_empty || privileges(may, table).is_empty() {
-            found.push(Obstacle::refused(format!(
+            found.push(PreflightIssue::refused(format!(
                 "the limit on `{table}` needs a column, and the table in `read` or `write`"
             )));
         }
@@ -296,12 +301,12 @@ fn malformed(may: &Permissions) -> Vec<Obstacle> {
     found
 }
 
-fn not_grantable(admin: &str, grant: &str) -> Obstacle {
+fn not_grantable(admin: &str, grant: &str) -> PreflightIssue {
     let mend = format!("GRANT {grant} TO {} WITH GRANT OPTION", escape_identifier(admin));
-    Obstacle::missing(format!("`{admin}` may not grant {grant}"), mend)
+    PreflightIssue::missing(format!("`{admin}` may not grant {grant}"), mend)
 }
 
 /// Something is missing, and no one statement mends it.
-fn unmet(what: String) -> Obstacle {
-    Obstacle { mend: None, ..Obstacle::missing(what, "") }
+fn unmet(what: String) -> PreflightIssue {
+    PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") }
 }

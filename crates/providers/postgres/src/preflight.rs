@@ -1,7 +1,7 @@
 //! Read-only checks of the admin's rights and of the roles to rotate or grant. Reports all problems at once.
 
 use postgres_protocol::escape::escape_identifier;
-use provider_sdk::{Fault, Obstacle};
+use provider_sdk::{Fault, PreflightIssue};
 
 use crate::{admin_session::AdminSession, answer};
 
@@ -96,10 +96,10 @@ pub async fn login_database(client: &AdminSession, consumer_database: &str) -> R
 }
 
 /// What is worth knowing of the server.
-pub fn of_server(admin: &Admin) -> Vec<Obstacle> {
+pub fn of_server(admin: &Admin) -> Vec<PreflightIssue> {
     let mut found = Vec::new();
     if admin.md5 {
-        found.push(Obstacle::notice(
+        found.push(PreflightIssue::notice(
             "the server is set to md5 passwords, and new ones are stored so: move its clients to SCRAM",
         ));
     }
@@ -107,29 +107,29 @@ pub fn of_server(admin: &Admin) -> Vec<Obstacle> {
 }
 
 /// What keeps the administrative user from changing a role and cutting its sessions, and the role from using `database`.
-pub fn of_rotated(admin: &Admin, name: &str, role: Option<&Role>, database: &str) -> Vec<Obstacle> {
+pub fn of_rotated(admin: &Admin, name: &str, role: Option<&Role>, database: &str) -> Vec<PreflightIssue> {
     let Some(role) = role else { return vec![missing_role(name)] };
     let mut found = may_change(admin, role);
     let quoted = escape_identifier(name);
     if !role.databases.iter().any(|it| it == database) {
-        found.push(Obstacle::missing(
+        found.push(PreflightIssue::missing(
             format!("`{name}` may not connect to the database `{database}` of this target"),
             format!("GRANT CONNECT ON DATABASE {} TO {quoted}", escape_identifier(database)),
         ));
     }
     if role.connection_limit == 0 {
         let what = format!("`{name}` may have no connection at all");
-        found.push(Obstacle::missing(what, format!("ALTER ROLE {quoted} CONNECTION LIMIT -1")));
+        found.push(PreflightIssue::missing(what, format!("ALTER ROLE {quoted} CONNECTION LIMIT -1")));
     }
     found
 }
 
-fn missing_role(name: &str) -> Obstacle {
+fn missing_role(name: &str) -> PreflightIssue {
     let what = format!("role `{name}` does not exist: create it with its grants first");
-    Obstacle::missing(what, format!("CREATE ROLE {} LOGIN", escape_identifier(name)))
+    PreflightIssue::missing(what, format!("CREATE ROLE {} LOGIN", escape_identifier(name)))
 }
 
-pub fn may_change(admin: &Admin, role: &Role) -> Vec<Obstacle> {
+pub fn may_change(admin: &Admin, role: &Role) -> Vec<PreflightIssue> {
     // Every role may change its own password.
     if admin.superuser || admin.name == role.name {
         return Vec::new();
@@ -137,7 +137,8 @@ pub fn may_change(admin: &Admin, role: &Role) -> Vec<Obstacle> {
     let (own, other) = (escape_identifier(&admin.name), escape_identifier(&role.name));
     let mut found = Vec::new();
     let mut lacks = |what: &str, grant: String| {
-        found.push(Obstacle::missing(format!("`{}` may not {what} `{}`", admin.name, role.name), grant));
+        found
+            .push(PreflightIssue::missing(format!("`{}` may not {what} `{}`", admin.name, role.name), grant));
     };
     if role.superuser {
         lacks("change the superuser", format!("ALTER ROLE {own} SUPERUSER"));
@@ -162,7 +163,7 @@ pub fn may_change(admin: &Admin, role: &Role) -> Vec<Obstacle> {
 }
 
 /// Checks that a break-glass role exists, can be granted and is not too privileged.
-pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result<Vec<Obstacle>, Fault> {
+pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result<Vec<PreflightIssue>, Fault> {
     const POWERS: &str = "SELECT powerful.rolname::text FROM pg_roles AS powerful, pg_roles AS lent \
         WHERE lent.rolname = $1 AND pg_has_role(lent.oid, powerful.oid, 'MEMBER') \
             AND (powerful.rolname = current_user OR powerful.rolname = ANY($2) \
@@ -172,14 +173,14 @@ pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result
     };
     // A superuser is a member of every role.
     if role.superuser || role.create_role {
-        return Ok(vec![Obstacle::refused(format!(
+        return Ok(vec![PreflightIssue::refused(format!(
             "`{name}` may make logins that outlive a grant: break-glass does not hand it out"
         ))]);
     }
     let machine: Vec<&str> = MACHINE_ROLES.to_vec();
     let rows = client.query(POWERS, &[&name, &machine]).await.map_err(|error| answer::unsent(&error))?;
-    let mut found: Vec<Obstacle> =
-        rows.iter().map(|row| Obstacle::refused(too_much(name, row.get(0)))).collect();
+    let mut found: Vec<PreflightIssue> =
+        rows.iter().map(|row| PreflightIssue::refused(too_much(name, row.get(0)))).collect();
     const REACH: &str = "SELECT wide.rolname::text FROM pg_roles AS wide, pg_roles AS lent \
         WHERE lent.rolname = $1 AND wide.rolname = ANY($2) AND pg_has_role(lent.oid, wide.oid, 'MEMBER')";
     let wide: Vec<&str> = DATA_ROLES.to_vec();
@@ -187,7 +188,7 @@ pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result
     found.extend(rows.iter().map(|row| {
         let power: String = row.get(0);
         let how = if power == name { String::new() } else { format!(" by `{power}`") };
-        Obstacle::notice(format!(
+        PreflightIssue::notice(format!(
             "`{name}` reaches every table{how}, the password hashes of all logins among them: the role of one application does not"
         ))
     }));
@@ -195,13 +196,13 @@ pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result
     if !admin.superuser && admin.server >= ADMIN_OPTION_SINCE && !role.administered {
         let (own, other) = (escape_identifier(&admin.name), escape_identifier(name));
         let what = format!("`{}` may not hand out `{name}`", admin.name);
-        found.push(Obstacle::missing(what, format!("GRANT {other} TO {own} WITH ADMIN OPTION")));
+        found.push(PreflightIssue::missing(what, format!("GRANT {other} TO {own} WITH ADMIN OPTION")));
     }
     Ok(found)
 }
 
 /// What keeps the administrative user from making and ending the temporary roles of `purpose`.
-pub fn of_temporary(admin: &Admin, purpose: &str) -> Vec<Obstacle> {
+pub fn of_temporary(admin: &Admin, purpose: &str) -> Vec<PreflightIssue> {
     let own = escape_identifier(&admin.name);
     let needs = [
         (admin.create_role, "make the roles", format!("ALTER ROLE {own} CREATEROLE")),
@@ -211,7 +212,7 @@ pub fn of_temporary(admin: &Admin, purpose: &str) -> Vec<Obstacle> {
     let unmet = needs.into_iter().filter(|(is_met, ..)| !is_met && !admin.superuser);
     unmet
         .map(|(_, what, mend)| {
-            Obstacle::missing(format!("`{}` may not {what} of {purpose}", admin.name), mend)
+            PreflightIssue::missing(format!("`{}` may not {what} of {purpose}", admin.name), mend)
         })
         .collect()
 }

@@ -1,7 +1,7 @@
 //! Finds what `PUBLIC` gives a login beyond its permissions. It cannot be taken from one role, and Revolve changes nobody else's rights.
 
 use model::resource::permissions::Permissions;
-use provider_sdk::{Fault, Obstacle, Weight};
+use provider_sdk::{Fault, IssueSeverity, PreflightIssue};
 
 use crate::{
     admin_session::AdminSession,
@@ -17,7 +17,7 @@ pub struct Beyond {
     /// Such as `TEMPORARY ON DATABASE shop`.
     pub rights: Vec<String>,
     /// They block where a right undoes a limit of the permissions, or reaches password hashes or files.
-    pub obstacles: Vec<Obstacle>,
+    pub obstacles: Vec<PreflightIssue>,
 }
 
 /// A right of everybody, and why no login is made while it stands, if so.
@@ -28,16 +28,17 @@ pub async fn beyond(client: &AdminSession, tables: &[Table], may: &Permissions) 
     let mut open = on_relations(client, tables, &schemas, may).await?;
     open.extend(on_the_rest(client, &schemas).await?);
     open.sort_by_key(|(_, harm)| harm.is_none());
-    let obstacle = |(right, harm): &Open| Obstacle {
-        weight: if harm.is_some() { Weight::Missing } else { Weight::Notice },
-        what: format!("everybody has {right}, {}", harm.as_deref().unwrap_or("so the login has it too")),
-        mend: Some(format!("REVOKE {right} FROM PUBLIC")),
+    let obstacle = |(right, harm): &Open| PreflightIssue {
+        severity: if harm.is_some() { IssueSeverity::Missing } else { IssueSeverity::Notice },
+        message: format!("everybody has {right}, {}", harm.as_deref().unwrap_or("so the login has it too")),
+        fix: Some(format!("REVOKE {right} FROM PUBLIC")),
     };
-    let mut obstacles: Vec<Obstacle> = open.iter().take(SHOWN).map(obstacle).collect();
+    let mut obstacles: Vec<PreflightIssue> = open.iter().take(SHOWN).map(obstacle).collect();
     if open.len() > SHOWN {
         let more = open.len() - SHOWN;
-        obstacles
-            .push(Obstacle::notice(format!("everybody has {more} more rights: revoke these to see them")));
+        obstacles.push(PreflightIssue::notice(format!(
+            "everybody has {more} more rights: revoke these to see them"
+        )));
     }
     Ok(Beyond { rights: open.into_iter().map(|(right, _)| right).collect(), obstacles })
 }

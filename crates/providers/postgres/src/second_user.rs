@@ -10,7 +10,7 @@ mod repair;
 mod roles;
 
 use profile::RoleProfile;
-use provider_sdk::{Fault, Obstacle, Weight, network::MANAGE_SECOND_USER_HINT};
+use provider_sdk::{Fault, IssueSeverity, PreflightIssue, network::MANAGE_SECOND_USER_HINT};
 
 use crate::{Server, admin_session::AdminSession, preflight, topology::Primary};
 
@@ -45,7 +45,7 @@ struct Switch<'a> {
 
 impl UserPair<'_> {
     /// Lists the problems of the second user, and the differences between both. The caller checks the first.
-    pub async fn check(&self, mode: RepairMode) -> Result<Vec<Obstacle>, Fault> {
+    pub async fn check(&self, mode: RepairMode) -> Result<Vec<PreflightIssue>, Fault> {
         let [first, second_name] = self.usernames;
         let Some(first) = RoleProfile::read(self.session(), first).await? else {
             return self.check_second().await;
@@ -86,19 +86,19 @@ impl UserPair<'_> {
         self.primary.connector.settings().manages_second_user
     }
 
-    async fn check_second(&self) -> Result<Vec<Obstacle>, Fault> {
+    async fn check_second(&self) -> Result<Vec<PreflightIssue>, Fault> {
         let name = &self.usernames[1];
         let role = preflight::role(self.session(), name).await?;
         Ok(preflight::of_rotated(self.admin, name, role.as_ref(), self.database))
     }
 
-    fn missing_second(&self, first: &RoleProfile) -> Obstacle {
+    fn missing_second(&self, first: &RoleProfile) -> PreflightIssue {
         let second = &self.usernames[1];
         let mut statements = repair::statements(first, second, None);
         statements.extend(self.admin.grant_for_new_role(second));
         let what = format!("role `{second}` does not exist: create it with the rights of `{}`", first.name);
         let what = if self.is_managed() { what } else { format!("{what} ({MANAGE_SECOND_USER_HINT})") };
-        Obstacle::missing(what, statements.join("; "))
+        PreflightIssue::missing(what, statements.join("; "))
     }
 
     /// What a check reports while a repair is pending.
@@ -107,10 +107,10 @@ impl UserPair<'_> {
         first: &RoleProfile,
         second: Option<&RoleProfile>,
         statements: &[String],
-        mut failures: Vec<Obstacle>,
-    ) -> Result<Vec<Obstacle>, Fault> {
+        mut failures: Vec<PreflightIssue>,
+    ) -> Result<Vec<PreflightIssue>, Fault> {
         let name = &self.usernames[1];
-        failures.push(Obstacle::notice(format!(
+        failures.push(PreflightIssue::notice(format!(
             "the next rotation prepares `{name}` with: {}",
             statements.join("; ")
         )));
@@ -125,7 +125,7 @@ impl UserPair<'_> {
         Ok(failures)
     }
 
-    async fn compare(&self, first: &RoleProfile, second: &RoleProfile) -> Result<Vec<Obstacle>, Fault> {
+    async fn compare(&self, first: &RoleProfile, second: &RoleProfile) -> Result<Vec<PreflightIssue>, Fault> {
         let is_second_in_use = self.current == Some(second.name.as_str());
         let next = if is_second_in_use {
             Switch { from: second, to: first }
@@ -148,8 +148,9 @@ impl UserPair<'_> {
             found.append(&mut lost);
         }
         let repairable = !self.is_managed() && !is_second_in_use;
-        if let Some(blocking) = found.iter_mut().find(|it| repairable && it.weight > Weight::Notice) {
-            blocking.what = format!("{} ({MANAGE_SECOND_USER_HINT})", blocking.what);
+        if let Some(blocking) = found.iter_mut().find(|it| repairable && it.severity > IssueSeverity::Notice)
+        {
+            blocking.message = format!("{} ({MANAGE_SECOND_USER_HINT})", blocking.message);
         }
         let rejected = hba::check(self, next, &databases).await?;
         if self.current.is_some() {
@@ -171,7 +172,7 @@ impl UserPair<'_> {
     }
 
     /// The databases that a user's application needs, and a notice if there are too many to inspect.
-    fn databases_of(&self, user: &RoleProfile) -> (Vec<String>, Option<Obstacle>) {
+    fn databases_of(&self, user: &RoleProfile) -> (Vec<String>, Option<PreflightIssue>) {
         let mut used = vec![self.database.to_owned()];
         for (name, access) in &user.databases {
             if access.is_used && access.can_connect && name != self.database {
@@ -180,7 +181,7 @@ impl UserPair<'_> {
         }
         let skipped = used.split_off(used.len().min(MAX_DATABASES));
         let notice = skipped.first().map(|name| {
-            Obstacle::notice(format!(
+            PreflightIssue::notice(format!(
                 "objects and `pg_hba.conf` were not checked for {} databases of `{}`, from `{name}` on",
                 skipped.len(),
                 user.name
@@ -191,13 +192,13 @@ impl UserPair<'_> {
 }
 
 /// Whether `known` makes `other` redundant. Some statements have to be run again in each database, so those stay.
-fn is_covered(known: &Obstacle, other: &Obstacle) -> bool {
+fn is_covered(known: &PreflightIssue, other: &PreflightIssue) -> bool {
     let is_global = |fix: &String| fix.starts_with("GRANT CONNECT") || fix.starts_with("ALTER ROLE");
-    known.weight >= other.weight
-        && known.mend == other.mend
-        && (known.what == other.what || other.mend.as_ref().is_some_and(is_global))
+    known.severity >= other.severity
+        && known.fix == other.fix
+        && (known.message == other.message || other.fix.as_ref().is_some_and(is_global))
 }
 
-fn as_notice(obstacle: Obstacle) -> Obstacle {
-    Obstacle { weight: Weight::Notice, ..obstacle }
+fn as_notice(obstacle: PreflightIssue) -> PreflightIssue {
+    PreflightIssue { severity: IssueSeverity::Notice, ..obstacle }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::resource::permissions::Permissions;
 use postgres_protocol::escape::escape_literal;
-use provider_sdk::{Fault, TEMPORARY_PREFIX, Temporary, preflight::pass};
+use provider_sdk::{Fault, TEMPORARY_PREFIX, TemporaryUser, preflight::pass};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -25,8 +25,8 @@ const SHOWN: usize = 20;
 
 impl Server {
     /// Makes a member of the lent role, or brings one that exists to the same state.
-    pub async fn install_member(&self, temporary: &Temporary) -> Result<String, Fault> {
-        let Temporary { login, role: lent, valid_until, .. } = temporary;
+    pub async fn install_member(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
+        let TemporaryUser { login, role: lent, valid_until, .. } = temporary;
         let client = self.administer().await?;
         let admin = preflight::admin(&client).await?;
         pass(&preflight::of_lent(&client, &admin, lent).await?)?;
@@ -43,7 +43,7 @@ impl Server {
     }
 
     /// The same for a role that has these permissions and is a member of nothing.
-    pub async fn install_with(&self, temporary: &Temporary, may: &Permissions) -> Result<String, Fault> {
+    pub async fn install_with(&self, temporary: &TemporaryUser, may: &Permissions) -> Result<String, Fault> {
         let name = &temporary.login.principal;
         let client = self.administer().await?;
         let create = self.creation(&client, temporary).await?;
@@ -71,7 +71,7 @@ impl Server {
     async fn creation(
         &self,
         client: &AdminSession,
-        temporary: &Temporary,
+        temporary: &TemporaryUser,
     ) -> Result<Zeroizing<String>, Fault> {
         let name = &temporary.login.principal;
         let user = temporary_role(name)?;

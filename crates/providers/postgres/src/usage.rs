@@ -6,7 +6,7 @@ use std::{
 };
 
 use model::time::Time;
-use provider_sdk::{Fault, clients::Users};
+use provider_sdk::{Fault, clients::ClientCounts};
 use tokio::time::{Instant, sleep};
 
 use crate::{admin_session::AdminSession, answer, session::APPLICATION};
@@ -17,14 +17,15 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// The sessions of a role that have been opened or active since `since`, or are in a statement or a transaction now. The
 /// instant is sent as an age, because the server's clock may differ.
-pub async fn watch(client: &AdminSession, username: &str, since: Time) -> Result<Users, Fault> {
+pub async fn watch(client: &AdminSession, username: &str, since: Time) -> Result<ClientCounts, Fault> {
     const QUERY: &str = "SELECT pid, extract(epoch FROM backend_start)::text, \
             coalesce(nullif(application_name, ''), backend_type), coalesce(host(client_addr), 'its own machine') \
         FROM pg_stat_activity WHERE usename = $1 AND application_name <> $2 \
             AND backend_type IN ('client backend', 'walsender') \
             AND (greatest(backend_start, state_change) > clock_timestamp() - $3::bigint * interval '1 millisecond' \
                 OR state IN ('active', 'fastpath function call', 'idle in transaction'))";
-    let (begun, mut seen, mut users) = (Instant::now(), BTreeSet::<(i32, String)>::new(), Users::default());
+    let (begun, mut seen, mut users) =
+        (Instant::now(), BTreeSet::<(i32, String)>::new(), ClientCounts::default());
     loop {
         let age_ms = i64::try_from(age(since).as_millis()).unwrap_or(i64::MAX);
         let sessions = client.query(QUERY, &[&username, &APPLICATION, &age_ms]).await;

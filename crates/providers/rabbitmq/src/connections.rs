@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use model::{process::attempt::FailureClass, time::Time};
-use provider_sdk::{Fault, Use, clients::Users};
+use provider_sdk::{Fault, LoginActivity, clients::ClientCounts};
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, Connection};
@@ -78,7 +78,7 @@ fn count(names: &BTreeSet<String>) -> u64 {
 }
 
 /// Who has opened connections as a user since `since`.
-pub async fn watch(api: &Api, user: &str, since: Time) -> Result<Use, Fault> {
+pub async fn watch(api: &Api, user: &str, since: Time) -> Result<LoginActivity, Fault> {
     let begun = Instant::now();
     let before = BTreeSet::from_iter(api.connections(user).await?.unwrap_or_default());
     let mut new = BTreeSet::new();
@@ -91,11 +91,13 @@ pub async fn watch(api: &Api, user: &str, since: Time) -> Result<Use, Fault> {
         let (shown, ahead) = match api.shown_connections(user).await {
             Ok(shown) => shown,
             // Statistics may be switched off.
-            Err(fault) if fault.class == FailureClass::RejectedByTarget => return Ok(Use::Untold),
+            Err(fault) if fault.class == FailureClass::RejectedByTarget => {
+                return Ok(LoginActivity::Unsupported);
+            }
             Err(fault) => return Err(fault),
         };
         let since = since.0.saturating_add_signed(ahead);
-        let mut users = Users::default();
+        let mut users = ClientCounts::default();
         for one in shown.iter().filter(|one| one.connected_at > since && one.client() != OWN) {
             users.add(one.client(), &one.peer_host);
         }

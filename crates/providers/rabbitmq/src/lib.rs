@@ -26,15 +26,15 @@ use model::{
     usage::{Right, Usage},
 };
 use provider_sdk::{
-    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, Material,
-    NodeSettings, Obstacle, Origin, Password, Place, PlaceKind, Probe, Provider, Requirements, RetireRequest,
-    Rights, TEMPORARY_PREFIX, Temporary, TemporaryUsers, Topology, Use,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login,
+    LoginActivity, Material, NodeSettings, Origin, Password, Place, PlaceKind, PreflightIssue, Probe,
+    Provider, Requirements, RetireRequest, Rights, TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers, Topology,
     certificate::ClientCertificate,
     network::{Endpoint, is_loopback, reach},
     params::{Description, ParamError},
     preflight::pass,
     provider::refuses_any_password,
-    target::{Kind, protect_admin, refused},
+    target::{TargetKind, protect_admin, refused},
 };
 use rustls::ClientConfig;
 use settings::{DESCRIPTION, Settings};
@@ -43,7 +43,7 @@ use settings::{DESCRIPTION, Settings};
 const NAME_BYTES: usize = 255;
 pub struct RabbitMq;
 
-impl Kind for RabbitMq {
+impl TargetKind for RabbitMq {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }
@@ -141,7 +141,7 @@ impl Broker {
     }
 
     /// Finds what blocks a strategy.
-    async fn survey(&self, strategy: &Strategy, is_own_login: bool) -> Result<Vec<Obstacle>, Fault> {
+    async fn survey(&self, strategy: &Strategy, is_own_login: bool) -> Result<Vec<PreflightIssue>, Fault> {
         supports(strategy).map_err(Fault::permanent)?;
         let names = strategy.usernames();
         let admin = &self.settings.admin_user;
@@ -164,7 +164,7 @@ impl Broker {
             let anyone = Login::new(&account.user().name, Password::generate(&SecretPolicy::default()));
             match refuses_any_password(self, &anyone).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
-                    found.push(Obstacle { mend: None, ..Obstacle::missing(fault.message, "") });
+                    found.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
                 }
                 checked => checked?,
             }
@@ -175,7 +175,7 @@ impl Broker {
 
 #[async_trait]
 impl Provider for Broker {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         // A user that cannot read itself cannot change others.
         self.api.user(&self.settings.admin_user).await?;
         let mut found = match wanted.strategy {
@@ -309,7 +309,7 @@ impl Topology for Broker {
 
 #[async_trait]
 impl TemporaryUsers for Broker {
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let (name, role) = (check_temporary(&temporary.login.principal)?, &temporary.role);
         let account = preflight::account(&self.api, role).await?;
         pass(&Vec::from_iter(preflight::of_lent(role, account.as_ref())))?;
@@ -322,7 +322,7 @@ impl TemporaryUsers for Broker {
         Ok(format!("`{name}` may do what `{role}` may, until Revolve ends it"))
     }
 
-    async fn remove(&self, principal: &str, _role: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, _role: &str) -> Result<String, Fault> {
         self.api.delete_user(check_temporary(principal)?).await?;
         Ok(format!("`{principal}` is removed; queues and exchanges that it declared stay"))
     }
@@ -338,19 +338,19 @@ impl AccountControl for Broker {
 
 #[async_trait]
 impl Inspector for Broker {
-    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
         survey::sessions(&self.api).await.map(Some)
     }
 
-    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
         survey::rights(&self.api, names).await
     }
 
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
         statistics::granted(&self.api, principal).await
     }
 
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+    async fn access_stats(&self, principal: &str) -> Result<Usage, Fault> {
         statistics::used(&self.api, principal).await
     }
 
@@ -360,7 +360,7 @@ impl Inspector for Broker {
         Ok(users)
     }
 
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+    async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         connections::watch(&self.api, &login.principal, since).await
     }
 }

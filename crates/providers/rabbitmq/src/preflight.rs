@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use provider_sdk::{Fault, Obstacle, Weight, shell::quoted};
+use provider_sdk::{Fault, IssueSeverity, PreflightIssue, shell::quoted};
 
 use crate::api::{Api, PROTECTED, Permission, TopicPermission, User, limits};
 
@@ -22,10 +22,10 @@ pub async fn account(api: &Api, name: &str) -> Result<Option<Account>, Fault> {
 }
 
 /// What keeps a user from logging in to the virtual host of the target.
-pub fn of_user(name: &str, account: Option<&Account>, vhost: &str) -> Option<Obstacle> {
+pub fn of_user(name: &str, account: Option<&Account>, vhost: &str) -> Option<PreflightIssue> {
     let Some(account) = account else {
         let what = format!("user `{name}` does not exist: create it with its permissions first");
-        return Some(Obstacle::missing(what, format!("rabbitmqctl add_user {}", quoted(name))));
+        return Some(PreflightIssue::missing(what, format!("rabbitmqctl add_user {}", quoted(name))));
     };
     let may_enter = account.permissions.iter().any(|one| one.vhost == vhost);
     (!may_enter).then(|| {
@@ -36,30 +36,34 @@ pub fn of_user(name: &str, account: Option<&Account>, vhost: &str) -> Option<Obs
             write: String::new(),
             read: String::new(),
         };
-        Obstacle::missing(what, none.command(name))
+        PreflightIssue::missing(what, none.command(name))
     })
 }
 
 /// Reports a user whose password the management API refuses to change.
-pub async fn of_protection(api: &Api, user: &User) -> Result<Option<Obstacle>, Fault> {
+pub async fn of_protection(api: &Api, user: &User) -> Result<Option<PreflightIssue>, Fault> {
     if !user.tags().contains(&PROTECTED) {
         return Ok(None);
     }
     let name = &user.name;
     let unprotected = user.unprotected();
     let arguments: Vec<String> = [name.as_str()].into_iter().chain(unprotected.tags()).map(quoted).collect();
-    Ok(Some(Obstacle {
-        weight: if api.ignores_protection().await? { Weight::Notice } else { Weight::Missing },
-        what: format!(
+    Ok(Some(PreflightIssue {
+        severity: if api.ignores_protection().await? {
+            IssueSeverity::Notice
+        } else {
+            IssueSeverity::Missing
+        },
+        message: format!(
             "`{name}` has the tag `{PROTECTED}`, so the management API of RabbitMQ 4 refuses to change its password"
         ),
-        mend: Some(format!("rabbitmqctl set_user_tags {}", arguments.join(" "))),
+        fix: Some(format!("rabbitmqctl set_user_tags {}", arguments.join(" "))),
     }))
 }
 
 /// Whether two users that alternate are alike: what works with one has to work with the other. Where both have something and
 /// differ in it, the second is to follow the first.
-pub fn alike(first: &Account, second: &Account) -> Vec<Obstacle> {
+pub fn alike(first: &Account, second: &Account) -> Vec<PreflightIssue> {
     let mut found = lacking(first, second, false);
     found.extend(lacking(second, first, true));
     let tags = |account: &Account| {
@@ -77,7 +81,7 @@ pub fn alike(first: &Account, second: &Account) -> Vec<Obstacle> {
 }
 
 /// What one user has and the other has not, or has differently; `only_new` leaves the latter out.
-fn lacking(has: &Account, lacks: &Account, only_new: bool) -> Vec<Obstacle> {
+fn lacking(has: &Account, lacks: &Account, only_new: bool) -> Vec<PreflightIssue> {
     let (one, other) = (&has.user.name, &lacks.user.name);
     let mut found = Vec::new();
     let mut lacking = |words: String, command: String| {
@@ -108,17 +112,17 @@ fn lacking(has: &Account, lacks: &Account, only_new: bool) -> Vec<Obstacle> {
     found
 }
 
-fn differs(what: &str, command: String) -> Obstacle {
-    Obstacle::refused(format!("users that take turns must be alike: {what}")).mended_by(command)
+fn differs(what: &str, command: String) -> PreflightIssue {
+    PreflightIssue::refused(format!("users that take turns must be alike: {what}")).with_fix(command)
 }
 
 /// What keeps a user from being the pattern for a temporary one.
-pub fn of_lent(name: &str, account: Option<&Account>) -> Option<Obstacle> {
+pub fn of_lent(name: &str, account: Option<&Account>) -> Option<PreflightIssue> {
     match account {
         None => of_user(name, None, ""),
-        Some(account) if account.user.tags().contains(&ADMINISTRATOR) => Some(Obstacle::refused(format!(
-            "`{name}` may make logins that outlive a grant: break-glass does not hand it out"
-        ))),
+        Some(account) if account.user.tags().contains(&ADMINISTRATOR) => Some(PreflightIssue::refused(
+            format!("`{name}` may make logins that outlive a grant: break-glass does not hand it out"),
+        )),
         Some(_) => None,
     }
 }

@@ -1,6 +1,6 @@
 //! Changes ACL users at one Redis server.
 
-use provider_sdk::{Effect, Fault, InstallRequest, RetireRequest, Temporary};
+use provider_sdk::{Effect, Fault, InstallRequest, RetireRequest, TemporaryUser};
 
 use crate::{permissions, servers::Server, session::Session, user::hash};
 
@@ -73,7 +73,7 @@ pub async fn cut(server: &Server, name: &str) -> Result<u64, Fault> {
 }
 
 /// Makes a temporary user with the rules for `may`, or those of another user.
-pub async fn lend(server: &Server, name: &str, temporary: &Temporary) -> Result<(), Fault> {
+pub async fn lend(server: &Server, name: &str, temporary: &TemporaryUser) -> Result<(), Fault> {
     let session = server.session()?;
     let missing = || Fault::rejected(format!("there is no user `{}` at {}", temporary.role, session.place));
     let lent = match &temporary.may {

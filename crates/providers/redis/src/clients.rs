@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use model::time::{Span, Time};
-use provider_sdk::{Fault, Use};
+use provider_sdk::{Fault, LoginActivity};
 use tokio::time::{Instant, sleep};
 
 use crate::{answer, session::Session};
@@ -74,7 +74,7 @@ pub async fn list(session: &Session) -> Result<Option<Vec<Client>>, Fault> {
 }
 
 /// The clients that connected as `user` since an instant, including short connections seen while sampling.
-pub async fn usage(sessions: &[&Session], user: &str, since: Time) -> Result<Use, Fault> {
+pub async fn usage(sessions: &[&Session], user: &str, since: Time) -> Result<LoginActivity, Fault> {
     let until = Instant::now() + WATCHED_FOR;
     let mut seen = BTreeMap::new();
     let mut is_told = false;
@@ -94,9 +94,9 @@ pub async fn usage(sessions: &[&Session], user: &str, since: Time) -> Result<Use
         sleep(PAUSE).await;
     }
     Ok(match (is_told, seen.is_empty()) {
-        (false, _) => Use::Untold,
-        (true, true) => Use::Unseen,
-        (true, false) => Use::Seen(describe(seen.values())),
+        (false, _) => LoginActivity::Unsupported,
+        (true, true) => LoginActivity::Idle,
+        (true, false) => LoginActivity::Active(describe(seen.values())),
     })
 }
 

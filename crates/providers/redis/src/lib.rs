@@ -29,12 +29,13 @@ use model::{
     usage::{Right, Usage},
 };
 use provider_sdk::{
-    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, Login, Material,
-    NodeSettings, Obstacle, Origin, Password, Place, PlaceKind, Probe, Provider, Requirements, RetireRequest,
-    Rights, TEMPORARY_PREFIX, Temporary, TemporaryUsers, Topology, Use, Verification, Weight,
+    AccountControl, Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueSeverity,
+    Login, LoginActivity, Material, NodeSettings, Origin, Password, Place, PlaceKind, PreflightIssue, Probe,
+    Provider, Requirements, RetireRequest, Rights, TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers, Topology,
+    Verification,
     params::{Description, ParamError},
     preflight::pass,
-    target::{Kind, protect_admin, refused},
+    target::{TargetKind, protect_admin, refused},
 };
 use servers::Server;
 use session::Connector;
@@ -45,7 +46,7 @@ const VERIFICATIONS: u32 = 2;
 
 pub struct Redis;
 
-impl Kind for Redis {
+impl TargetKind for Redis {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }
@@ -126,7 +127,7 @@ struct Redises {
 }
 
 struct Survey {
-    found: Vec<Obstacle>,
+    found: Vec<PreflightIssue>,
     /// The users that can log in with a password now, each with its server's index.
     live: Vec<(usize, String)>,
     /// What `manage_second_user` has to do, each with its server's index.
@@ -177,11 +178,11 @@ impl Redises {
             return Err(fault.clone());
         }
         if is_urgent && found.iter().any(|here| pass(here).is_ok()) {
-            let missing = found.iter_mut().flatten().filter(|one| one.weight == Weight::Missing);
-            missing.for_each(|one| one.weight = Weight::Notice);
+            let missing = found.iter_mut().flatten().filter(|one| one.severity == IssueSeverity::Missing);
+            missing.for_each(|one| one.severity = IssueSeverity::Notice);
         }
-        let mut found: Vec<Obstacle> = found.into_iter().flatten().collect();
-        found.extend(faults.into_iter().map(|fault| Obstacle::notice(fault.message)));
+        let mut found: Vec<PreflightIssue> = found.into_iter().flatten().collect();
+        found.extend(faults.into_iter().map(|fault| PreflightIssue::notice(fault.message)));
         found.extend(preflight::of_replicas(servers));
         // Nobody has a login in an emergency: that of the replicas has ended as well.
         if let Some(strategy) = wanted.strategy.filter(|_| !is_urgent) {
@@ -231,7 +232,7 @@ impl Redises {
 
 #[async_trait]
 impl Provider for Redises {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut found = self.survey(&self.find().await, &wanted, false).await?.found;
         found.extend(self.connector.settings().network.tls.unverified_notice());
         Ok(found)
@@ -392,7 +393,7 @@ impl Topology for Redises {
 
 #[async_trait]
 impl TemporaryUsers for Redises {
-    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<Obstacle>, Fault> {
+    async fn check_permissions(&self, may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
         let mut found = permissions::obstacles(may);
         if found.is_empty() {
             let servers = self.find().await;
@@ -409,11 +410,11 @@ impl TemporaryUsers for Redises {
             let pattern = rule.trim_end_matches(')').split_once('~').map(|(_, pattern)| pattern);
             pattern.is_some_and(|it| it.contains('*') && it.chars().all(|c| matches!(c, '*' | '?')))
         };
-        let rights = self.rights(&[role.to_owned()].into()).await?;
+        let rights = self.list_rights(&[role.to_owned()].into()).await?;
         Ok(rights.into_values().flatten().find(|right| right.split(' ').any(is_every_key)))
     }
 
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let name = temporary_user(&temporary.login.principal)?;
         let role = &temporary.role;
         let (roles, source) = match &temporary.may {
@@ -430,7 +431,7 @@ impl TemporaryUsers for Redises {
         Tally::of(lent).tell(&format!("`{name}` has the rules of `{source}` until Revolve removes it,"))
     }
 
-    async fn remove(&self, principal: &str, _role: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, _role: &str) -> Result<String, Fault> {
         let name = temporary_user(principal)?;
         let servers = self.find().await;
         for (server, deleted) in
@@ -453,19 +454,19 @@ impl AccountControl for Redises {
 
 #[async_trait]
 impl Inspector for Redises {
-    async fn sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
         survey::sessions(&self.find().await).await.map(Some)
     }
 
-    async fn rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
+    async fn list_rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
         survey::rights(&self.find().await, names).await
     }
 
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
         survey::granted(&self.find().await, principal).await
     }
 
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+    async fn access_stats(&self, principal: &str) -> Result<Usage, Fault> {
         Ok(statistics::used(&self.find().await, &self.admin.principal, principal).await)
     }
 
@@ -478,16 +479,16 @@ impl Inspector for Redises {
         Ok(names.filter(|name| *name != self.admin.principal).map(str::to_owned).collect())
     }
 
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+    async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         let servers = self.find().await;
         let sessions: Vec<_> = servers.iter().filter_map(|server| server.session().ok()).collect();
         match sessions.is_empty() {
-            true => servers[0].session().map(|_| Use::Untold),
+            true => servers[0].session().map(|_| LoginActivity::Unsupported),
             false => clients::usage(&sessions, &login.principal, since).await,
         }
     }
 
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         let servers = self.find().await;
         let unseen = servers.iter().filter(|server| !server.is_awaited());
         let unseen: Vec<String> =

@@ -7,7 +7,7 @@ use model::{
     resource::permissions::Permissions,
     usage::{Action, Right},
 };
-use provider_sdk::Obstacle;
+use provider_sdk::PreflightIssue;
 
 /// Commands that touch no key.
 const CONNECTION: &str = "ping echo hello quit reset client|setname multi exec discard unwatch";
@@ -31,15 +31,15 @@ const WRITE: &str = "del unlink expire pexpire expireat pexpireat persist rename
 const NO_DATA: [&str; 5] = ["@admin", "@connection", "@pubsub", "@scripting", "@transaction"];
 
 /// Lists why no server gives `may`.
-pub fn obstacles(may: &Permissions) -> Vec<Obstacle> {
+pub fn obstacles(may: &Permissions) -> Vec<PreflightIssue> {
     let mut found = Vec::new();
     if !may.columns.is_empty() || !may.rows.is_empty() {
-        found.push(Obstacle::refused("Redis has no `columns` or `rows`: name narrower key patterns"));
+        found.push(PreflightIssue::refused("Redis has no `columns` or `rows`: name narrower key patterns"));
     }
     // The server writes patterns unquoted to its files, and would not start again.
     let is_syntax = |c: char| c.is_whitespace() || c.is_control() || "()\"'".contains(c);
     for pattern in may.read.union(&may.write).filter(|it| it.is_empty() || it.contains(is_syntax)) {
-        found.push(Obstacle::refused(format!(
+        found.push(PreflightIssue::refused(format!(
             "`{}` cannot be a key pattern: write `?` for each space, quote or parenthesis",
             pattern.escape_debug()
         )));

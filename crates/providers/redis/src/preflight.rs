@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ::redis::RedisError;
 use model::resource::credential::Strategy;
-use provider_sdk::{Fault, Obstacle, Requirements, Weight, network::MANAGE_SECOND_USER_HINT};
+use provider_sdk::{Fault, IssueSeverity, PreflightIssue, Requirements, network::MANAGE_SECOND_USER_HINT};
 
 use crate::{
     answer, clients,
@@ -37,7 +37,7 @@ const IN_USE: &str = "`manage_second_user` does not change a user that may be in
 
 #[derive(Default)]
 pub struct PreflightResult {
-    pub obstacles: Vec<Obstacle>,
+    pub obstacles: Vec<PreflightIssue>,
     /// The users that can log in with passwords at present.
     pub live: Vec<String>,
     /// What `manage_second_user` has to do at this server.
@@ -70,20 +70,20 @@ pub async fn at(
         }
     }
     if !server.is_needed {
-        found.obstacles.iter_mut().for_each(|one| one.weight = Weight::Notice);
+        found.obstacles.iter_mut().for_each(|one| one.severity = IssueSeverity::Notice);
     }
     // Overly broad rules are refused at every server.
     for role in wanted.break_glass_roles.iter().filter(|_| is_able) {
         let lent = of_lent(session, role).await?;
-        found
-            .obstacles
-            .extend(lent.into_iter().filter(|one| server.is_needed || one.weight == Weight::Refused));
+        found.obstacles.extend(
+            lent.into_iter().filter(|one| server.is_needed || one.severity == IssueSeverity::Refused),
+        );
     }
     Ok(found)
 }
 
 /// What the administrative user lacks at a server; all of it where it cannot even be asked.
-async fn of_admin(session: &Session, admin: &str) -> Result<Vec<Obstacle>, Fault> {
+async fn of_admin(session: &Session, admin: &str) -> Result<Vec<PreflightIssue>, Fault> {
     let mut lacking = Vec::new();
     let place = &session.place;
     for (index, (words, rule)) in NEEDED.into_iter().chain(NEEDED_IF_THERE).enumerate() {
@@ -96,7 +96,7 @@ async fn of_admin(session: &Session, admin: &str) -> Result<Vec<Obstacle>, Fault
                         "{place} has no command `{}`: its users are changed by other means",
                         words.join(" ")
                     );
-                    return Ok(vec![Obstacle::refused(what)]);
+                    return Ok(vec![PreflightIssue::refused(what)]);
                 }
             }
             Err(error) if error.code() == Some(answer::DENIED) => {
@@ -112,7 +112,7 @@ async fn of_admin(session: &Session, admin: &str) -> Result<Vec<Obstacle>, Fault
     }
     let rules = lacking.join(" ");
     let what = format!("`{admin}` lacks {rules} at {place}");
-    Ok(vec![Obstacle::missing(what, format!("ACL SETUSER {admin} {rules}"))])
+    Ok(vec![PreflightIssue::missing(what, format!("ACL SETUSER {admin} {rules}"))])
 }
 
 async fn may(session: &Session, user: &str, words: &[&str]) -> Result<bool, RedisError> {
@@ -132,15 +132,15 @@ async fn lacks(
 }
 
 /// What is worth knowing of a server, and whether it tells which others there are.
-async fn of_server(session: &Session, admin: &str, is_alone: bool) -> Result<Vec<Obstacle>, Fault> {
+async fn of_server(session: &Session, admin: &str, is_alone: bool) -> Result<Vec<PreflightIssue>, Fault> {
     let mut found = Vec::new();
     let place = &session.place;
     match session.keeps().await? {
         Keeps::InAclFile | Keeps::InConfigFile => {}
-        Keeps::Nowhere => found.push(Obstacle::notice(format!(
+        Keeps::Nowhere => found.push(PreflightIssue::notice(format!(
             "{place} has neither an ACL file nor a configuration file: after a restart its users are as they were at its start"
         ))),
-        Keeps::Untold => found.push(Obstacle::notice(format!(
+        Keeps::Untold => found.push(PreflightIssue::notice(format!(
             "{place} has no command `CONFIG`: without an ACL file its users are after a restart as they were at its start"
         ))),
     }
@@ -152,16 +152,16 @@ async fn of_server(session: &Session, admin: &str, is_alone: bool) -> Result<Vec
         );
         // Discovery is unnecessary if all servers are declared.
         found.push(if is_alone {
-            Obstacle::missing(what, mend)
+            PreflightIssue::missing(what, mend)
         } else {
-            Obstacle::notice(what).mended_by(mend)
+            PreflightIssue::notice(what).with_fix(mend)
         });
     }
     if let Some(mend) = lacks(session, admin, CLIENTS).await? {
         let what = format!(
             "`{admin}` may not see who is connected to {place}: who still uses an old login stays unknown"
         );
-        found.push(Obstacle::notice(what).mended_by(mend));
+        found.push(PreflightIssue::notice(what).with_fix(mend));
     }
     Ok(found)
 }
@@ -181,18 +181,18 @@ async fn of_users(
                 // New rules replace the old ones, which could take rights away from a running application.
                 let is_idle = user.as_ref().is_none_or(|second| !second.is_on)
                     || wanted.current.is_some_and(|current| current.principal == first.name);
-                let Obstacle { what, mend, .. } = &obstacle;
+                let PreflightIssue { message: what, fix: mend, .. } = &obstacle;
                 obstacles.push(match (is_managed, is_idle) {
                     (true, true) => {
                         repair = Some(fix);
-                        Obstacle::notice(format!(
+                        PreflightIssue::notice(format!(
                             "{what}; the next rotation will run: {}",
                             mend.as_deref().unwrap_or_default()
                         ))
                     }
-                    (true, false) => Obstacle { what: format!("{what} ({IN_USE})"), ..obstacle },
+                    (true, false) => PreflightIssue { message: format!("{what} ({IN_USE})"), ..obstacle },
                     (false, _) => {
-                        Obstacle { what: format!("{what} ({MANAGE_SECOND_USER_HINT})"), ..obstacle }
+                        PreflightIssue { message: format!("{what} ({MANAGE_SECOND_USER_HINT})"), ..obstacle }
                     }
                 });
             }
@@ -202,15 +202,16 @@ async fn of_users(
         users.extend(user);
     }
     for user in users.iter().filter(|user| user.is_on && user.takes_any) {
-        obstacles.push(Obstacle::notice(format!("`{}` takes any password until it is rotated", user.name)));
+        obstacles
+            .push(PreflightIssue::notice(format!("`{}` takes any password until it is rotated", user.name)));
     }
     let live = users.into_iter().filter(|user| user.is_on && !user.takes_any).map(|user| user.name).collect();
     Ok(PreflightResult { obstacles, live, repair })
 }
 
-fn missing(name: &str, place: &str) -> Obstacle {
+fn missing(name: &str, place: &str) -> PreflightIssue {
     let what = format!("there is no user `{name}` at {place}: create it with its rules first");
-    Obstacle::missing(what, format!("ACL SETUSER {name} off"))
+    PreflightIssue::missing(what, format!("ACL SETUSER {name} off"))
 }
 
 /// How the second of two alternating users differs from the first, and what makes it equal.
@@ -219,23 +220,23 @@ fn difference(
     name: &str,
     second: Option<&User>,
     place: &str,
-) -> Option<(Obstacle, UserRepair)> {
+) -> Option<(PreflightIssue, UserRepair)> {
     let reset = ["resetkeys", "clearselectors"].map(str::to_owned);
     let repair = UserRepair { user: name.to_owned(), rules: [&reset[..], &first.rules].concat() };
     let command = format!("ACL SETUSER {name} {}", repair.rules.join(" "));
     let obstacle = match second {
-        None => Obstacle::missing(
+        None => PreflightIssue::missing(
             format!("there is no user `{name}` at {place} to alternate with `{}`", first.name),
             command,
         ),
         Some(second) if rights(first).eq(rights(second)) => return None,
-        Some(second) => Obstacle::refused(format!(
+        Some(second) => PreflightIssue::refused(format!(
             "users that take turns must have the same rules: `{}` has ({}), `{name}` has ({})",
             first.name,
             first.rules.join(" "),
             second.rules.join(" ")
         ))
-        .mended_by(command),
+        .with_fix(command),
     };
     Some((obstacle, repair))
 }
@@ -246,7 +247,7 @@ fn rights(user: &User) -> impl Iterator<Item = &String> {
 }
 
 /// Checks that the user to copy for break-glass exists and is not too privileged.
-async fn of_lent(session: &Session, name: &str) -> Result<Vec<Obstacle>, Fault> {
+async fn of_lent(session: &Session, name: &str) -> Result<Vec<PreflightIssue>, Fault> {
     if session.user(name).await?.is_none() {
         return Ok(vec![missing(name, &session.place)]);
     }
@@ -260,33 +261,33 @@ async fn of_lent(session: &Session, name: &str) -> Result<Vec<Obstacle>, Fault> 
                 "`{name}` may make logins that outlive a grant (`{}`): break-glass does not hand it out",
                 power[..2].join(" ")
             );
-            return Ok(vec![Obstacle::refused(what).mended_by(format!("ACL SETUSER {name} -@admin"))]);
+            return Ok(vec![PreflightIssue::refused(what).with_fix(format!("ACL SETUSER {name} -@admin"))]);
         }
     }
     Ok(Vec::new())
 }
 
 /// Where `default` takes any password, a login need not keep to its own rules.
-pub async fn of_default_user(servers: &[Server]) -> Result<Vec<Obstacle>, Fault> {
+pub async fn of_default_user(servers: &[Server]) -> Result<Vec<PreflightIssue>, Fault> {
     let mut found = Vec::new();
     for session in servers.iter().filter_map(|server| server.session().ok()) {
         if session.user("default").await?.is_some_and(|user| user.is_on && user.takes_any) {
             let what = format!("everybody may work as `default` at {}, whatever `may` says", session.place);
-            found.push(Obstacle::notice(what).mended_by("ACL SETUSER default off"));
+            found.push(PreflightIssue::notice(what).with_fix("ACL SETUSER default off"));
         }
     }
     Ok(found)
 }
 
 /// A replica that is down is unknown to its primary: what is ended meanwhile lives on there.
-pub fn of_replicas(servers: &[Server]) -> Option<Obstacle> {
+pub fn of_replicas(servers: &[Server]) -> Option<PreflightIssue> {
     let found: Vec<String> = servers
         .iter()
         .filter(|server| server.is_forgotten_when_away())
         .map(|server| server.endpoint.to_string())
         .collect();
     (!found.is_empty()).then(|| {
-        Obstacle::notice(format!(
+        PreflightIssue::notice(format!(
             "replicas that are not in `endpoints` are known while they follow alone; a login that ends while they are away works there \
              afterwards: {}",
             found.join(", ")
@@ -296,7 +297,7 @@ pub fn of_replicas(servers: &[Server]) -> Option<Obstacle> {
 
 /// The servers themselves that log in as one of these users: a replica keeps the password of its primary in its own configuration, and
 /// would lose its data's source with it.
-pub async fn of_followers(servers: &[Server], strategy: &Strategy) -> Result<Vec<Obstacle>, Fault> {
+pub async fn of_followers(servers: &[Server], strategy: &Strategy) -> Result<Vec<PreflightIssue>, Fault> {
     let is_shared = |user: &str| strategy.usernames().contains(&user);
     let sessions: Vec<&Session> = servers.iter().filter_map(|server| server.session().ok()).collect();
     let (mut found, mut all_told) = (Vec::new(), sessions.len() == servers.len());
@@ -321,12 +322,12 @@ pub async fn of_followers(servers: &[Server], strategy: &Strategy) -> Result<Vec
         }
     }
     let mut reported = BTreeSet::new();
-    found.retain(|one| reported.insert(one.what.clone()));
+    found.retain(|one| reported.insert(one.message.clone()));
     Ok(found)
 }
 
-fn own_login(what: &str) -> Obstacle {
-    Obstacle::missing(
+fn own_login(what: &str) -> PreflightIssue {
+    PreflightIssue::missing(
         format!("{what}, and would be refused after a rotation: give the servers a user of their own"),
         "ACL SETUSER replication on >… +psync +replconf +ping; then at each server CONFIG SET masterauth … and CONFIG SET masteruser \
          replication, or `sentinel auth-user` at each Sentinel",
@@ -342,6 +343,6 @@ mod tests {
         let [first, second, third] = ["user a on #11 ~x* +get", "user b off ~x* +get", "user c on ~x* +set"]
             .map(|line| User::read(line).unwrap());
         assert!(difference(&first, "b", Some(&second), "here").is_none());
-        assert!(difference(&first, "c", Some(&third), "here").unwrap().0.mend.unwrap().ends_with("~x* +get"));
+        assert!(difference(&first, "c", Some(&third), "here").unwrap().0.fix.unwrap().ends_with("~x* +get"));
     }
 }

@@ -16,7 +16,7 @@ use provider_sdk::{
     bundle::Bundle,
     http::canonical,
     params::{Description, ParamError},
-    store::{Kind, Store, StoredSecret, refused},
+    store::{Store, StoreKind, StoredSecret, refused},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
@@ -28,7 +28,7 @@ const VERSIONS_KEPT: usize = 10;
 pub struct VaultKv;
 
 #[async_trait]
-impl Kind for VaultKv {
+impl StoreKind for VaultKv {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }

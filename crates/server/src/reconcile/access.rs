@@ -16,7 +16,7 @@ use model::{
     sealed::associated,
     time::Span,
 };
-use provider_sdk::{Login, Material, Obstacle, Weight, preflight::pass, secret::PASSWORD};
+use provider_sdk::{IssueSeverity, Login, Material, PreflightIssue, preflight::pass, secret::PASSWORD};
 use secrecy::{ExposeSecret as _, SecretString};
 use workers::{
     Task, Tools,
@@ -79,7 +79,7 @@ pub(crate) fn shared_admin_obstacles(
     state: &State,
     secrets: &dyn Secrets,
     credential: &Credential,
-) -> Vec<Obstacle> {
+) -> Vec<PreflightIssue> {
     let Some(System::Target(name)) = credential.access_for.as_ref().map(|it| &it.system) else {
         return Vec::new();
     };
@@ -87,16 +87,16 @@ pub(crate) fn shared_admin_obstacles(
     let describe = |other: &Target| {
         let shares = format!("target `{}` has the same administrative user", other.name);
         match has_same_declared_secret(state, secrets, target, other) {
-            Ok(true) => Obstacle::notice(format!("{shares}, and follows this credential")),
-            Ok(false) => Obstacle {
-                weight: Weight::Missing,
-                what: format!(
+            Ok(true) => PreflightIssue::notice(format!("{shares}, and follows this credential")),
+            Ok(false) => PreflightIssue {
+                severity: IssueSeverity::Missing,
+                message: format!(
                     "{shares}, but was declared with another password, so a rotation would lock Revolve out there: declare \
                      it with the `adminPassword` of `{name}`"
                 ),
-                mend: None,
+                fix: None,
             },
-            Err(error) => Obstacle::notice(format!("{shares}, and was not checked: {error}")),
+            Err(error) => PreflightIssue::notice(format!("{shares}, and was not checked: {error}")),
         }
     };
     state.targets_with_same_admin(target).map(describe).collect()

@@ -198,8 +198,9 @@ fn needed_until(state: &State, credential: &CredentialName) -> Time {
 fn watched_since(state: &State, rotation: &rotation::Rotation) -> Time {
     let target = state.target_of_job(Job::Rotation(rotation.id));
     let kind = target.and_then(|target| provider_sdk::target::kind(&target.provider).ok());
-    if let Some(used) =
-        rotation.last_used.filter(|_| kind.is_some_and(provider_sdk::target::Kind::sees_session_activity))
+    if let Some(used) = rotation
+        .last_used
+        .filter(|_| kind.is_some_and(provider_sdk::target::TargetKind::sees_session_activity))
     {
         return used;
     }

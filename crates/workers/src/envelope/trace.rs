@@ -11,8 +11,8 @@ use model::{
     time::{Span, Time},
 };
 use provider_sdk::{
-    Address, Fault, InstallRequest, Login, Material, NodeSettings, Probe, Provider, Use, secret::PASSWORD,
-    target,
+    Address, Fault, InstallRequest, Login, LoginActivity, Material, NodeSettings, Probe, Provider,
+    secret::PASSWORD, target,
 };
 use secrecy::{ExposeSecret as _, SecretString};
 
@@ -185,9 +185,9 @@ async fn evidence(
         provider.inspector().list_logins().await?;
         return Ok(Some(format!("the sealed password of `{name}` was changed or removed")));
     }
-    Ok(match provider.inspector().usage(login, since).await? {
-        Use::Seen(by) => Some(format!("`{name}` was used: {by}")),
-        Use::Untold | Use::Unseen => None,
+    Ok(match provider.inspector().logins_since(login, since).await? {
+        LoginActivity::Active(by) => Some(format!("`{name}` was used: {by}")),
+        LoginActivity::Unsupported | LoginActivity::Idle => None,
     })
 }
 

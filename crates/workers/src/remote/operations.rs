@@ -11,9 +11,9 @@ use model::{
     watch::Session,
 };
 use provider_sdk::{
-    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, Material, Obstacle,
-    Place, Probe, Provider, Requirements, RetireRequest, Rights, Temporary, TemporaryUsers, Topology, Use,
-    Verification,
+    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, LoginActivity,
+    Material, Place, PreflightIssue, Probe, Provider, Requirements, RetireRequest, Rights, TemporaryUser,
+    TemporaryUsers, Topology, Verification,
 };
 use serde::{Deserialize, Serialize};
 
@@ -100,7 +100,7 @@ macro_rules! operations {
 
 operations! {
     impl Provider via std::convert::identity => {
-        Reads check: Check(wanted: Requirements<'_> as SentRequirements) -> Result<Vec<Obstacle>, Fault>;
+        Reads check: Check(wanted: Requirements<'_> as SentRequirements) -> Result<Vec<PreflightIssue>, Fault>;
         Reads preflight: Preflight(wanted: Requirements<'_> as SentRequirements) -> Result<(), Fault>;
         Changes install: Install(request: &InstallRequest<'_> as SentInstall) -> Result<String, Fault>;
         Reads probe: Probe(login: &Login as SentLogin) -> Probe;
@@ -124,19 +124,19 @@ operations! {
     }
 
     impl KeyIssuer via Provider::issuer => {
-        Changes issue: Issue { account: &str as String, key: &str as String } -> Result<Login, Fault>;
-        Reads issued: Issued { account: &str as String } -> Result<Vec<String>, Fault>;
+        Changes issue_key: Issue { account: &str as String, key: &str as String } -> Result<Login, Fault>;
+        Reads list_keys: Issued { account: &str as String } -> Result<Vec<String>, Fault>;
     } with {
-        fn removal(&self, account: &str, principal: &str) -> Option<String> {
-            self.local_provider()?.issuer().removal(account, principal)
+        fn removal_command(&self, account: &str, principal: &str) -> Option<String> {
+            self.local_provider()?.issuer().removal_command(account, principal)
         }
     }
 
     impl TemporaryUsers via Provider::temporary_users => {
-        Changes install_temporary: InstallTemporary(user: &Temporary as SentTemporary) -> Result<String, Fault>;
-        Changes remove: Remove { principal: &str as String, role: &str as String } -> Result<String, Fault>;
+        Changes install_user: InstallTemporary(user: &TemporaryUser as SentTemporary) -> Result<String, Fault>;
+        Changes remove_user: Remove { principal: &str as String, role: &str as String } -> Result<String, Fault>;
         Reads check_permissions: CheckPermissions(may: &Permissions as Plain<Permissions>)
-            -> Result<Vec<Obstacle>, Fault>;
+            -> Result<Vec<PreflightIssue>, Fault>;
         Reads right_to_all_data: RightToAllData(role: &str as String) -> Result<Option<String>, Fault>;
     }
 
@@ -147,14 +147,14 @@ operations! {
 
     impl Inspector via Provider::inspector => {
         Reads list_logins: ListLogins -> Result<Vec<String>, Fault>;
-        Reads sessions: Sessions -> Result<Option<Vec<Session>>, Fault>;
-        Reads unseen: Unseen -> Result<Option<String>, Fault>;
-        Reads rights: Rights(names: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<Rights, Fault>;
-        Reads granted: Granted(principal: &str as String) -> Result<BTreeSet<Right>, Fault>;
-        Reads used: Used(principal: &str as String) -> Result<Usage, Fault>;
-        Reads used_through_gate: UsedThroughGate(principal: &str as String, gate: &GateEvidence as Plain<GateEvidence>)
+        Reads list_sessions: Sessions -> Result<Option<Vec<Session>>, Fault>;
+        Reads hidden_sessions: Unseen -> Result<Option<String>, Fault>;
+        Reads list_rights: Rights(names: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<Rights, Fault>;
+        Reads granted_rights: Granted(principal: &str as String) -> Result<BTreeSet<Right>, Fault>;
+        Reads access_stats: Used(principal: &str as String) -> Result<Usage, Fault>;
+        Reads access_stats_with_gate: UsedThroughGate(principal: &str as String, gate: &GateEvidence as Plain<GateEvidence>)
             -> Result<Usage, Fault>;
-        Reads usage: Usage { login: &Login as SentLogin, since: Time as Time } -> Result<Use, Fault>;
+        Reads logins_since: Usage { login: &Login as SentLogin, since: Time as Time } -> Result<LoginActivity, Fault>;
     }
 }
 

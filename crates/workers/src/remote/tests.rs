@@ -11,7 +11,7 @@ use model::{
     },
     time::Time,
 };
-use provider_sdk::{Effect, InstallRequest, Login, Probe, Provider, RetireRequest, Temporary};
+use provider_sdk::{Effect, InstallRequest, Login, Probe, Provider, RetireRequest, TemporaryUser};
 use secrecy::SecretString;
 use tokio::{net::TcpListener, sync::mpsc, time::Instant};
 
@@ -109,8 +109,8 @@ async fn only_a_worker_of_its_own_network_reaches_a_target() {
     assert_eq!(remote.verify(&app).await, scene.provider(None).verify(&app).await);
     assert_eq!(remote.probe_for_consumers(&app).await, None);
     assert_eq!(
-        remote.issuer().issued("app").await,
-        scene.provider(None).issuer().issued("app").await,
+        remote.issuer().list_keys("app").await,
+        scene.provider(None).issuer().list_keys("app").await,
         "a fault stays as it is"
     );
     remote.retire(&RetireRequest { login: &app, survivor: None }).await.unwrap();
@@ -174,25 +174,28 @@ async fn permissions_and_their_use_go_through_a_worker_as_they_are() {
         local.temporary_users().check_permissions(&may).await.unwrap()
     );
     assert_eq!(
-        remote.inspector().granted("app").await.unwrap(),
-        local.inspector().granted("app").await.unwrap()
+        remote.inspector().granted_rights("app").await.unwrap(),
+        local.inspector().granted_rights("app").await.unwrap()
     );
-    assert_eq!(remote.inspector().used("app").await.unwrap(), local.inspector().used("app").await.unwrap());
+    assert_eq!(
+        remote.inspector().access_stats("app").await.unwrap(),
+        local.inspector().access_stats("app").await.unwrap()
+    );
     let gate = model::usage::GateEvidence::default();
     assert_eq!(
-        remote.inspector().used_through_gate("app", &gate).await.unwrap(),
-        local.inspector().used("app").await.unwrap()
+        remote.inspector().access_stats_with_gate("app", &gate).await.unwrap(),
+        local.inspector().access_stats("app").await.unwrap()
     );
     assert_eq!(remote.temporary_users().right_to_all_data("app").await, Ok(None));
 
     let read = scene.provider_through(Arc::new(Reader(may.clone())), Some("dmz"));
-    let temporary = Temporary {
+    let temporary = TemporaryUser {
         login: login("app", "first"),
         role: "shop".into(),
         may: Some(may),
         valid_until: Time::MAX,
     };
-    assert_eq!(read.temporary_users().install_temporary(&temporary).await.unwrap(), "made");
+    assert_eq!(read.temporary_users().install_user(&temporary).await.unwrap(), "made");
 }
 
 #[tokio::test]

@@ -9,8 +9,8 @@ use model::{
     usage::Usage,
 };
 use provider_sdk::{
-    ClosedSessions, Fault, InstallRequest, Login, Material, Probe, Requirements, RetireRequest, Rights,
-    Temporary, Use, Verification,
+    ClosedSessions, Fault, InstallRequest, Login, LoginActivity, Material, Probe, Requirements,
+    RetireRequest, Rights, TemporaryUser, Verification,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -228,19 +228,19 @@ impl Argument for SentRetire {
     }
 }
 
-impl From<&Temporary> for SentTemporary {
-    fn from(temporary: &Temporary) -> Self {
-        let Temporary { login, role, may, valid_until } = temporary.clone();
+impl From<&TemporaryUser> for SentTemporary {
+    fn from(temporary: &TemporaryUser) -> Self {
+        let TemporaryUser { login, role, may, valid_until } = temporary.clone();
         Self { login: SentLogin(login), role, may, valid_until }
     }
 }
 
 impl Argument for SentTemporary {
-    type View<'a> = Temporary;
+    type View<'a> = TemporaryUser;
 
-    fn view(&self) -> Temporary {
+    fn view(&self) -> TemporaryUser {
         let (login, role, may) = (self.login.0.clone(), self.role.clone(), self.may.clone());
-        Temporary { login, role, may, valid_until: self.valid_until }
+        TemporaryUser { login, role, may, valid_until: self.valid_until }
     }
 
     fn secrets(&self) -> Vec<&Material> {
@@ -256,7 +256,7 @@ impl PlainResult for String {}
 impl PlainResult for ClosedSessions {}
 impl PlainResult for Rights {}
 impl PlainResult for Usage {}
-impl PlainResult for Use {}
+impl PlainResult for LoginActivity {}
 impl PlainResult for Verification {}
 impl<T: Serialize + DeserializeOwned> PlainResult for Option<T> {}
 impl<T: Serialize + DeserializeOwned> PlainResult for Vec<T> {}

@@ -7,7 +7,7 @@ use model::{
     resource::target::BY_HAND,
     watch::{Accounts, Survey},
 };
-use provider_sdk::{Fault, Obstacle, Origin, Probe, Provider, Requirements, TEMPORARY_PREFIX};
+use provider_sdk::{Fault, Origin, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX};
 
 use super::Tools;
 use crate::{
@@ -17,7 +17,11 @@ use crate::{
 };
 
 /// Runs every read-only preflight check, with `within` as the timeout.
-pub async fn check(check: Check, tools: Arc<dyn Tools>, within: Duration) -> Result<Vec<Obstacle>, Fault> {
+pub async fn check(
+    check: Check,
+    tools: Arc<dyn Tools>,
+    within: Duration,
+) -> Result<Vec<PreflightIssue>, Fault> {
     let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     thread_pool::run(secrets, async move { timeout(within, ask(&check, &*tools)).await.map_err(silent)? })
@@ -52,7 +56,7 @@ pub async fn list_issued(
     let secrets = trial.access.iter().cloned().collect();
     let list = async move {
         let provider = tools.provider(&trial.target, trial.access.as_ref())?;
-        timeout(within, provider.issuer().issued(&account)).await.map_err(silent)?
+        timeout(within, provider.issuer().list_keys(&account)).await.map_err(silent)?
     };
     thread_pool::run(secrets, list).await?
 }
@@ -69,7 +73,7 @@ pub async fn survey(
     let secrets = check.secrets();
     let look = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let (sessions, are_sessions_hidden) = match provider.inspector().sessions().await {
+        let (sessions, are_sessions_hidden) = match provider.inspector().list_sessions().await {
             Ok(None) => return Ok(None),
             Ok(Some(sessions)) => (sessions, false),
             Err(fault) if fault.class == model::process::attempt::FailureClass::RejectedByTarget => {
@@ -84,14 +88,14 @@ pub async fn survey(
             .await?
             .into_iter()
             .filter(|name| !name.starts_with(TEMPORARY_PREFIX));
-        let rights = provider.inspector().rights(&watched).await?;
+        let rights = provider.inspector().list_rights(&watched).await?;
         let accounts = Accounts { logins: logins.collect(), rights, are_sessions_hidden };
         Ok(Some(Survey { sessions, accounts: Some(accounts) }))
     };
     thread_pool::run(secrets, async move { timeout(within, look).await.map_err(silent)? }).await?
 }
 
-async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<Obstacle>, Fault> {
+async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<PreflightIssue>, Fault> {
     let provider = tools.provider(&check.target, check.access.as_ref())?;
     if let Some(template) = &check.template {
         return ask_about_template(&*provider, template).await;
@@ -114,16 +118,16 @@ async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<Obstacle>, Fault> {
     if let Some(login) = check.login.as_ref().filter(|_| check.target.provider != BY_HAND) {
         match provider.probe(login).await {
             Probe::Live => {}
-            Probe::Admitted(why) => found.push(Obstacle::notice(format!(
+            Probe::Admitted(why) => found.push(PreflightIssue::notice(format!(
                 "the password of `{}` is accepted, and no session given: {why}",
                 login.principal
             ))),
-            Probe::Refused(why) => found.push(Obstacle::locked_out(format!(
+            Probe::Refused(why) => found.push(PreflightIssue::locked_out(format!(
                 "the password of `{}` does not log in: {why}",
                 login.principal
             ))),
             Probe::Unknown(fault) => return Err(fault),
-            Probe::Unasked(why) => found.push(Obstacle::notice(why)),
+            Probe::Unasked(why) => found.push(PreflightIssue::notice(why)),
         }
     }
     Ok(found)
@@ -132,7 +136,7 @@ async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<Obstacle>, Fault> {
 async fn ask_about_template(
     provider: &dyn Provider,
     template: &TemplateAccess,
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     if let Some(may) = &template.may {
         return provider.temporary_users().check_permissions(may).await;
     }
@@ -147,9 +151,9 @@ async fn ask_about_template(
 }
 
 /// Why an autonomous identity gets `role` only by an exception. Each lease asks again, because roles change at the target.
-pub(super) async fn too_wide(provider: &dyn Provider, role: &str) -> Result<Option<Obstacle>, Fault> {
+pub(super) async fn too_wide(provider: &dyn Provider, role: &str) -> Result<Option<PreflightIssue>, Fault> {
     Ok(provider.temporary_users().right_to_all_data(role).await?.map(|right| {
-        Obstacle::refused(format!(
+        PreflightIssue::refused(format!(
             "`{role}` reaches all data ({right}), and is for an autonomous identity: name the data in `may`, or declare an `exception` with owner, reason and end"
         ))
     }))

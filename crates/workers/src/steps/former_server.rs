@@ -68,7 +68,7 @@ async fn end(former: &FormerLogin, tools: &dyn Tools) -> Result<String, Fault> {
     let still_live = || Fault::retryable(format!("`{}` still logs in", login.principal));
     let refusal = refusal(provider, login).await?.ok_or_else(still_live)?;
     if let Some(role) = &former.temporary_role {
-        return Ok(match provider.temporary_users().remove(&login.principal, role).await {
+        return Ok(match provider.temporary_users().remove_user(&login.principal, role).await {
             Ok(_) => refusal,
             Err(fault) => format!("{refusal}; the disabled user remains: {fault}"),
         });

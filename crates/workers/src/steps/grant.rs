@@ -4,7 +4,7 @@ use model::{
     process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome},
     sealed::associated,
 };
-use provider_sdk::{Effect, Fault, Login, Probe, Provider, RetireRequest, TEMPORARY_PREFIX, Temporary};
+use provider_sdk::{Effect, Fault, Login, Probe, Provider, RetireRequest, TEMPORARY_PREFIX, TemporaryUser};
 
 use super::{Tools, cut, done, joined, no_such_step, wait};
 use crate::{
@@ -40,13 +40,13 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
                     super::check::too_wide(provider, &grant.role).await?.as_slice(),
                 )?;
             }
-            let temporary = Temporary {
+            let temporary = TemporaryUser {
                 login: login.clone(),
                 role: grant.role.clone(),
                 may: grant.may.clone(),
                 valid_until: grant.valid_until,
             };
-            let note = provider.temporary_users().install_temporary(&temporary).await?;
+            let note = provider.temporary_users().install_user(&temporary).await?;
             crash_point!("grant.install.done");
             provider.verify(login).await.map_err(lasting)?;
             Ok(done(note))
@@ -60,7 +60,7 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
         Step::Retire => provider.retire(&ending).await.map(done),
         Step::Sever => sever(&ending, provider).await,
         Step::ProveRefused => prove_refused(task, grant, tools, login, provider).await,
-        Step::Remove => provider.temporary_users().remove(&login.principal, &grant.role).await.map(done),
+        Step::Remove => provider.temporary_users().remove_user(&login.principal, &grant.role).await.map(done),
         Step::Prepare | Step::Publish | Step::Rollback | Step::Watch => Err(no_such_step(task.step, "grant")),
     }
 }

@@ -7,8 +7,9 @@ use model::{
     sealed::associated,
 };
 use provider_sdk::{
-    ClosedSessions, Effect, Fault, InstallRequest, Login, Material, Obstacle, Origin, Probe, Provider,
-    Requirements, RetireRequest, Use, Weight, bundle::Bundle, preflight::pass, secret::contains_name_part,
+    ClosedSessions, Effect, Fault, InstallRequest, IssueSeverity, Login, LoginActivity, Material, Origin,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, bundle::Bundle, preflight::pass,
+    secret::contains_name_part,
 };
 
 use super::{Tools, done, inherited, joined, no_such_step, places, publish, rollback, wait};
@@ -90,16 +91,17 @@ pub(super) async fn unrecorded_obstacle(
     recorded: &[String],
     account: &str,
     provider: &dyn Provider,
-) -> Result<Option<Obstacle>, Fault> {
+) -> Result<Option<PreflightIssue>, Fault> {
     let unknown = unrecorded(recorded, account, provider).await?;
-    let removals: Vec<_> = unknown.iter().filter_map(|one| provider.issuer().removal(account, one)).collect();
-    Ok((!unknown.is_empty()).then(|| Obstacle {
-        weight: Weight::Missing,
-        what: format!(
+    let removals: Vec<_> =
+        unknown.iter().filter_map(|one| provider.issuer().removal_command(account, one)).collect();
+    Ok((!unknown.is_empty()).then(|| PreflightIssue {
+        severity: IssueSeverity::Missing,
+        message: format!(
             "`{account}` has values that no version records: `{}`; remove them at the target",
             unknown.join("`, `")
         ),
-        mend: (!removals.is_empty()).then(|| removals.join("; ")),
+        fix: (!removals.is_empty()).then(|| removals.join("; ")),
     }))
 }
 
@@ -108,7 +110,7 @@ async fn unrecorded(
     account: &str,
     provider: &dyn Provider,
 ) -> Result<Vec<String>, Fault> {
-    let mut there = provider.issuer().issued(account).await?;
+    let mut there = provider.issuer().list_keys(account).await?;
     there.retain(|principal| !recorded.contains(principal));
     Ok(there)
 }
@@ -142,7 +144,7 @@ async fn issue(
         store.check(&placed.path, &like).await.map_err(within)?;
     }
     let key = format!("{}-{}", rotation.credential, reserved.number);
-    let login = provider.issuer().issue(account, &key).await?;
+    let login = provider.issuer().issue_key(account, &key).await?;
     crash_point!("install.issued");
     let place = associated::version(&rotation.credential, reserved.number);
     let sealed = task.seal(&login.material, &place)?;
@@ -250,7 +252,7 @@ async fn sever(
         all.count += cut.count;
         all.missed.extend(cut.missed);
     }
-    Ok(places::severed(&rotation.retiring, &all, provider.inspector().unseen().await?))
+    Ok(places::severed(&rotation.retiring, &all, provider.inspector().hidden_sessions().await?))
 }
 
 /// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
@@ -261,14 +263,14 @@ async fn watch(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutco
     let mut is_reported = false;
     for held in rotation.retiring.iter().filter(|held| Some(&held.login.principal) != newest) {
         let name = &held.login.principal;
-        match provider.inspector().usage(&held.login, rotation.watched_since).await? {
+        match provider.inspector().logins_since(&held.login, rotation.watched_since).await? {
             // Some targets report use hours late. After a sighting, only a definite answer counts as quiet.
-            Use::Untold if rotation.last_used.is_some() => {
+            LoginActivity::Unsupported if rotation.last_used.is_some() => {
                 users.push(format!("`{name}`: the target cannot confirm yet that its use has stopped"));
             }
-            Use::Untold => {}
-            Use::Unseen => is_reported = true,
-            Use::Seen(by) => users.push(format!("`{name}`: {by}")),
+            LoginActivity::Unsupported => {}
+            LoginActivity::Idle => is_reported = true,
+            LoginActivity::Active(by) => users.push(format!("`{name}`: {by}")),
         }
     }
     Ok(match (users.is_empty(), is_reported, rotation.last_used) {

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use model::placeholder::quoted_for_url;
 use provider_sdk::{
-    Fault, Login, Material, Obstacle, Probe, Provider, Weight,
+    Fault, IssueSeverity, Login, Material, PreflightIssue, Probe, Provider,
     bundle::{Bundle, fields},
 };
 use secrecy::ExposeSecret as _;
@@ -24,7 +24,7 @@ const TELLING_BYTES: usize = 6;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreLook {
     /// Remaining problems and notices, each with its store and secret.
-    pub wrong: Vec<Obstacle>,
+    pub wrong: Vec<PreflightIssue>,
     /// Problems that were repaired.
     pub mended: Vec<String>,
 }
@@ -36,8 +36,8 @@ impl StoreLook {
         let wrong: Vec<&str> = self
             .wrong
             .iter()
-            .filter(|one| one.weight != Weight::Notice)
-            .map(|one| one.what.as_str())
+            .filter(|one| one.severity != IssueSeverity::Notice)
+            .map(|one| one.message.as_str())
             .collect();
         wrong.join("; ")
     }
@@ -71,11 +71,12 @@ pub async fn look_at_stores(
                 Ok(StoreStatus::Right) => {}
                 Ok(StoreStatus::Mended(what)) => look.mended.push(format!("{place}: {what}")),
                 Ok(StoreStatus::Wrong(one)) => {
-                    look.wrong.push(Obstacle { what: format!("{place}: {}", one.what), ..one });
+                    look.wrong.push(PreflightIssue { message: format!("{place}: {}", one.message), ..one });
                 }
                 Err(fault) => look.wrong.push(missing(fault.within(&place).message)),
             }
-            look.wrong.extend(notices.iter().map(|notice| Obstacle::notice(format!("{place}: {notice}"))));
+            look.wrong
+                .extend(notices.iter().map(|notice| PreflightIssue::notice(format!("{place}: {notice}"))));
         }
         look
     });
@@ -85,11 +86,11 @@ pub async fn look_at_stores(
 enum StoreStatus {
     Right,
     Mended(String),
-    Wrong(Obstacle),
+    Wrong(PreflightIssue),
 }
 
-fn missing(what: impl Into<String>) -> Obstacle {
-    Obstacle { weight: Weight::Missing, what: what.into(), mend: None }
+fn missing(what: impl Into<String>) -> PreflightIssue {
+    PreflightIssue { severity: IssueSeverity::Missing, message: what.into(), fix: None }
 }
 
 async fn examine(
@@ -105,7 +106,7 @@ async fn examine(
     if let Some(held) = &held
         && let Err(fault) = placed.claims.check(path, held, &bundle)
     {
-        return Ok(StoreStatus::Wrong(Obstacle::refused(fault.message)));
+        return Ok(StoreStatus::Wrong(PreflightIssue::refused(fault.message)));
     }
     let data = held.as_ref().and_then(|held| held.data.as_ref());
     notices.extend(bundle.address_notices(data));
@@ -412,7 +413,7 @@ mod tests {
         memory.put(json!({ "username": "x", "password": "y", "credential": "another" }));
         let found = look(&published, &memory, RepairMode::WhereSafe).await;
         assert!(
-            found.wrong[0].weight == Weight::Refused && found.wrong[0].what.contains("`another`"),
+            found.wrong[0].severity == IssueSeverity::Refused && found.wrong[0].message.contains("`another`"),
             "{found:?}"
         );
     }
@@ -429,7 +430,7 @@ mod tests {
         let found = look(&published, &memory, RepairMode::WhereSafe).await;
         assert!(found.in_words().is_empty() && found.mended.is_empty(), "{found:?}");
         assert!(
-            found.wrong[0].what.contains("keep its `host` `pool` (the target has `127.0.0.1`)"),
+            found.wrong[0].message.contains("keep its `host` `pool` (the target has `127.0.0.1`)"),
             "{found:?}"
         );
     }

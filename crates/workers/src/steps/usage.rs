@@ -21,18 +21,18 @@ pub async fn measure(
     let ask = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
         let usage = match &gate {
-            Some(evidence) => match provider.inspector().used_through_gate(&user, evidence).await {
+            Some(evidence) => match provider.inspector().access_stats_with_gate(&user, evidence).await {
                 // A worker of release 0.3 does not know the call.
                 Err(fault) if check.target.network.is_some() => {
                     tracing::debug!(%fault, "measuring without the gate's records");
-                    provider.inspector().used(&user).await?
+                    provider.inspector().access_stats(&user).await?
                 }
                 usage => usage?,
             },
-            None => provider.inspector().used(&user).await?,
+            None => provider.inspector().access_stats(&user).await?,
         };
         let mut measured = Measurement { usage: usage.corrected(), ..Measurement::default() };
-        match provider.inspector().granted(&user).await {
+        match provider.inspector().granted_rights(&user).await {
             Ok(granted) => measured.granted = granted,
             Err(fault) => measured.usage.note_gap(&format!("its rights were not listed: {}", fault.message)),
         }

@@ -64,7 +64,10 @@ async fn every_step_uses_the_new_primary_while_the_old_one_is_down_and_when_it_i
     let third = stage.introduced(&run, Some(&second), 3).await;
     assert!(logs_in(&stage.postgres, &third).await, "consumers are still sent there");
     let found = stage.check(&run, Some(&third)).await;
-    assert!(matches!(&found[..], [only] if only.what.contains("consumers are still sent to")), "{found:?}");
+    assert!(
+        matches!(&found[..], [only] if only.message.contains("consumers are still sent to")),
+        "{found:?}"
+    );
     for step in [Step::Install, Step::Retire, Step::Sever, Step::Remove] {
         note(&stage.grant(step, &lease()).await);
     }

@@ -12,7 +12,7 @@ use model::{
     resource::credential::Strategy,
     time::{Span, Time},
 };
-use provider_sdk::{Material, Requirements, Use, Weight};
+use provider_sdk::{IssueSeverity, LoginActivity, Material, Requirements};
 use secrecy::SecretString;
 use tokio::{
     io::copy_bidirectional,
@@ -56,11 +56,11 @@ async fn whoever_opens_sessions_with_an_old_login_is_seen() {
     let old = stage.introduced(&run, None, 1).await;
     let _before = stage.session(&old).await;
     let published = Time(u64::try_from(now().as_millis()).unwrap());
-    let usage = async || stage.provider().inspector().usage(&old.login, published).await.unwrap();
-    assert_eq!(usage().await, Use::Unseen, "what was open before may be about to close");
+    let usage = async || stage.provider().inspector().logins_since(&old.login, published).await.unwrap();
+    assert_eq!(usage().await, LoginActivity::Idle, "what was open before may be about to close");
     let session = stage.session(&old).await;
     session.batch_execute("SET application_name = 'shop'").await.unwrap();
-    assert_eq!(usage().await, Use::Seen("1 session of shop from 127.0.0.1".into()));
+    assert_eq!(usage().await, LoginActivity::Active("1 session of shop from 127.0.0.1".into()));
 }
 
 #[tokio::test]
@@ -128,7 +128,7 @@ async fn what_would_go_wrong_later_is_found_before_anything_changes() {
             ..Requirements::rotation(&single)
         };
         let found = stage.provider().check(wanted).await.unwrap();
-        found.into_iter().map(|one| (one.weight, one.what)).collect::<Vec<_>>()
+        found.into_iter().map(|one| (one.severity, one.message)).collect::<Vec<_>>()
     };
     assert!(check().await.is_empty());
     let stored = "SELECT rolpassword FROM pg_authid WHERE rolname = 'app'";
@@ -138,7 +138,7 @@ async fn what_would_go_wrong_later_is_found_before_anything_changes() {
     admin.batch_execute("ALTER ROLE app VALID UNTIL 'tomorrow'").await.unwrap();
     let found = check().await;
     assert!(
-        matches!(&found[..], [(Weight::Notice, what)] if what.contains("may be before its next rotation")),
+        matches!(&found[..], [(IssueSeverity::Notice, what)] if what.contains("may be before its next rotation")),
         "{found:?}"
     );
     admin.batch_execute("ALTER ROLE app VALID UNTIL 'infinity' REPLICATION").await.unwrap();
@@ -148,7 +148,10 @@ async fn what_would_go_wrong_later_is_found_before_anything_changes() {
 
     let _standby = stage.postgres.follow_as(&held.login.principal, held.login.password()).await;
     let found = check().await;
-    assert!(matches!(&found[..], [(Weight::Refused, what), ..] if what.contains("cut it off")), "{found:?}");
+    assert!(
+        matches!(&found[..], [(IssueSeverity::Refused, what), ..] if what.contains("cut it off")),
+        "{found:?}"
+    );
     let candidate = OpenedVersion { number: 2, ..held.clone() };
     let run = Rotation { candidate: Some(candidate), current: Some(held), ..stage.single() };
     assert_eq!(class(&stage.perform(Step::Install, &run).await), FailureClass::RejectedByTarget);

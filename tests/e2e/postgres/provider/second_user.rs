@@ -5,7 +5,7 @@ use model::{
     process::attempt::{FailureClass, Step},
     resource::credential::Strategy,
 };
-use provider_sdk::{Obstacle, Weight};
+use provider_sdk::{IssueSeverity, PreflightIssue};
 use workers::task::{OpenedVersion, Rotation};
 
 use super::stage::{Stage, class, note};
@@ -29,9 +29,10 @@ impl Stage {
     }
 
     /// Asserts that the check and the next install stop for the same reason, and returns it.
-    async fn blocked(&self, run: &Rotation, current: &OpenedVersion, reason: &str) -> Obstacle {
+    async fn blocked(&self, run: &Rotation, current: &OpenedVersion, reason: &str) -> PreflightIssue {
         let found = self.check(run, Some(current)).await;
-        let blocking = found.iter().find(|it| it.weight > Weight::Notice && it.what.contains(reason));
+        let blocking =
+            found.iter().find(|it| it.severity > IssueSeverity::Notice && it.message.contains(reason));
         let blocking = blocking.unwrap_or_else(|| panic!("no `{reason}` in {found:#?}")).clone();
         let candidate = Some(self.prepared(run, Some(current), 9).await);
         let install = Rotation { candidate, current: Some(current.clone()), ..run.clone() };
@@ -85,7 +86,7 @@ async fn each_loss_blocks_the_rotation_and_its_statement_fixes_it() {
     let first = stage.introduced(&run, None, 1).await;
     let found = stage.check(&run, Some(&first)).await;
     assert!(
-        matches!(&found[..], [only] if only.weight == Weight::Notice && only.what.contains("migration")),
+        matches!(&found[..], [only] if only.severity == IssueSeverity::Notice && only.message.contains("migration")),
         "{found:#?}"
     );
 
@@ -93,7 +94,7 @@ async fn each_loss_blocks_the_rotation_and_its_statement_fixes_it() {
     let fix = stage
         .blocked(&run, &first, "`app_b` cannot use what `app_a` owns: public.invoices")
         .await
-        .mend
+        .fix
         .unwrap();
     assert!(fix.starts_with("REASSIGN OWNED BY \"app_a\" TO \"orders\""), "{fix}");
     stage.sql("shop", &fix).await;
@@ -116,9 +117,9 @@ async fn each_loss_blocks_the_rotation_and_its_statement_fixes_it() {
         ("CREATE TABLE hidden (); GRANT SELECT ON hidden TO app_a", "cannot use 1 tables"),
     ] {
         stage.sql("shop", change).await;
-        stage.sql("shop", &stage.blocked(&run, &first, reason).await.mend.unwrap()).await;
+        stage.sql("shop", &stage.blocked(&run, &first, reason).await.fix.unwrap()).await;
     }
-    stage.sql("shop", &stage.blocked(&run, &first, "public.hidden").await.mend.unwrap()).await;
+    stage.sql("shop", &stage.blocked(&run, &first, "public.hidden").await.fix.unwrap()).await;
     // What only the next user has is not lost now.
     stage.sql("shop", "ALTER ROLE app_b CREATEDB").await;
     let second = stage.introduced(&run, Some(&first), 2).await;
@@ -143,7 +144,7 @@ async fn a_user_that_pg_hba_keeps_out_of_a_database_in_use_is_not_installed() {
     stage.sql("postgres", "GRANT SELECT ON pg_hba_file_rules TO revolve; GRANT EXECUTE ON FUNCTION pg_hba_file_rules TO revolve").await;
     let found = stage.check(&run, Some(&first)).await;
     assert!(
-        matches!(&found[..], [only] if only.weight == Weight::Notice && only.what.contains("from 192.0.2.0")),
+        matches!(&found[..], [only] if only.severity == IssueSeverity::Notice && only.message.contains("from 192.0.2.0")),
         "{found:#?}"
     );
 
@@ -157,7 +158,7 @@ async fn a_user_that_pg_hba_keeps_out_of_a_database_in_use_is_not_installed() {
 async fn the_named_sql_creates_a_second_owner(postgres: Postgres) {
     let (stage, run, first) = Stage::with_owner(postgres).await;
     let missing = stage.blocked(&run, &first, "manage_second_user: true").await;
-    stage.sql("postgres", &missing.mend.unwrap()).await;
+    stage.sql("postgres", &missing.fix.unwrap()).await;
     stage.migrate_across_rotations(&run, first).await;
 }
 
@@ -166,7 +167,7 @@ async fn revolve_creates_and_repairs_a_second_owner(postgres: Postgres) {
     stage.declare("manage_second_user", true);
     let found = stage.check(&run, Some(&first)).await;
     assert!(
-        matches!(&found[..], [only] if only.weight == Weight::Notice && only.what.contains("CREATE ROLE")),
+        matches!(&found[..], [only] if only.severity == IssueSeverity::Notice && only.message.contains("CREATE ROLE")),
         "{found:#?}"
     );
     assert!(!stage.postgres.roles().await.contains(&"owner_b".to_owned()), "a check changes nothing");
@@ -177,7 +178,7 @@ async fn revolve_creates_and_repairs_a_second_owner(postgres: Postgres) {
     let drift = "ALTER ROLE owner_b RESET role; ALTER ROLE owner SET work_mem = '7MB'; ALTER ROLE owner SET log_statement = none";
     stage.sql("postgres", drift).await;
     // Only a superuser may make that setting.
-    stage.sql("postgres", &stage.blocked(&run, &first, "log_statement").await.mend.unwrap()).await;
+    stage.sql("postgres", &stage.blocked(&run, &first, "log_statement").await.fix.unwrap()).await;
     let second = stage.introduced(&run, Some(&first), 5).await;
     stage.run_as(&second, &format!("{MIGRATE}; SELECT 1 / (current_setting('work_mem') = '7MB')::int")).await;
 

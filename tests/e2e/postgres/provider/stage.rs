@@ -18,7 +18,7 @@ use model::{
     sealed::associated,
     time::Time,
 };
-use provider_sdk::{Login, Material, NodeSettings, Obstacle, Provider, Requirements, target};
+use provider_sdk::{Login, Material, NodeSettings, PreflightIssue, Provider, Requirements, target};
 use secrecy::SecretString;
 use tokio_postgres::Client;
 use workers::{
@@ -81,7 +81,7 @@ impl Stage {
     }
 
     /// What `credential check` finds.
-    pub async fn check(&self, run: &Rotation, current: Option<&OpenedVersion>) -> Vec<Obstacle> {
+    pub async fn check(&self, run: &Rotation, current: Option<&OpenedVersion>) -> Vec<PreflightIssue> {
         let current = current.map(|held| &held.login);
         self.provider()
             .check(Requirements { current, ..Requirements::rotation(&run.strategy) })

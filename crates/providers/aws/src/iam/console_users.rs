@@ -6,7 +6,7 @@ use aws_sdk_iam::{
     error::{ProvideErrorMetadata, SdkError},
 };
 use model::time::Time;
-use provider_sdk::{Fault, Login, Obstacle, Probe, TEMPORARY_PREFIX, Temporary};
+use provider_sdk::{Fault, Login, PreflightIssue, Probe, TEMPORARY_PREFIX, TemporaryUser};
 use serde_json::json;
 
 use super::{MISSING, Users};
@@ -25,20 +25,20 @@ pub(super) fn is_lent(login: &Login) -> bool {
 
 impl Users {
     /// Checks the break-glass groups.
-    pub(super) async fn check_groups(&self, groups: &[String]) -> Result<Vec<Obstacle>, Fault> {
+    pub(super) async fn check_groups(&self, groups: &[String]) -> Result<Vec<PreflightIssue>, Fault> {
         let mut found = Vec::new();
         for group in groups {
             let asked = self.client().await.get_group().group_name(group).max_items(1).send().await;
             if done(asked.map(drop))?.is_none() {
                 let make = format!("aws iam create-group --group-name {group}");
-                found.push(Obstacle::missing(format!("there is no IAM group `{group}`"), make));
+                found.push(PreflightIssue::missing(format!("there is no IAM group `{group}`"), make));
             }
         }
         Ok(found)
     }
 
     /// Creates or updates the user. Sets its expiry before anything else.
-    pub(super) async fn lend(&self, temporary: &Temporary) -> Result<String, Fault> {
+    pub(super) async fn lend(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let (client, user, group) = (self.client().await, &temporary.login.principal, &temporary.role);
         let name = checked(user)?;
         made(client.create_user().user_name(name).send().await.map(drop))?;
@@ -206,7 +206,7 @@ fn checked(user: &str) -> Result<&str, Fault> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use provider_sdk::{Material, NodeSettings, target::Kind as _};
+    use provider_sdk::{Material, NodeSettings, target::TargetKind as _};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::{TcpListener, TcpStream},
@@ -236,7 +236,7 @@ mod tests {
             }
         };
         tokio::select! {
-            removed = iam.temporary_users().remove("revolve_bg_1", "admins") => assert_eq!(removed.unwrap(), "`revolve_bg_1` is removed"),
+            removed = iam.temporary_users().remove_user("revolve_bg_1", "admins") => assert_eq!(removed.unwrap(), "`revolve_bg_1` is removed"),
             () = serving => {}
         }
         assert!(attached.is_empty(), "{attached:?}");

@@ -111,7 +111,7 @@ fn right(service: &ServiceLastAccessed) -> Right {
 
 #[cfg(test)]
 mod tests {
-    use provider_sdk::{Material, NodeSettings, Provider, target::Kind as _};
+    use provider_sdk::{Material, NodeSettings, Provider, target::TargetKind as _};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
@@ -143,9 +143,9 @@ mod tests {
         let running = (REPORT, "<JobStatus>IN_PROGRESS</JobStatus>");
         let iam =
             answering(vec![USER, JOB, running, PAGES[0], PAGES[1], USER, JOB, PAGES[0], PAGES[1]]).await;
-        let usage = iam.inspector().used("revolve_bg_1").await.unwrap();
+        let usage = iam.inspector().access_stats("revolve_bg_1").await.unwrap();
         assert_eq!((usage.coverage, usage.used), (Coverage::Partial, vec![(s3.clone(), 1)]));
-        assert_eq!(iam.inspector().granted("revolve_bg_1").await.unwrap(), [s3, ec2].into());
+        assert_eq!(iam.inspector().granted_rights("revolve_bg_1").await.unwrap(), [s3, ec2].into());
     }
 
     /// A provider whose IAM expects these operations in turn, and has a result for each.

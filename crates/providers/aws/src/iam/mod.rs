@@ -18,12 +18,12 @@ use model::{
     usage::{Right, Usage},
 };
 use provider_sdk::{
-    Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, Material,
-    NodeSettings, Obstacle, Origin, Probe, Provider, Requirements, RetireRequest, Temporary, TemporaryUsers,
-    Use, Verification,
+    Address, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, Login, LoginActivity,
+    Material, NodeSettings, Origin, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+    TemporaryUser, TemporaryUsers, Verification,
     params::{Description, ParamError, Params},
     provider,
-    target::{Kind, refused},
+    target::{TargetKind, refused},
 };
 use tokio::sync::OnceCell;
 
@@ -53,7 +53,7 @@ const WRONG_TIME: [&str; 2] = ["Signature expired", "Signature not yet current"]
 
 pub struct AwsIam;
 
-impl Kind for AwsIam {
+impl TargetKind for AwsIam {
     fn description(&self) -> &'static Description {
         &DESCRIPTION
     }
@@ -175,7 +175,7 @@ impl Users {
 
 #[async_trait]
 impl Provider for Users {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<Obstacle>, Fault> {
+    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut found = Vec::new();
         let users = wanted.strategy.map(Strategy::usernames).unwrap_or_default();
         if users.is_empty() {
@@ -183,11 +183,11 @@ impl Provider for Users {
         }
         for user in users {
             match self.keys(user).await? {
-                None => found.push(Obstacle::missing(
+                None => found.push(PreflightIssue::missing(
                     format!("there is no IAM user `{user}`"),
                     format!("aws iam create-user --user-name {user}"),
                 )),
-                Some(keys) if keys.len() >= KEYS => found.push(Obstacle::notice(format!(
+                Some(keys) if keys.len() >= KEYS => found.push(PreflightIssue::notice(format!(
                     "`{user}` has {KEYS} access keys, the most there can be: `{}`; a rotation needs a free place",
                     keys.join("`, `")
                 ))),
@@ -274,7 +274,7 @@ impl Provider for Users {
 
 #[async_trait]
 impl KeyIssuer for Users {
-    async fn issue(&self, account: &str, _: &str) -> Result<Login, Fault> {
+    async fn issue_key(&self, account: &str, _: &str) -> Result<Login, Fault> {
         let made = self.client().await.create_access_key().user_name(account).send().await;
         let key = made.map_err(|error| client::fault(&error))?.access_key;
         let key = key.ok_or_else(|| Fault::lost("AWS answered without the key it made"))?;
@@ -282,41 +282,41 @@ impl KeyIssuer for Users {
         Ok(Login::new(key.access_key_id, Material::new([secret])))
     }
 
-    async fn issued(&self, account: &str) -> Result<Vec<String>, Fault> {
+    async fn list_keys(&self, account: &str) -> Result<Vec<String>, Fault> {
         let keys = self.keys(account).await?;
         keys.ok_or_else(|| Fault::rejected(format!("there is no IAM user `{account}`")))
     }
 
-    fn removal(&self, account: &str, principal: &str) -> Option<String> {
+    fn removal_command(&self, account: &str, principal: &str) -> Option<String> {
         Some(format!("aws iam delete-access-key --user-name {account} --access-key-id {principal}"))
     }
 }
 
 #[async_trait]
 impl TemporaryUsers for Users {
-    async fn install_temporary(&self, temporary: &Temporary) -> Result<String, Fault> {
+    async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         self.lend(temporary).await
     }
 
-    async fn remove(&self, principal: &str, _: &str) -> Result<String, Fault> {
+    async fn remove_user(&self, principal: &str, _: &str) -> Result<String, Fault> {
         self.remove_lent(principal).await
     }
 }
 
 #[async_trait]
 impl Inspector for Users {
-    async fn granted(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
+    async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<Right>, Fault> {
         self.allowed_services(principal).await
     }
 
-    async fn used(&self, principal: &str) -> Result<Usage, Fault> {
+    async fn access_stats(&self, principal: &str) -> Result<Usage, Fault> {
         self.called_services(principal).await
     }
 
     /// Relies on what AWS reports.
-    async fn usage(&self, login: &Login, since: Time) -> Result<Use, Fault> {
+    async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         if console_users::is_lent(login) {
-            return Ok(Use::Untold);
+            return Ok(LoginActivity::Unsupported);
         }
         let asked =
             self.client().await.get_access_key_last_used().access_key_id(&login.principal).send().await;
@@ -326,19 +326,19 @@ impl Inspector for Users {
             Err(error) => return Err(client::fault(&error)),
         };
         let Some((used, at)) = used.and_then(|used| Some((used.clone(), used.last_used_date?))) else {
-            return Ok(Use::Unseen);
+            return Ok(LoginActivity::Idle);
         };
         let at = Time(at.to_millis().ok().and_then(|at| u64::try_from(at).ok()).unwrap_or_default());
         Ok(if at > since {
-            Use::Seen(format!("{} in {}, last at {at}", used.service_name, used.region))
+            LoginActivity::Active(format!("{} in {}, last at {at}", used.service_name, used.region))
         } else if at.plus(UNTOLD_FOR) > since {
-            Use::Untold
+            LoginActivity::Unsupported
         } else {
-            Use::Unseen
+            LoginActivity::Idle
         })
     }
 
-    async fn unseen(&self) -> Result<Option<String>, Fault> {
+    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(Some("temporary credentials that were made with the key go on until they expire".to_owned()))
     }
 }
@@ -424,7 +424,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_key_may_have_been_made_when_the_answer_is_lost() {
-        let fault = answered(None, async |iam| iam.issuer().issue("deploy", "").await).await.unwrap_err();
+        let fault = answered(None, async |iam| iam.issuer().issue_key("deploy", "").await).await.unwrap_err();
         assert_eq!((fault.class, fault.effect), (FailureClass::Retryable, Effect::Unknown), "{fault}");
     }
 }

@@ -93,7 +93,7 @@ async fn what_is_answered_repeats_no_secret_and_what_is_missing_is_found_before(
     let folder = programs(&[("probe", probe), ("issue", issue)]);
     let provider = connect(folder.path(), &[("value", "issued")]);
     assert_eq!(provider.probe(&login()).await, Probe::Refused("not … with …".to_owned()));
-    let fault = provider.issuer().issue("app", "key").await.unwrap_err();
+    let fault = provider.issuer().issue_key("app", "key").await.unwrap_err();
     assert!(fault.message.contains("not shown") && !fault.message.contains("s3cret"), "{fault}");
     let missing = provider.check(Requirements::default()).await.unwrap();
     let missing: Vec<_> = missing.iter().map(|it| it.what.split('`').nth(1).unwrap_or_default()).collect();

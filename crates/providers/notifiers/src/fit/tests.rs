@@ -2,7 +2,7 @@
 
 use model::time::Time;
 use provider_sdk::notify::{
-    Kind as _, Note,
+    Note, NotifierKind as _,
     text::{cut, cut_escaped},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};

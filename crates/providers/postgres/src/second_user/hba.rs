@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use model::process::attempt::FailureClass;
-use provider_sdk::{Fault, Obstacle, Probe};
+use provider_sdk::{Fault, PreflightIssue, Probe};
 
 use super::{Switch, UserPair};
 use crate::{admin_session::AdminSession, anyone, catalog::query};
@@ -33,7 +33,7 @@ pub async fn check(
     pair: &UserPair<'_>,
     switch: Switch<'_>,
     databases: &[String],
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     let Switch { from, to } = switch;
     let problem = |database: &str, source: &str| {
         format!(
@@ -45,7 +45,7 @@ pub async fn check(
     let mut reported = Vec::new();
     for database in databases {
         if is_rejected(pair, &to.name, database).await? && !is_rejected(pair, &from.name, database).await? {
-            found.push(Obstacle::missing(problem(database, "Revolve's address"), RELOAD));
+            found.push(PreflightIssue::missing(problem(database, "Revolve's address"), RELOAD));
             reported.push(database.as_str());
         }
     }
@@ -58,7 +58,7 @@ pub async fn check(
         |client: &Client| !reported.contains(&client.database.as_str()) && is_shut_out(&rules, client);
     let blocked = found.len();
     for client in clients(pair.session(), &from.name).await?.iter().filter(|client| is_lost(client)) {
-        found.push(Obstacle::missing(problem(&client.database, &client.address.to_string()), RELOAD));
+        found.push(PreflightIssue::missing(problem(&client.database, &client.address.to_string()), RELOAD));
     }
     if found.len() == blocked {
         for rule in rules.iter().filter(|rule| rule.matches_from && !rule.matches_to) {
@@ -66,7 +66,7 @@ pub async fn check(
             let uses_tls = rule.kind != "hostnossl";
             let mut possible = databases.iter().map(|it| Client { database: it.clone(), address, uses_tls });
             if let Some(client) = possible.find(|client| is_lost(client)) {
-                found.push(Obstacle::notice(problem(&client.database, &rule.address)).mended_by(RELOAD));
+                found.push(PreflightIssue::notice(problem(&client.database, &rule.address)).with_fix(RELOAD));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Compares what two users may do with the objects of each database, as owners and by direct grants.
 
 use postgres_protocol::escape::escape_identifier;
-use provider_sdk::{Fault, Obstacle};
+use provider_sdk::{Fault, PreflightIssue};
 
 use super::{
     Switch, UserPair,
@@ -119,7 +119,7 @@ pub async fn check(
     switch: Switch<'_>,
     databases: &[String],
     shared: &str,
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     let connector = &pair.primary.connector;
     let mut found = Vec::new();
     for database in databases {
@@ -141,7 +141,7 @@ pub async fn check(
 }
 
 /// Objects that a user created before it was set to act as another role.
-pub fn left_behind(user: &RoleProfile) -> Vec<Obstacle> {
+pub fn left_behind(user: &RoleProfile) -> Vec<PreflightIssue> {
     let mut found = Vec::new();
     for (database, access) in &user.databases {
         if access.owns_objects && access.acts_as != user.name {
@@ -149,7 +149,7 @@ pub fn left_behind(user: &RoleProfile) -> Vec<Obstacle> {
                 "`{}` acts as `{}`, but itself owns objects in the database `{database}`",
                 user.name, access.acts_as
             );
-            found.push(Obstacle::notice(what).mended_by(reassign(user, &access.acts_as)));
+            found.push(PreflightIssue::notice(what).with_fix(reassign(user, &access.acts_as)));
         }
     }
     found
@@ -163,7 +163,7 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    async fn inspect(&self, session: &AdminSession) -> Result<Vec<Obstacle>, Fault> {
+    async fn inspect(&self, session: &AdminSession) -> Result<Vec<PreflightIssue>, Fault> {
         let (Switch { from, to }, database) = (self.switch, self.database);
         let (has, lacks) = (from.acts_as(database), to.acts_as(database));
         let search_path = [Some(database.to_owned()), None].into_iter().find_map(|database| {
@@ -183,12 +183,12 @@ impl Comparison<'_> {
         let cannot_use = format!("in the database `{database}`, `{}` cannot use", to.name);
         if !owned.is_empty() {
             let what = format!("{cannot_use} what `{has}` owns: {}", named(owned.clone()));
-            found.push(Obstacle::missing(what, self.sharing()));
+            found.push(PreflightIssue::missing(what, self.sharing()));
         }
         if !granted.is_empty() {
             grants.truncate(MAX_STATEMENTS);
             let what = format!("{cannot_use} what is granted to `{has}`: {}", named(granted));
-            found.push(Obstacle::missing(what, grants.join("; ")));
+            found.push(PreflightIssue::missing(what, grants.join("; ")));
         }
         for row in query(session, FUTURE, &[&has, &lacks]).await? {
             if row.get::<_, bool>(0) && owned.is_empty() {
@@ -197,21 +197,21 @@ impl Comparison<'_> {
                      or perhaps even read it",
                     from.name, to.name
                 );
-                found.push(Obstacle::notice(what).mended_by(self.sharing()));
+                found.push(PreflightIssue::notice(what).with_fix(self.sharing()));
             }
             let defaults: Vec<String> = row.get(1);
             if !defaults.is_empty() {
                 let what = format!(
                     "in the database `{database}`, new objects are granted to `{has}` and not to `{lacks}`"
                 );
-                found.push(Obstacle::notice(what).mended_by(defaults.join("; ")));
+                found.push(PreflightIssue::notice(what).with_fix(defaults.join("; ")));
             }
         }
         Ok(found)
     }
 
     /// The same for a database that refuses the administrative user.
-    async fn estimate(&self, pair: &UserPair<'_>, refusal: &Fault) -> Result<Vec<Obstacle>, Fault> {
+    async fn estimate(&self, pair: &UserPair<'_>, refusal: &Fault) -> Result<Vec<PreflightIssue>, Fault> {
         let (Switch { from, to }, database) = (self.switch, self.database);
         let (has, lacks) = (from.acts_as(database), to.acts_as(database));
         let rows = query(pair.session(), UNSHARED, &[&has, &lacks, &database]).await?;
@@ -219,11 +219,11 @@ impl Comparison<'_> {
         let admin = escape_identifier(&pair.server.admin.principal);
         let admit = format!("GRANT CONNECT ON DATABASE {} TO {admin}", escape_identifier(database));
         let closed = format!("Revolve cannot inspect the database `{database}`: {refusal}");
-        let mut found = vec![Obstacle::notice(closed).mended_by(admit.clone())];
+        let mut found = vec![PreflightIssue::notice(closed).with_fix(admit.clone())];
         if tables > 0 {
             let what =
                 format!("in the database `{database}`, `{}` cannot use {tables} tables of `{has}`", to.name);
-            found.push(Obstacle::missing(
+            found.push(PreflightIssue::missing(
                 what,
                 if from.owns_objects(database) { self.sharing() } else { admit },
             ));

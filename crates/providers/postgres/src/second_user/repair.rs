@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use provider_sdk::{Fault, Obstacle};
+use provider_sdk::{Fault, PreflightIssue};
 
 use super::{
     RepairMode, UserPair,
@@ -59,7 +59,7 @@ pub async fn run(
     pair: &UserPair<'_>,
     statements: &[String],
     mode: RepairMode,
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     // A step that is cancelled must not leave an open transaction in the shared session.
     let session = pair.primary.connector.administer(&pair.server.admin, None).await?;
     let second = &pair.usernames[1];
@@ -74,7 +74,8 @@ pub async fn run(
             return Err(fault);
         }
         session.batch_execute("ROLLBACK TO repair").await.map_err(|error| answer::unsent(&error))?;
-        failures.push(Obstacle::missing(format!("Revolve cannot prepare `{second}`: {fault}"), statement));
+        failures
+            .push(PreflightIssue::missing(format!("Revolve cannot prepare `{second}`: {fault}"), statement));
     }
     let end = if mode == RepairMode::Commit { "COMMIT" } else { "ROLLBACK" };
     session.batch_execute(end).await.map_err(|error| answer::unsent(&error))?;

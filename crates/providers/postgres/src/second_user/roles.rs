@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use postgres_protocol::escape::escape_identifier;
-use provider_sdk::{Fault, Obstacle};
+use provider_sdk::{Fault, PreflightIssue};
 
 use super::{Switch, profile::ROLE_SETTING};
 use crate::{admin_session::AdminSession, catalog::query};
@@ -13,7 +13,7 @@ pub async fn check(
     session: &AdminSession,
     switch: Switch<'_>,
     databases: &[String],
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     let Switch { from, to } = switch;
     let mut found = memberships(session, &from.name, &to.name, "MEMBER").await?;
     let acting: BTreeSet<(&str, &str)> =
@@ -31,30 +31,30 @@ pub async fn check(
     {
         let what = format!("`{}` has a lower connection limit than `{}`", to.name, from.name);
         let fix = format!("ALTER ROLE {} CONNECTION LIMIT {}", to.quoted(), from.connection_limit);
-        found.push(Obstacle::refused(what).mended_by(fix));
+        found.push(PreflightIssue::refused(what).with_fix(fix));
     }
     Ok(found)
 }
 
 /// A setting that only the next user has changes the application's behaviour as much as one that it lacks.
-pub fn check_settings(Switch { from, to }: Switch<'_>) -> Vec<Obstacle> {
+pub fn check_settings(Switch { from, to }: Switch<'_>) -> Vec<PreflightIssue> {
     let settings: BTreeSet<_> = from.settings.keys().chain(to.settings.keys()).collect();
     let mut found = Vec::new();
     for setting in settings {
         let wanted = from.settings.get(setting);
         if setting.name != ROLE_SETTING && wanted != to.settings.get(setting) {
             let what = format!("`{}` and `{}` differ in the setting `{}`", from.name, to.name, setting.name);
-            found.push(Obstacle::refused(what).mended_by(to.alter(setting, wanted.map(String::as_str))));
+            found.push(PreflightIssue::refused(what).with_fix(to.alter(setting, wanted.map(String::as_str))));
         }
     }
     found
 }
 
-pub fn check_connect(Switch { from, to }: Switch<'_>) -> Vec<Obstacle> {
+pub fn check_connect(Switch { from, to }: Switch<'_>) -> Vec<PreflightIssue> {
     let closed = from.databases.keys().filter(|it| from.can_connect(it) && !to.can_connect(it));
     closed
         .map(|database| {
-            Obstacle::missing(
+            PreflightIssue::missing(
                 format!(
                     "`{}` may connect to the database `{database}`, and `{}` may not",
                     from.name, to.name
@@ -65,7 +65,7 @@ pub fn check_connect(Switch { from, to }: Switch<'_>) -> Vec<Obstacle> {
         .collect()
 }
 
-async fn attributes(session: &AdminSession, has: &str, lacks: &str) -> Result<Vec<Obstacle>, Fault> {
+async fn attributes(session: &AdminSession, has: &str, lacks: &str) -> Result<Vec<PreflightIssue>, Fault> {
     const QUERY: &str = "SELECT attribute FROM pg_roles AS has, pg_roles AS lacks, LATERAL (VALUES \
             ('SUPERUSER', has.rolsuper), ('CREATEROLE', has.rolcreaterole AND NOT lacks.rolcreaterole), \
             ('CREATEDB', has.rolcreatedb AND NOT lacks.rolcreatedb), \
@@ -75,9 +75,9 @@ async fn attributes(session: &AdminSession, has: &str, lacks: &str) -> Result<Ve
     Ok(rows.iter().map(|row| lacks_attribute(has, lacks, row.get(0))).collect())
 }
 
-fn lacks_attribute(has: &str, lacks: &str, attribute: &str) -> Obstacle {
-    Obstacle::refused(format!("`{has}` has {attribute}, and `{lacks}` does not"))
-        .mended_by(format!("ALTER ROLE {} {attribute}", escape_identifier(lacks)))
+fn lacks_attribute(has: &str, lacks: &str, attribute: &str) -> PreflightIssue {
+    PreflightIssue::refused(format!("`{has}` has {attribute}, and `{lacks}` does not"))
+        .with_fix(format!("ALTER ROLE {} {attribute}", escape_identifier(lacks)))
 }
 
 /// `kind` is `MEMBER` for the right to `SET ROLE`, or `USAGE` for inherited privileges.
@@ -86,7 +86,7 @@ async fn memberships(
     has: &str,
     lacks: &str,
     kind: &str,
-) -> Result<Vec<Obstacle>, Fault> {
+) -> Result<Vec<PreflightIssue>, Fault> {
     const QUERY: &str = "SELECT DISTINCT granted.rolname::text, pg_has_role(lacks.oid, roleid, 'MEMBER'), \
             current_setting('server_version_num')::int >= 160000 \
         FROM pg_roles AS has, pg_roles AS lacks, pg_auth_members JOIN pg_roles AS granted ON granted.oid = roleid \
@@ -102,7 +102,7 @@ async fn memberships(
             (true, true) => (not_inherited, format!("{grant} WITH INHERIT TRUE")),
             (true, false) => (not_inherited, format!("ALTER ROLE {} INHERIT", escape_identifier(lacks))),
         };
-        found.push(Obstacle::refused(what).mended_by(fix));
+        found.push(PreflightIssue::refused(what).with_fix(fix));
     }
     Ok(found)
 }

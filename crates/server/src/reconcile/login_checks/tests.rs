@@ -16,7 +16,7 @@ use model::{
     resource::credential::Placement,
     time::{Span, Time},
 };
-use provider_sdk::Obstacle;
+use provider_sdk::PreflightIssue;
 use workers::steps::StoreLook;
 
 use super::*;
@@ -79,7 +79,7 @@ impl StepExecutor for Eyes {
         _: Duration,
     ) -> BoxFuture<'a, StoreLook> {
         self.stores.lock().unwrap().push(credential.to_string());
-        let wrong = vec![Obstacle::refused("store `vault`: the token has ended")];
+        let wrong = vec![PreflightIssue::refused("store `vault`: the token has ended")];
         Box::pin(async { StoreLook { wrong, mended: Vec::new() } })
     }
 

@@ -10,7 +10,7 @@ use model::{
 };
 use provider_sdk::{
     Fault, notify,
-    notify::{Kind, Message, Sender},
+    notify::{Message, NotifierKind, Sender},
 };
 use workers::retry;
 
@@ -23,7 +23,7 @@ const REFUSED_WAIT: Span = Span::minutes(1);
 
 pub(super) struct Round<'a> {
     row: &'a Notification,
-    kind: Option<&'static dyn Kind>,
+    kind: Option<&'static dyn NotifierKind>,
     sender: Sender,
     now: Time,
     /// What is still to be sent; the last comes next.

@@ -12,7 +12,7 @@ use model::{
     process::attempt::Liveness,
     refusal::Code,
 };
-use provider_sdk::{Fault, Obstacle, Place, Weight};
+use provider_sdk::{Fault, IssueSeverity, Place, PreflightIssue};
 use tokio::time::Instant;
 use workers::{
     steps::{RepairMode, StoreLook},
@@ -85,10 +85,10 @@ pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
             record_login_check(call, &state, kind, name, &obstacles, in_stores.in_words()).await?;
             let unseen = watched
                 .err()
-                .map(|why| Obstacle::notice(format!("its sessions and rights are not watched: {why}")));
+                .map(|why| PreflightIssue::notice(format!("its sessions and rights are not watched: {why}")));
             let of_templates = of_templates.into_iter().filter(|(_, it)| !obstacles.contains(it));
             let of_templates = of_templates.map(|(name, it)| v1::Obstacle {
-                what: format!("template `{name}`: {}", it.what),
+                what: format!("template `{name}`: {}", it.message),
                 ..to_wire(&it)
             });
             obstacles.iter().chain(&unseen).map(to_wire).chain(of_templates).collect()
@@ -109,7 +109,7 @@ async fn check_templates(
     state: &State,
     kind: Kind,
     asked: &Check,
-) -> Vec<(TemplateName, Obstacle)> {
+) -> Vec<(TemplateName, PreflightIssue)> {
     let until = Instant::now() + TIMEOUT;
     let there =
         state.templates().values().filter(|row| kind == Kind::Target && row.target == asked.target.name);
@@ -121,7 +121,8 @@ async fn check_templates(
             true => Err(Fault::unreachable("the time was over")),
             false => workers::check(check, Arc::clone(&call.context.tools), within).await,
         };
-        let found = found.unwrap_or_else(|it| vec![Obstacle::notice(format!("not checked: {}", it.message))]);
+        let found =
+            found.unwrap_or_else(|it| vec![PreflightIssue::notice(format!("not checked: {}", it.message))]);
         found.into_iter().map(|it| (name.clone(), it)).collect::<Vec<_>>()
     });
     let questions: Vec<_> = questions.collect();
@@ -172,7 +173,7 @@ async fn record_login_check(
     state: &State,
     kind: Kind,
     name: &str,
-    obstacles: &[Obstacle],
+    obstacles: &[PreflightIssue],
     in_stores: String,
 ) -> Result<(), CallError> {
     let credential = name.parse().ok().and_then(|name| state.credentials().get(&name));
@@ -183,7 +184,7 @@ async fn record_login_check(
     if kind != Kind::Credential || state.level() < Level::SECOND || state.is_observing() {
         return Ok(());
     }
-    let refused = obstacles.iter().find(|it| it.weight == Weight::LockedOut);
+    let refused = obstacles.iter().find(|it| it.severity == IssueSeverity::LockedOut);
     let found = if refused.is_some() { Liveness::Refused } else { Liveness::Live };
     let was = state.login_checks().get(&(credential.clone(), version));
     let wrong = if state.level() < Level::THIRD { String::new() } else { in_stores };
@@ -192,7 +193,7 @@ async fn record_login_check(
         None => found == Liveness::Live && wrong.is_empty(),
     };
     if !is_known {
-        let note = refused.map(|it| it.what.clone()).unwrap_or_default();
+        let note = refused.map(|it| it.message.clone()).unwrap_or_default();
         let stores = (!wrong.is_empty()).then(|| CheckedStores {
             credential: credential.clone(),
             version,
@@ -205,14 +206,14 @@ async fn record_login_check(
     Ok(())
 }
 
-fn to_wire(obstacle: &Obstacle) -> v1::Obstacle {
-    let weight = match obstacle.weight {
-        Weight::Notice => "notice",
-        Weight::Missing => "missing",
-        Weight::Refused | Weight::LockedOut => "refused",
+fn to_wire(obstacle: &PreflightIssue) -> v1::Obstacle {
+    let weight = match obstacle.severity {
+        IssueSeverity::Notice => "notice",
+        IssueSeverity::Missing => "missing",
+        IssueSeverity::Refused | IssueSeverity::LockedOut => "refused",
     };
-    let mend = obstacle.mend.clone().unwrap_or_default();
-    v1::Obstacle { weight: weight.to_owned(), what: obstacle.what.clone(), mend }
+    let mend = obstacle.fix.clone().unwrap_or_default();
+    v1::Obstacle { weight: weight.to_owned(), what: obstacle.message.clone(), mend }
 }
 
 fn place(place: &Place) -> v1::Place {

@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn no_setting_of_any_kind_lets_an_operator_send_a_secret_elsewhere() {
-        for kind in target::kinds().into_iter().map(target::Kind::description) {
+        for kind in target::kinds().into_iter().map(target::TargetKind::description) {
             let put = |params, admin| PutTarget {
                 name: "it".parse().unwrap(),
                 provider: kind.name.into(),
@@ -202,7 +202,7 @@ mod tests {
                 of_target(state, &put(params, None), knows).is_some()
             });
         }
-        for kind in store::kinds().into_iter().map(store::Kind::description) {
+        for kind in store::kinds().into_iter().map(store::StoreKind::description) {
             let put = |params, access| PutStore {
                 name: "it".parse().unwrap(),
                 kind: kind.name.into(),
@@ -213,7 +213,7 @@ mod tests {
                 of_store(state, &put(params, None), knows).is_some()
             });
         }
-        for kind in notify::kinds().into_iter().map(notify::Kind::description) {
+        for kind in notify::kinds().into_iter().map(notify::NotifierKind::description) {
             let put = |params, access| PutNotification {
                 name: "it".parse().unwrap(),
                 owner: "ann".into(),

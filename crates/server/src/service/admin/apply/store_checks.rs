@@ -16,7 +16,7 @@ use model::{
     refusal::Code,
     resource::credential::Credential,
 };
-use provider_sdk::{Weight, store};
+use provider_sdk::{IssueSeverity, store};
 use tokio::time::{Instant, timeout_at};
 use workers::steps::{RepairMode, StoreLook};
 
@@ -47,9 +47,9 @@ pub(super) async fn ask_stores(
     let looks: Vec<_> = changed.into_iter().map(|row| look(call, after, row, until)).collect();
     let looks: Vec<_> = stream::iter(looks).buffered(AT_ONCE).collect().await;
     for (((one, _), look), notes) in planned.iter().zip(looks).zip(notes) {
-        if let Some(refused) = look.wrong.iter().find(|it| it.weight == Weight::Refused) {
+        if let Some(refused) = look.wrong.iter().find(|it| it.severity == IssueSeverity::Refused) {
             call.note_object(one.kind.as_str(), &one.name);
-            let problem = format!("credential `{}`: {}", one.name, refused.what);
+            let problem = format!("credential `{}`: {}", one.name, refused.message);
             return Err(CallError::refused(Code::TakenByAnother, problem));
         }
         notes.extend(look.wrong.iter().map(describe));

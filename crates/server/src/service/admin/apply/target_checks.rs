@@ -23,7 +23,7 @@ use model::{
     sealed::{Ciphertext, associated},
     timing::Timing,
 };
-use provider_sdk::{Login, Material, Obstacle, Origin, Weight, store, target::kind};
+use provider_sdk::{IssueSeverity, Login, Material, Origin, PreflightIssue, store, target::kind};
 use tokio::time::{Instant, timeout_at};
 use workers::task::{Check, Trial};
 
@@ -211,7 +211,7 @@ pub(super) async fn ask_targets(
         match asked {
             Err(why) => notes.push(format!("the target was not asked what it lacks: {why}")),
             Ok(obstacles) => {
-                if let Some(refused) = obstacles.iter().find(|it| it.weight == Weight::Refused) {
+                if let Some(refused) = obstacles.iter().find(|it| it.severity == IssueSeverity::Refused) {
                     call.note_object(one.kind.as_str(), &one.name);
                     let problem = format!("{} `{}`: {}", one.kind, one.name, describe(refused));
                     return Err(CallError::refused(Code::InvalidRequest, problem));
@@ -255,7 +255,7 @@ pub(super) async fn ask_targets(
 }
 
 /// Empty when there is nothing to ask.
-async fn ask(call: &Call, check: Option<Check>, until: Instant) -> Result<Vec<Obstacle>, String> {
+async fn ask(call: &Call, check: Option<Check>, until: Instant) -> Result<Vec<PreflightIssue>, String> {
     let Some(check) = check else { return Ok(Vec::new()) };
     match timeout_at(until, workers::check(check, Arc::clone(&call.context.tools), TIMEOUT)).await {
         Ok(Ok(obstacles)) => Ok(obstacles),
@@ -268,10 +268,10 @@ fn is_known(state: &State, one: &PlannedChange) -> bool {
     one.kind == Kind::Schedule && one.name.parse().is_ok_and(|name| state.schedules().contains(&name))
 }
 
-pub(super) fn describe(obstacle: &Obstacle) -> String {
-    match &obstacle.mend {
-        Some(statement) => format!("{}; run: {statement}", obstacle.what),
-        None => obstacle.what.clone(),
+pub(super) fn describe(obstacle: &PreflightIssue) -> String {
+    match &obstacle.fix {
+        Some(statement) => format!("{}; run: {statement}", obstacle.message),
+        None => obstacle.message.clone(),
     }
 }
 
