@@ -38,7 +38,9 @@ impl<'a> ClientCertificate<'a> {
         Ok(Some(own))
     }
 
-    pub fn chain_and_key(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Fault> {
+    pub(crate) fn chain_and_key(
+        &self,
+    ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Fault> {
         let read = CertificateDer::pem_slice_iter(self.certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
         let chain = read.ok().filter(|chain| !chain.is_empty());
         let chain = chain.ok_or_else(|| lacking(&CLIENT_CERTIFICATE, "holds no PEM certificate"))?;

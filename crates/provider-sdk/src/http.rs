@@ -39,7 +39,7 @@ const KEPT_FOR: Duration = Duration::from_secs(60);
 /// Longest part of an answer that is shown.
 const SHOWN: usize = 200;
 /// Follows the error about a certificate from an unknown CA.
-pub const PRIVATE_CA_ADVICE: &str =
+pub(crate) const PRIVATE_CA_ADVICE: &str =
     "; trust its private CA with `ca_file` (or a target's `ca_cert`), on a node under `[outbound]`";
 const USER_AGENT: &str = concat!("revolve/", env!("CARGO_PKG_VERSION"));
 

@@ -296,7 +296,7 @@ pub fn from_all_that_answer<T>(
     }
 }
 
-pub fn unknown_password() -> Fault {
+pub(crate) fn unknown_password() -> Fault {
     Fault::permanent("this target ends only passwords that Revolve knows")
 }
 

@@ -117,7 +117,7 @@ impl Password {
     }
 
     #[must_use]
-    pub const fn as_secret(&self) -> &SecretString {
+    pub(crate) const fn as_secret(&self) -> &SecretString {
         &self.0
     }
 }

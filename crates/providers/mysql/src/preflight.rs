@@ -426,11 +426,12 @@ mod tests {
         let others = [account("10.%", "leaked"), account("localhost", "its own")];
         let reported = namesakes("app", Some(&account("%", "leaked")), &others, None, &BTreeSet::new());
         assert!(
-            reported[0].what.contains("gets the new ones") && reported[1].what.contains("keeps its password"),
+            reported[0].message.contains("gets the new ones")
+                && reported[1].message.contains("keeps its password"),
             "{reported:?}"
         );
         let reported = namesakes("app", None, &others, None, &BTreeSet::new());
-        assert!(reported.len() == 1 && reported[0].what.contains("`user_host: 10.%`"), "{reported:?}");
+        assert!(reported.len() == 1 && reported[0].message.contains("`user_host: 10.%`"), "{reported:?}");
     }
 
     #[test]

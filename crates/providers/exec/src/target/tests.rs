@@ -96,7 +96,7 @@ async fn what_is_answered_repeats_no_secret_and_what_is_missing_is_found_before(
     let fault = provider.issuer().issue_key("app", "key").await.unwrap_err();
     assert!(fault.message.contains("not shown") && !fault.message.contains("s3cret"), "{fault}");
     let missing = provider.check(Requirements::default()).await.unwrap();
-    let missing: Vec<_> = missing.iter().map(|it| it.what.split('`').nth(1).unwrap_or_default()).collect();
+    let missing: Vec<_> = missing.iter().map(|it| it.message.split('`').nth(1).unwrap_or_default()).collect();
     assert_eq!(missing, ["retire", "list"]);
 }
 
