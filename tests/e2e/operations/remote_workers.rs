@@ -184,7 +184,7 @@ impl Scene {
     fn spawn(&self, name: &str, invited_as: &str) -> Child {
         let (folder, mut command) = (self.folder(), revolve(["worker", "--invitation"]));
         command.arg(self.invitation(invited_as)).arg("--dir").arg(folder.join(name));
-        command.env("REVOLVE_LOG", "info,workers=debug").env("XDG_CONFIG_HOME", &folder);
+        command.env("REVOLVE_LOG", "info,workers=debug,provider=debug").env("XDG_CONFIG_HOME", &folder);
         self.network.inside(async move || Child::spawn(name, &folder, command))
     }
 
