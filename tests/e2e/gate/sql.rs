@@ -138,8 +138,9 @@ async fn a_new_policy_reaches_what_was_prepared_or_declared_before() {
 
     let forbid = r#"forbid (principal, action == Action::"query", resource) when { context.tables.contains("shop.customers") };"#;
     scene.policy("no-customers", forbid);
-    eventually("the policy", WITHIN, async || other.batch_execute("TABLE shop.customers").await.is_err())
-        .await;
+    // A new connection each time, because the gate closes one whose statement is running when the policy arrives.
+    let is_refused = async || caller().await.batch_execute("TABLE shop.customers").await.is_err();
+    eventually("the policy", WITHIN, is_refused).await;
     for (caller, text) in [(&prepared, "EXECUTE q"), (&declared, "FETCH c"), (&parsed, by_name.as_str())] {
         let refusal = said(&caller.batch_execute(text).await.unwrap_err());
         assert!(refusal.contains("no-customers"), "{text}: {refusal}");
