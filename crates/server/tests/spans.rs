@@ -10,6 +10,7 @@ use std::{
 };
 
 use api::v1::{self, admin_service_client::AdminServiceClient};
+use providers as _;
 use server::{
     config::Config,
     init::{ADMIN_TOKEN_FILE, Addresses, Plan, init},
