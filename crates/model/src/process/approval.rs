@@ -1,4 +1,4 @@
-//! A person's approval of one call at a gate. The gate asks, a person decides, and the same call then passes once.
+//! A person's approval of one call at a gate. The gate requests it, a person decides, and the call may then pass once.
 
 mod commands;
 
@@ -13,19 +13,19 @@ use crate::{
     time::Time,
 };
 
-/// Kept until it has expired and another is asked for.
+/// An approval stays in the table until it has expired and another approval is requested.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
     pub id: ApprovalId,
     pub call: GatedCall,
-    /// The gate that asked first.
+    /// The gate that first requested the approval.
     pub gate: ConsumerName,
     pub stage: ApprovalStage,
     pub requested: Time,
     pub expires: Time,
-    /// Empty while it waits.
+    /// Empty while the approval is waiting.
     pub decided_by: String,
-    /// Of a denial.
+    /// The reason for a denial.
     pub reason: String,
 }
 
@@ -34,17 +34,17 @@ impl Row for Approval {
     const TAG: u8 = 170;
 }
 
-/// An approval holds only for a call that is equal in all of this.
+/// An approval applies only to a call that matches in all of these fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatedCall {
     pub identity: IdentityName,
     pub task: String,
     pub listener: String,
-    /// That of the login; without one, the name of the listener.
+    /// The target of the login, or the listener's name if there is no login.
     pub target: String,
     /// The method and the tool, without arguments.
     pub what: String,
-    /// The whole call as people are shown it. It is erased when the approval is closed.
+    /// The full call as shown to approvers. It is erased when the approval is closed.
     pub text: String,
 }
 
@@ -70,7 +70,7 @@ impl ApprovalStage {
 }
 
 impl Approval {
-    /// Whether it decides what becomes of its call. A denial does, so that asking again wakes nobody.
+    /// Whether the approval still applies to its call. A denial stays open, so that a repeated call notifies no one.
     #[must_use]
     pub fn is_open(&self, now: Time) -> bool {
         self.stage != ApprovalStage::Closed && now < self.expires
@@ -78,7 +78,7 @@ impl Approval {
 }
 
 impl GatedCall {
-    /// SHA-256 of the text. The audit log has this in its place, because arguments may be confidential.
+    /// The SHA-256 of the text. The audit log records this instead of the text, because arguments may be confidential.
     #[must_use]
     pub fn digest(&self) -> String {
         Sha256::digest(&self.text).iter().map(|byte| format!("{byte:02x}")).collect()
@@ -86,17 +86,17 @@ impl GatedCall {
 }
 
 impl State {
-    /// There is at most one that is open.
+    /// Returns the open approval for `call`. There is at most one.
     #[must_use]
     pub fn approval_of(&self, call: &GatedCall, now: Time) -> Option<&Approval> {
         self.approvals.values().rev().find(|row| row.is_open(now) && row.call == *call)
     }
 
-    /// Closes those of one identity, or all.
+    /// Closes the approvals of `identity`, or all approvals if it is `None`.
     pub(crate) fn close_approvals(&mut self, identity: Option<&IdentityName>) {
-        let is_meant = |row: &&Approval| identity.is_none_or(|name| *name == row.call.identity);
+        let is_selected = |row: &&Approval| identity.is_none_or(|name| *name == row.call.identity);
         let open = self.approvals.values().filter(|row| row.stage != ApprovalStage::Closed);
-        for id in open.filter(is_meant).map(|row| row.id).collect::<Vec<_>>() {
+        for id in open.filter(is_selected).map(|row| row.id).collect::<Vec<_>>() {
             self.close_approval(id);
         }
     }

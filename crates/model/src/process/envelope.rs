@@ -1,4 +1,4 @@
-//! Envelopes: grants whose login is shown to nobody. It leaves the cluster only in shares, each encrypted to one holder.
+//! Envelopes: grants whose login is never revealed. It leaves the cluster only as shares, each encrypted to one holder.
 
 use std::collections::BTreeSet;
 
@@ -22,14 +22,14 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// How many holders open it together.
+    /// How many holders are needed to open the envelope.
     pub threshold: u8,
     pub holders: Vec<Holder>,
-    /// When it was first printed.
+    /// When the envelope was first printed.
     pub printed: Option<Time>,
     /// When the last drill passed.
     pub drilled: Option<Time>,
-    /// When the cluster last logged in with it, for its making or for a drill. That is no opening.
+    /// When the cluster last used the login, on creation or in a drill. Such a login does not count as an opening.
     pub tried: Time,
 }
 
@@ -38,18 +38,18 @@ pub struct Holder {
     pub name: String,
     /// An age recipient, or an armored OpenPGP public key.
     pub key: String,
-    /// What the approver compares with the holder's own key.
+    /// The approver compares this with the holder's own key.
     pub fingerprint: String,
 }
 
-/// A holder's key that expires before the envelope. From then on the envelope cannot be printed.
+/// A holder's key that expires before the envelope does. After that, the envelope cannot be printed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpiringKey {
     pub holder: String,
     pub expires: Time,
 }
 
-/// Asks for an envelope. Like any grant, it waits for another person's approval.
+/// Requests an envelope. Like any grant, it needs another person's approval.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealEnvelope {
     pub target: TargetName,
@@ -65,7 +65,7 @@ pub struct PrintEnvelope {
     pub id: GrantId,
 }
 
-/// Committed twice: before the cluster tries the login, and after it has worked.
+/// Committed twice: before the cluster tests the login, and after the test has passed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrillEnvelope {
     pub id: GrantId,
@@ -75,13 +75,13 @@ pub struct DrillEnvelope {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordOpening {
     pub id: GrantId,
-    /// [`Envelope::tried`] when the target was asked. If it has moved since, the target may have shown a drill.
+    /// [`Envelope::tried`] when the target was queried. If it has changed since, the target may have reported a drill.
     pub tried: Time,
-    /// What the target showed.
+    /// The evidence that the target reported.
     pub evidence: String,
 }
 
-/// Records the first key of an envelope to expire, which only `gpg` can read.
+/// Records the envelope's first key to expire. Only `gpg` can read the expiry from the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordExpiringKey {
     pub id: GrantId,
@@ -89,7 +89,7 @@ pub struct RecordExpiringKey {
 }
 
 impl Envelope {
-    /// Such as `2 of ann, bob, carol`.
+    /// Describes the quorum, such as `2 of ann, bob, carol`.
     #[must_use]
     pub fn quorum(&self) -> String {
         quorum(self.threshold, &self.holders)
@@ -216,13 +216,14 @@ impl Apply for RecordOpening {
         self.evidence.clone()
     }
 
-    /// Ends the login after a grace period, so that a repair is not cut short, and makes a new one for the same holders.
+    /// Ends the login after a grace period, so that an ongoing repair is not interrupted, and creates a replacement
+    /// envelope for the same holders.
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         let (grant, envelope) = state.sealed_envelope(self.id)?;
         if envelope.tried != self.tried {
             return refuse(Code::Conflict, format!("{} was drilled meanwhile", self.id));
         }
-        // Nobody can open what was never printed. Replacing that could go on for ever.
+        // An envelope that was never printed cannot have been opened, and replacing it could repeat forever.
         let is_replaced =
             envelope.printed.is_some() && state.envelope_flaw(&grant.target, &grant.role, envelope).is_none();
         let (mut grant, fresh) = (grant.clone(), Envelope { printed: None, ..envelope.clone() });
@@ -272,18 +273,18 @@ impl Apply for RecordExpiringKey {
 impl State {
     /// The envelopes that are not closed yet.
     pub fn open_envelopes(&self) -> impl Iterator<Item = (&Grant, &Envelope)> {
-        let of_people = self.open.range(Job::Grant(GrantId(0))..Job::Grant(GrantId::FIRST_LEASE));
-        of_people.filter_map(|job| {
+        let non_leases = self.open.range(Job::Grant(GrantId(0))..Job::Grant(GrantId::FIRST_LEASE));
+        non_leases.filter_map(|job| {
             let Job::Grant(id) = job else { return None };
             let grant = self.grants.get(id)?;
             Some((grant, grant.envelope.as_deref()?))
         })
     }
 
-    /// An envelope whose login is in force.
+    /// Returns the envelope if its login is active.
     ///
     /// # Errors
-    /// It is unknown, an ordinary grant, not made yet, or over; or a restore is not confirmed.
+    /// The grant is unknown, not an envelope, not yet active or already ended, or a restore is not yet confirmed.
     pub fn sealed_envelope(&self, id: GrantId) -> Result<(&Grant, &Envelope), Refusal> {
         self.check_confirmed("break-glass")?;
         let grant = self.known_grant(id)?;
@@ -295,16 +296,16 @@ impl State {
         }
     }
 
-    /// Why such an envelope should not exist.
+    /// Returns why the envelope is not allowed, if a holder has left or the target does not offer the role.
     pub(crate) fn envelope_flaw(
         &self,
         target: &TargetName,
         role: &str,
         envelope: &Envelope,
     ) -> Option<String> {
-        let leaver = envelope.holders.iter().find(|it| self.has_left(&it.name));
-        let leaver = leaver.map(|it| format!("the holder `{}` has left", it.name));
-        leaver.or_else(|| self.check_role(target, role).err().map(|refusal| refusal.message))
+        let departed = envelope.holders.iter().find(|it| self.has_left(&it.name));
+        let departed = departed.map(|it| format!("the holder `{}` has left", it.name));
+        departed.or_else(|| self.check_role(target, role).err().map(|refusal| refusal.message))
     }
 
     fn change_envelope(&mut self, id: GrantId, change: impl FnOnce(&mut Envelope, Time)) -> Outcome {

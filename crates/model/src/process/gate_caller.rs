@@ -1,4 +1,5 @@
-//! Callers at gates. One with a lease lasts as long as the lease. One without is on record here, so that it can be ended too.
+//! Callers at gates. A caller with a lease is admitted for as long as the lease is valid. A caller without one is
+//! recorded here, so that its sessions can be ended too.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,11 +21,11 @@ use crate::{
 /// The sessions without a lease that an identity has for one task at one gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateCaller {
-    /// Sessions from before this instant have ended.
+    /// Sessions admitted before this time have ended.
     pub since: Time,
-    /// When it was last let in.
+    /// When the caller was last admitted.
     pub last: Time,
-    /// If the task has steps: when it started, and how many were entered.
+    /// For a task with steps: when it started, and how many steps were entered.
     pub run: Option<(Time, u32)>,
     pub ended: Option<GrantEnd>,
 }
@@ -37,7 +38,7 @@ impl Row for GateCaller {
     const TAG: u8 = 160;
 }
 
-/// Records that a gate lets a workload in without a lease.
+/// Records that a gate admits a workload without a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdmitCaller {
     pub gate: ConsumerName,
@@ -75,8 +76,8 @@ impl Apply for AdmitCaller {
         let run = state.check_work(&Requester::of(state, actor), &self.identity, &self.task, now)?.map(run);
         state.check_unlocked(&self.identity)?;
         let key = (self.identity.clone(), self.task.clone(), self.gate.clone());
-        let going_on = state.gate_callers.get(&key).filter(|row| row.ended.is_none() && row.run == run);
-        let since = going_on.map_or(now, |row| row.since);
+        let ongoing = state.gate_callers.get(&key).filter(|row| row.ended.is_none() && row.run == run);
+        let since = ongoing.map_or(now, |row| row.since);
         state.gate_callers.put(key.clone(), GateCaller { since, last: now, run, ended: None });
         state.forget_old_callers(&key);
         state.note_use(&self.identity);
@@ -97,7 +98,7 @@ const fn run(task: &Task) -> (Time, u32) {
 }
 
 impl State {
-    /// Refuses a name that is not that of a gate.
+    /// Checks that `name` is a gate.
     ///
     /// # Errors
     /// There is no such consumer, or it lacks `gate: true`.
@@ -131,15 +132,15 @@ impl State {
         self.gate_of(id) == Some(gate) && lease.is_some_and(|it| it.identity == *identity && it.task == task)
     }
 
-    /// Why a session without a lease, which was admitted at that instant, has to end; none while it goes on.
+    /// Returns why a session without a lease that began at `admitted` must end, or `None` if it may continue.
     #[must_use]
     pub fn end_of_caller(&self, key: &Key, admitted: Time, now: Time) -> Option<String> {
         let (identity, task, _) = key;
-        // A gate learns nothing about an identity that it has not let in.
+        // Reveal nothing about an identity that the gate has not admitted.
         let Some(row) = self.gate_callers.get(key).filter(|row| row.since <= admitted) else {
             return Some("the session is no longer on record at the cluster".to_owned());
         };
-        let why = match &row.ended {
+        let reason = match &row.ended {
             Some(GrantEnd::Ended { by }) => format!("task `{task}` was ended by {by}"),
             Some(_) if self.is_locked(identity) => format!("identity `{identity}` is locked"),
             Some(_) => format!("identity `{identity}` was revoked"),
@@ -150,15 +151,15 @@ impl State {
                 format!("a session lasts {} at most", caps::LEASE_IN_ALL)
             }
             None => match self.check_work(&Requester::cluster(), identity, task, now) {
-                Ok(present) if present.map(run) == row.run => return None,
+                Ok(current) if current.map(run) == row.run => return None,
                 Ok(_) => format!("task `{task}` has gone on to another step"),
                 Err(refusal) => refusal.message,
             },
         };
-        Some(why)
+        Some(reason)
     }
 
-    /// Whether the command names a caller without a lease that is or was at a gate.
+    /// Whether the command matches a current or former caller without a lease.
     #[must_use]
     pub fn has_admitted(&self, command: &EndLeases) -> bool {
         self.callers_named_by(command).next().is_some()
@@ -169,7 +170,7 @@ impl State {
         self.callers_named_by(command).filter(|(_, row)| row.ended.is_none()).map(|(key, _)| key)
     }
 
-    /// The callers without a lease of an identity that have not been ended.
+    /// The identity's callers without a lease that have not been ended.
     pub(crate) fn open_callers_of(&self, identity: &IdentityName) -> Vec<Key> {
         self.callers_of(identity).filter(|(_, row)| row.ended.is_none()).map(|(key, _)| key.clone()).collect()
     }
@@ -180,13 +181,13 @@ impl State {
         }
     }
 
-    /// Call it when an identity is removed.
+    /// Must be called when an identity is removed.
     pub(crate) fn forget_callers_of(&mut self, identity: &IdentityName) {
         let own = self.callers_of(identity).map(|(key, _)| key.clone()).collect();
         self.forget_callers(own);
     }
 
-    /// Ends all that came through a consumer which is a gate no longer.
+    /// Ends all leases and sessions that went through a consumer that is no longer a gate.
     pub(crate) fn close_gate(&mut self, gate: &ConsumerName, actor: &str) {
         let leases = self.open_leases().map(|(id, _)| id).filter(|id| self.gate_of(*id) == Some(gate));
         self.end_leases(leases.collect(), &GrantEnd::Ended { by: actor.to_owned() });
@@ -195,7 +196,7 @@ impl State {
         self.forget_passwords_of(gate);
     }
 
-    /// What a lease asks of its identity and task, apart from the lock. Returns the task if it has steps.
+    /// Applies a lease's checks of the identity and task, except the lock check. Returns the task if it has steps.
     fn check_work(
         &self,
         requester: &Requester<'_>,
@@ -222,7 +223,7 @@ impl State {
         &'a self,
         command: &'a EndLeases,
     ) -> impl Iterator<Item = (&'a Key, &'a GateCaller)> {
-        let among: Box<dyn Iterator<Item = (&'a Key, &'a GateCaller)> + 'a> =
+        let candidates: Box<dyn Iterator<Item = (&'a Key, &'a GateCaller)> + 'a> =
             match (command.id, &command.identity) {
                 (Some(_), _) => Box::new(std::iter::empty()),
                 (None, Some(identity)) => Box::new(self.callers_of(identity)),
@@ -232,7 +233,7 @@ impl State {
             let row = task.parse().ok().and_then(|name| self.tasks.get(&name));
             row.and_then(Task::present).is_some_and(|step| step.name == command.step)
         };
-        among.filter(move |((_, task, _), _)| {
+        candidates.filter(move |((_, task, _), _)| {
             (command.task.is_empty() || command.task == *task)
                 && (command.step.is_empty() || is_in_step(task))
         })
@@ -243,16 +244,16 @@ impl State {
         identity: &'a IdentityName,
     ) -> impl Iterator<Item = (&'a Key, &'a GateCaller)> {
         let first: Key = (identity.clone(), String::new(), "0".parse().expect("a digit is a name"));
-        self.gate_callers.range(first..).take_while(move |((of, _, _), _)| of == identity)
+        self.gate_callers.range(first..).take_while(move |((owner, _, _), _)| owner == identity)
     }
 
-    /// Makes room beside `newest`. Each identity has its own limit, so that it cannot push out the callers of others.
+    /// Makes room for `newest`. The limit is per identity, so that one identity cannot evict the callers of others.
     fn forget_old_callers(&mut self, newest: &Key) {
         let now = self.now();
         let others = || self.callers_of(&newest.0).filter(|(key, _)| *key != newest);
-        let is_over = |row: &GateCaller| now.since(row.last) >= caps::LEASE_IN_ALL;
+        let is_expired = |row: &GateCaller| now.since(row.last) >= caps::LEASE_IN_ALL;
         let mut old: Vec<Key> =
-            others().filter(|(_, row)| is_over(row)).map(|(key, _)| key.clone()).collect();
+            others().filter(|(_, row)| is_expired(row)).map(|(key, _)| key.clone()).collect();
         if old.is_empty() && others().count() >= caps::GATE_CALLERS {
             old.extend(
                 others().min_by_key(|(_, row)| (row.ended.is_none(), row.last)).map(|(key, _)| key.clone()),

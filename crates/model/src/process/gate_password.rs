@@ -1,5 +1,5 @@
-//! The fixed passwords that gates accept in place of a credential. A revocation for compromise ends them, and the gate then refuses
-//! them. The cluster knows only their fingerprints.
+//! The fixed passwords that gates accept in place of a credential. A revocation for compromise invalidates them, and
+//! the gate then refuses them. The cluster stores only their fingerprints.
 
 use std::collections::BTreeSet;
 
@@ -20,16 +20,16 @@ use crate::{
     time::Time,
 };
 
-/// Most passwords that are remembered for one gate, including those that it has replaced.
+/// The maximum number of passwords stored per gate, including replaced ones.
 const REMEMBERED_PASSWORDS: usize = 2 * caps::LIST;
 
-/// A slow hash of a fixed password, which is the same at every gate.
+/// A slow hash of a fixed password. The hash is the same at every gate.
 pub type PasswordFingerprint = [u8; 16];
 
 /// The fixed passwords that a gate has reported, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatePasswords {
-    /// When a complete report last changed this row. None while only gates on standard input have reported.
+    /// When a complete report last changed this row. `None` while only gates on standard input have reported.
     pub reported: Option<Time>,
     pub passwords: Vec<FixedPassword>,
 }
@@ -56,7 +56,7 @@ pub enum PasswordStatus {
         by: RevocationId,
         /// When the gate confirmed that it does not accept the password.
         refused: Option<Time>,
-        /// The listener has another password now, or was removed.
+        /// The listener now has a different password, or was removed.
         is_replaced: bool,
     },
 }
@@ -78,7 +78,7 @@ pub struct ReportedPassword {
     pub is_refused: bool,
 }
 
-/// What is known about one listener, or one whole gate, after a revocation for compromise.
+/// The status of one listener, or of a whole gate, after a revocation for compromise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PasswordEvidence<'a> {
     pub gate: &'a ConsumerName,
@@ -86,7 +86,7 @@ pub struct PasswordEvidence<'a> {
     pub listener: Option<&'a str>,
     pub found: PlaceStatus,
     pub refused: Option<Time>,
-    /// The next step; may be empty.
+    /// Advice on what to do next. May be empty.
     pub note: &'static str,
 }
 
@@ -137,7 +137,7 @@ impl Apply for ReportPasswords {
 }
 
 impl ReportPasswords {
-    /// Whether applying it would change the state.
+    /// Whether applying the report would change the state.
     #[must_use]
     pub fn is_news(&self, state: &State) -> bool {
         state.gate_passwords.get(&self.gate).is_none_or(|row| {
@@ -145,16 +145,16 @@ impl ReportPasswords {
         })
     }
 
-    /// The listeners that must refuse their passwords, each with the revocation that ended it.
+    /// The listeners that must refuse their passwords, each with the revocation that invalidated the password.
     #[must_use]
     pub fn ended(&self, state: &State) -> Vec<(&str, RevocationId)> {
-        let known = self.merged(state);
-        let ended_by = |reported| known.iter().find(|it| it.is(reported))?.status.ended_by();
+        let merged = self.merged(state);
+        let ended_by = |reported| merged.iter().find(|it| it.is(reported))?.status.ended_by();
         self.passwords.iter().filter_map(|it| Some((it.listener.as_str(), ended_by(it)?))).collect()
     }
 
-    /// The gate's passwords after this report. A status changes only in one direction, so that instances with different
-    /// configurations do not undo each other's reports.
+    /// The gate's passwords after this report. A status changes in only one direction, so that instances with
+    /// different configurations do not undo each other's reports.
     fn merged(&self, state: &State) -> Vec<FixedPassword> {
         let GatePasswords { reported: last_complete, passwords: mut all } =
             state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
@@ -165,14 +165,15 @@ impl ReportPasswords {
                 all.push(FixedPassword { listener, credential, fingerprint, status });
             }
         }
-        // A gate that runs only on standard input never sends a complete report, so it speaks for its own listener.
-        let speaks_for = |listener: &str| {
+        // A gate that runs only on standard input never sends a complete report, so its report is authoritative for its
+        // own listener.
+        let is_authoritative = |listener: &str| {
             self.is_complete
                 || last_complete.is_none() && self.passwords.iter().any(|it| it.listener == listener)
         };
         let mut surplus = all.len().saturating_sub(REMEMBERED_PASSWORDS);
         all.retain_mut(|password| {
-            if !speaks_for(&password.listener) {
+            if !is_authoritative(&password.listener) {
                 return true;
             }
             let reported = self.passwords.iter().find(|it| password.is(it));
@@ -214,10 +215,10 @@ impl PasswordStatus {
 }
 
 impl PasswordEvidence<'_> {
-    /// How every [`Self::subject`] begins.
+    /// The prefix of every [`Self::subject`].
     pub const SUBJECT: &'static str = "fixed password";
 
-    /// Such as `fixed password of listener orders`.
+    /// Describes the password, such as `fixed password of listener orders`.
     #[must_use]
     pub fn subject(&self) -> String {
         self.listener
@@ -226,7 +227,7 @@ impl PasswordEvidence<'_> {
 }
 
 impl State {
-    /// The listeners that a revocation closes or may have left open. There are none unless it is for compromise.
+    /// The listeners that a revocation closes or may have left open. Empty unless the revocation is for compromise.
     #[must_use]
     pub fn password_evidence(&self, revocation: &Revocation) -> Vec<PasswordEvidence<'_>> {
         if revocation.code != ReasonCode::KeyCompromise {
@@ -237,7 +238,7 @@ impl State {
             let Some((found, refused, note)) = self.password_outcome(password, revocation) else { continue };
             let listener = Some(password.listener.as_str());
             let evidence = PasswordEvidence { gate, listener, found, refused, note };
-            // Of the passwords that a listener has had, the newest counts unless an earlier one is still open.
+            // Report a listener's newest password, unless an earlier one may still be accepted.
             match all.iter_mut().find(|it| (it.gate, it.listener) == (gate, listener)) {
                 Some(earlier) if earlier.found == PlaceStatus::Refused => *earlier = evidence,
                 Some(_) => {}
@@ -255,29 +256,30 @@ impl State {
         all
     }
 
-    /// The passwords of the consumers that are gates now.
+    /// The passwords of all consumers that are currently gates.
     pub(crate) fn passwords_of_gates(&self) -> impl Iterator<Item = (&ConsumerName, &FixedPassword)> {
         let rows = self.gate_passwords.iter().filter(|(gate, _)| self.check_gate(gate).is_ok());
         rows.flat_map(|(gate, row)| row.passwords.iter().map(move |password| (gate, password)))
     }
 
-    /// Whether the command ends a fixed password. One may outlive every version that the command names.
+    /// Whether the command invalidates a fixed password. A password may outlive every version that the command names.
     pub(crate) fn ends_fixed_password(&self, command: &Revoke) -> bool {
         command.code == ReasonCode::KeyCompromise && !self.open_fingerprints(&command.subject).is_empty()
     }
 
-    /// Ends the passwords of the revoked credentials, also at other listeners that have the same ones. A restore calls this
-    /// too, for each revocation in the ledger.
+    /// Invalidates the passwords of the revoked credentials, including at other listeners that use the same password.
+    /// A restore also calls this for each revocation in the ledger.
     pub(crate) fn end_fixed_passwords(&mut self, revocation: &Revocation) {
         if revocation.code != ReasonCode::KeyCompromise || self.level() < Level::FOURTH {
             return;
         }
         let leaked = self.open_fingerprints(&revocation.subject);
-        let is_hit = |it: &FixedPassword| leaked.contains(&it.fingerprint) && it.status.ended_by().is_none();
-        let gates = self.gate_passwords.iter().filter(|(_, row)| row.passwords.iter().any(is_hit));
+        let is_affected =
+            |it: &FixedPassword| leaked.contains(&it.fingerprint) && it.status.ended_by().is_none();
+        let gates = self.gate_passwords.iter().filter(|(_, row)| row.passwords.iter().any(is_affected));
         for gate in gates.map(|(gate, _)| gate.clone()).collect::<Vec<_>>() {
             self.gate_passwords.update(&gate, |row| {
-                for password in row.passwords.iter_mut().filter(|it| is_hit(it)) {
+                for password in row.passwords.iter_mut().filter(|it| is_affected(it)) {
                     password.status = PasswordStatus::ended(revocation.id);
                 }
             });
@@ -292,7 +294,8 @@ impl State {
         }
     }
 
-    /// Call it when a consumer is a gate no longer. Ended passwords are kept, so that declaring it again revives none.
+    /// Must be called when a consumer stops being a gate. Invalidated passwords are kept, so that declaring the gate
+    /// again does not make them valid.
     pub(super) fn forget_passwords_of(&mut self, gate: &ConsumerName) {
         let Some(mut row) = self.gate_passwords.remove(gate) else { return };
         row.passwords.retain(|it| it.status.ended_by().is_some());
@@ -343,9 +346,9 @@ impl State {
             return PasswordStatus::ended(by);
         }
         let last_report = self.gate_passwords.get(gate).and_then(|row| row.reported);
-        // The ledger brings revocations back after a restore, but not the reports between them.
+        // A restore replays revocations from the ledger, but not the reports between them.
         let restore = self.restoration.get(&0).filter(|it| last_report.is_some_and(|at| at < it.at));
-        // A gate on standard input has reported the listener's password of that time, unless a restore has lost that.
+        // A gate on standard input had reported the listener's password by then, unless a restore lost that report.
         let has_ended_earlier = |id: RevocationId| {
             let mut own = self.gate_passwords.get(gate).into_iter().flat_map(|row| &row.passwords);
             self.restoration.is_empty()
@@ -362,7 +365,7 @@ impl State {
         missed.map_or(PasswordStatus::Accepted, |row| PasswordStatus::Unverified(row.id))
     }
 
-    /// The gates that may use a revoked credential and have never said with which passwords, as gates of 0.3 do not.
+    /// The gates that may use a revoked credential and have never reported their passwords. Gates of 0.3 do not report.
     fn unreported_gates<'s>(&'s self, revocation: &Revocation) -> impl Iterator<Item = &'s Consumer> {
         // A gate on standard input needs a consumer that is not required.
         let has_reported = |gate: &Consumer| {

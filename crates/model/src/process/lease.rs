@@ -1,4 +1,4 @@
-//! Leases: temporary logins that a template allows a machine for one task. They share the life cycle of break-glass
+//! Leases: temporary logins that a template allows a workload for one task. They share the life cycle of break-glass
 //! grants, without approval or review.
 
 mod offer;
@@ -31,11 +31,11 @@ use crate::{
 pub struct Lease {
     pub identity: IdentityName,
     pub template: TemplateName,
-    /// The task with which it ends.
+    /// The lease ends with this task.
     pub task: String,
-    /// The part of the task with which it ends; may be empty.
+    /// The lease ends with this task step. May be empty.
     pub step: String,
-    /// The address that it was issued to; may be unknown.
+    /// The address that the lease was issued to. May be unknown.
     pub issued_to: String,
 }
 
@@ -47,21 +47,21 @@ pub struct IssueLease {
     pub task: String,
     /// May be empty.
     pub step: String,
-    /// 0 for as long as the template allows.
+    /// 0 selects the template's maximum.
     pub ttl: Span,
-    /// The address that asks.
+    /// The requester's address.
     pub from: String,
-    /// The gate that is given the login in the workload's place.
+    /// The gate that receives the login instead of the workload.
     pub gate: Option<ConsumerName>,
 }
 
-/// Lets a lease last longer, if it would be issued again now.
+/// Extends a lease, if the same lease could be issued now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewLease {
     pub id: GrantId,
-    /// From now on; 0 for as long as the template allows.
+    /// Counted from now. 0 selects the template's maximum.
     pub ttl: Span,
-    /// The address that asks.
+    /// The requester's address.
     pub from: String,
 }
 
@@ -71,13 +71,13 @@ pub struct ShowLease {
     pub id: GrantId,
 }
 
-/// Ends the leases that match all given filters, and such sessions at gates as have none.
+/// Ends the leases that match all given filters, and the matching gate sessions that have no lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndLeases {
     pub id: Option<GrantId>,
-    /// Of this task, if one is named.
+    /// Filters by task, unless empty.
     pub task: String,
-    /// Of this step, if one is named.
+    /// Filters by task step, unless empty.
     pub step: String,
     pub identity: Option<IdentityName>,
     pub reason: String,
@@ -118,10 +118,10 @@ impl Apply for IssueLease {
         let (template, ttl) = state.leasable(&self.identity, &self.target, &self.role, self.ttl)?;
         template.check_way(state, self.gate.as_ref())?;
         let login = TaskLogin { target: self.target.clone(), role: self.role.clone() };
-        let part = state.step_for(&self.task, &self.identity, &login)?;
-        let declaration = part.and_then(|(task, _)| task.declaration.as_ref());
+        let task_step = state.step_for(&self.task, &self.identity, &login)?;
+        let declaration = task_step.and_then(|(task, _)| task.declaration.as_ref());
         if declaration.is_some()
-            && part.is_some_and(|(_, step)| !self.step.is_empty() && self.step != step.name)
+            && task_step.is_some_and(|(_, step)| !self.step.is_empty() && self.step != step.name)
         {
             return refuse(Code::OutsideStep, format!("task `{}` is not in step `{}`", self.task, self.step));
         }
@@ -132,22 +132,22 @@ impl Apply for IssueLease {
             identity: self.identity.clone(),
             template: template.name.clone(),
             task: self.task.clone(),
-            step: part.map_or(&self.step, |(_, step)| &step.name).clone(),
+            step: task_step.map_or(&self.step, |(_, step)| &step.name).clone(),
             issued_to: self.from.clone(),
         };
         let now = state.now();
-        let expires = part.map_or(Time::MAX, |(task, _)| task.ends).min(now.plus(ttl));
+        let expires = task_step.map_or(Time::MAX, |(task, _)| task.ends).min(now.plus(ttl));
         state.counters.leases += 1;
         let id = GrantId::lease(state.counters.leases);
-        let asked = Grant::asked(id, requester.principal, &self.target, &self.role, ttl, now);
+        let base = Grant::asked(id, requester.principal, &self.target, &self.role, ttl, now);
         state.write_grant(Grant {
             stage: GrantStage::Prepare,
             expires: Some(expires),
-            // Only the response to this call reveals the secret. Below that level no command records when.
+            // Only the response to this call reveals the secret. Below level 3, no separate command records when.
             revealed: (state.level() < Level::THIRD).then_some(now),
             lease: Some(lease),
             may,
-            ..asked
+            ..base
         });
         if state.level() >= Level::THIRD {
             state.origins.put(id, origin.through(self.gate.as_ref()));
@@ -157,7 +157,7 @@ impl Apply for IssueLease {
         Ok(CommandEffect::Requested(id))
     }
 
-    /// Some refusals are worth more than a line of the log.
+    /// Raises a finding for suspicious refusals, and locks the identity after a burst.
     fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
         state.note_outside_task(actor, &self.task, outcome);
         let Err(refusal) = outcome else { return };
@@ -191,16 +191,16 @@ impl Apply for RenewLease {
             let holder = gate.map_or_else(|| "its workload".to_owned(), |gate| format!("gate `{gate}`"));
             return refuse(Code::NotLeased, format!("only {holder} renews {}", self.id));
         }
-        // The run of a gate's caller was checked when it came in.
+        // The run of a gate's caller was checked on admission.
         let requester = if gate.is_some() { Requester::cluster() } else { requester };
         state.check_declared(&requester, &lease.identity, &lease.task)?;
         let (template, ttl) = state.leasable(&lease.identity, &grant.target, &grant.role, self.ttl)?;
         template.check_way(state, gate)?;
         let login = TaskLogin { target: grant.target.clone(), role: grant.role.clone() };
-        let part = state.step_for(&lease.task, &lease.identity, &login)?;
-        let last =
-            part.map_or(Time::MAX, |(task, _)| task.ends).min(grant.requested.plus(caps::LEASE_IN_ALL));
-        let expires = state.now().plus(ttl).min(last);
+        let task_step = state.step_for(&lease.task, &lease.identity, &login)?;
+        let latest_expiry =
+            task_step.map_or(Time::MAX, |(task, _)| task.ends).min(grant.requested.plus(caps::LEASE_IN_ALL));
+        let expires = state.now().plus(ttl).min(latest_expiry);
         if !self.from.is_empty() && !lease.issued_to.is_empty() && self.from != lease.issued_to {
             let text =
                 format!("{} was issued to {} and renewed from {}", self.id, lease.issued_to, self.from);
@@ -217,7 +217,7 @@ impl Apply for RenewLease {
         Ok(CommandEffect::Changed)
     }
 
-    /// A renewal that comes after the end of its step is no misuse.
+    /// A renewal that arrives after its step has ended is not misuse.
     fn record_more(&self, state: &mut State, actor: &str, outcome: &Outcome) {
         if outcome.as_ref().is_err_and(|refusal| refusal.code == Code::OutsideTask) {
             state.note_outside_task(actor, "", outcome);
@@ -312,34 +312,34 @@ impl Apply for EndLeases {
 }
 
 impl EndLeases {
-    /// The task with steps that ends by this, if it is one.
+    /// The task that this command ends entirely, if it is a task with steps.
     fn whole_task(&self, state: &State) -> Option<TaskName> {
         let task = self.task.parse().ok().and_then(|name| state.tasks.get(&name))?;
         let is_whole = self.id.is_none() && self.step.is_empty() && task.is_open(state.now());
-        let is_named = self.identity.as_ref().is_none_or(|name| *name == task.identity);
-        (is_whole && is_named).then(|| task.name.clone())
+        let matches_identity = self.identity.as_ref().is_none_or(|name| *name == task.identity);
+        (is_whole && matches_identity).then(|| task.name.clone())
     }
 
     fn matching<'a>(&'a self, state: &'a State) -> impl Iterator<Item = GrantId> + 'a {
-        let is_named = |named: &str, own: &str| named.is_empty() || named == own;
-        let is_meant = move |(id, lease): &(GrantId, &Lease)| {
-            self.id.is_none_or(|wanted| wanted == *id)
-                && is_named(&self.task, &lease.task)
-                && is_named(&self.step, &lease.step)
+        let matches_filter = |filter: &str, value: &str| filter.is_empty() || filter == value;
+        let is_selected = move |(id, lease): &(GrantId, &Lease)| {
+            self.id.is_none_or(|selected| selected == *id)
+                && matches_filter(&self.task, &lease.task)
+                && matches_filter(&self.step, &lease.step)
                 && self.identity.as_ref().is_none_or(|name| *name == lease.identity)
         };
-        state.open_leases().filter(is_meant).map(|(id, _)| id)
+        state.open_leases().filter(is_selected).map(|(id, _)| id)
     }
 }
 
 impl State {
-    /// Whether there is or was a lease for which `is_meant` holds.
-    pub fn has_leased(&self, is_meant: impl Fn(&Lease) -> bool) -> bool {
+    /// Whether any current or past lease matches `predicate`.
+    pub fn has_leased(&self, predicate: impl Fn(&Lease) -> bool) -> bool {
         let leases = self.grants.range(GrantId::FIRST_LEASE..);
-        leases.into_iter().any(|(_, row)| row.lease.as_ref().is_some_and(&is_meant))
+        leases.into_iter().any(|(_, row)| row.lease.as_ref().is_some_and(&predicate))
     }
 
-    /// Puts a misbehaving identity on hold. Its leases end; standing logins keep working.
+    /// Puts a misbehaving identity on hold. Its leases end, but its long-lived logins keep working.
     fn lock_by_itself(&mut self, identity: &IdentityName, reason: &str) {
         let command = Revoke {
             subject: Subject::Identity(identity.clone()),
@@ -348,7 +348,7 @@ impl State {
             ack_within: RotationPolicy::default().ack_within,
         };
         let stamped = StampedCommand { at: self.now(), actor: SYSTEM.to_owned(), command: command.into() };
-        // It has a lease at least, which ends; or it is on hold already.
+        // Either the identity has at least one lease to end, or it is already on hold.
         drop(self.apply_by_itself(&stamped));
     }
 
@@ -356,7 +356,7 @@ impl State {
         self.templates.values().any(|row| row.identities.contains(identity))
     }
 
-    /// Those that have not begun to end.
+    /// The leases that have not begun to end.
     pub fn open_leases(&self) -> impl Iterator<Item = (GrantId, &Lease)> {
         let open = self.open.range(Job::Grant(GrantId::FIRST_LEASE)..);
         open.filter_map(|job| match job {
@@ -368,10 +368,10 @@ impl State {
         })
     }
 
-    /// Open leases requested before `then` whose login was never returned, because the serving node stopped.
-    pub fn unshown_leases(&self, then: Time) -> impl Iterator<Item = GrantId> {
+    /// Open leases requested before `cutoff` whose login was never returned, because the serving node stopped.
+    pub fn unshown_leases(&self, cutoff: Time) -> impl Iterator<Item = GrantId> {
         self.open_leases().map(|(id, _)| id).filter(move |id| {
-            self.grants.get(id).is_some_and(|row| row.revealed.is_none() && row.requested < then)
+            self.grants.get(id).is_some_and(|row| row.revealed.is_none() && row.requested < cutoff)
         })
     }
 
@@ -382,7 +382,7 @@ impl State {
     pub(crate) fn end_leases(&mut self, leases: Vec<GrantId>, end: &GrantEnd) {
         for id in leases {
             if let Some(grant) = self.grants.get(&id).cloned() {
-                // Whatever is open can end.
+                // Ending an open lease cannot fail.
                 drop(self.finish_early(grant, end.clone()));
             }
         }

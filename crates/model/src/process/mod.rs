@@ -1,5 +1,5 @@
-//! What workers carry out step by step: rotations and grants. They share attempts, retries, fencing and assignment, and this
-//! file is the one place that tells them apart.
+//! The jobs that workers carry out step by step: rotations and grants. They share attempts, retries, fencing and
+//! assignment, and only this file dispatches between the two.
 
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +48,7 @@ impl std::fmt::Display for Job {
 }
 
 impl Job {
-    /// After every other job.
+    /// Sorts after every other job.
     pub(crate) const LAST: Self = Self::Grant(GrantId(u64::MAX));
 
     pub(crate) fn object(self) -> String {
@@ -58,7 +58,7 @@ impl Job {
         }
     }
 
-    /// A number that no other job has.
+    /// A number that is unique among all jobs.
     pub(crate) const fn number(self) -> u64 {
         match self {
             Self::Rotation(id) => id.0 << 1,
@@ -67,28 +67,28 @@ impl Job {
     }
 }
 
-/// How far the current step has come.
+/// The progress of the current step.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// The attempt in flight: at most one.
+    /// The attempt in flight, if any.
     pub attempt: Option<Attempt>,
     pub retry: Retry,
 }
 
 impl Progress {
-    /// The attempt in flight is cancelled, and another direction is taken.
+    /// Cancels the attempt in flight, because the job changes direction.
     pub(crate) fn call_off(&mut self) {
         self.retry = self.retry.after_calling_off(self.attempt.take());
     }
 }
 
-/// Something that is carried out step by step.
+/// A job that workers carry out step by step.
 pub(crate) trait Process {
     fn progress(&self) -> &Progress;
     fn progress_mut(&mut self) -> &mut Progress;
-    /// The step that is owed now; none while it waits for something else, or is over.
+    /// The step to perform now. `None` if the job is waiting for something else or has finished.
     fn step(&self) -> Option<Step>;
-    /// Longest time that one attempt may take.
+    /// The timeout of one attempt.
     fn step_timeout(&self) -> Span;
     fn is_over(&self) -> bool;
     /// Whether a revoked or temporary login stays valid until this job finishes.
@@ -132,7 +132,7 @@ impl State {
         }
     }
 
-    /// Where a job's steps are performed.
+    /// The target at which a job's steps are performed.
     #[must_use]
     pub fn target_of_job(&self, job: Job) -> Option<&Target> {
         let name = match job {
@@ -142,7 +142,7 @@ impl State {
         self.targets.get(name)
     }
 
-    /// What may happen to a job by itself, its attempts aside.
+    /// Handles a job's timer: expires a grant, times out an attempt, or rechecks what a rotation waits for.
     pub(crate) fn wake(&mut self, job: Job, now: Time) {
         if let Job::Grant(id) = job
             && !is_mutated(Mutation::GrantOutlives)

@@ -32,26 +32,26 @@ pub struct Task {
     pub name: TaskName,
     pub identity: IdentityName,
     pub steps: Vec<TaskStep>,
-    /// How many steps were entered; the last of them is the present one.
+    /// How many steps were entered. The last entered step is the current one.
     pub entered: u32,
-    /// The task that it is a part of.
+    /// The parent, if this is a subtask.
     pub parent: Option<TaskName>,
-    /// The person for whom it is done; may be empty.
+    /// The person for whom the task is performed. May be empty.
     pub on_behalf_of: String,
     pub started: Time,
-    /// When it ends whatever happens.
+    /// When the task expires.
     pub ends: Time,
     pub ended: Option<Time>,
-    /// Who started or declared it; none before feature level 3.
+    /// Who started or declared the task. `None` below feature level 3.
     pub origin: Option<Origin>,
-    /// Set if somebody else wrote it for its identity.
+    /// Set if another principal declared the task for its identity.
     pub declaration: Option<Declaration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStep {
     pub name: String,
-    /// The logins that it needs.
+    /// The logins that the step needs.
     pub logins: BTreeSet<TaskLogin>,
 }
 
@@ -76,7 +76,7 @@ impl Task {
         self.ended.is_none() && now < self.ends
     }
 
-    /// The name of the step that was entered last; empty before the first.
+    /// The name of the current step, or an empty string before the first step.
     #[must_use]
     pub fn step_name(&self) -> &str {
         self.present().map_or("", |step| &step.name)
@@ -98,7 +98,7 @@ pub struct StartTask {
     pub parent: Option<TaskName>,
     /// May be empty. A subtask inherits it from its parent.
     pub on_behalf_of: String,
-    /// 0 for as long as a task may last.
+    /// The task's ttl. 0 selects the maximum.
     pub lasts: Span,
 }
 
@@ -159,7 +159,7 @@ impl StartTask {
         if state.tasks.get(&self.name).is_some_and(|row| row.is_open(now)) {
             return refuse(Code::AlreadyExists, format!("task `{}` is under way", self.name));
         }
-        // A workload must not overwrite the record of what was declared for it.
+        // A workload must not overwrite a task that was declared for it.
         let replaces = state.declared_task(self.name.as_str()).is_some_and(|(old, _)| old.parent.is_none());
         if replaces && requester.is_workload() && (declaration.is_none() || self.parent.is_some()) {
             return refuse(Code::AlreadyExists, format!("`{}` is the name of a declared task", self.name));
@@ -180,9 +180,9 @@ impl StartTask {
         };
         if let Some(parent) = &self.parent {
             self.check_part(state, parent)?;
-            let whole = state.open_task(parent)?;
-            task.on_behalf_of.clone_from(&whole.on_behalf_of);
-            task.ends = task.ends.min(whole.ends);
+            let parent_task = state.open_task(parent)?;
+            task.on_behalf_of.clone_from(&parent_task.on_behalf_of);
+            task.ends = task.ends.min(parent_task.ends);
         }
         let mut logins = self.steps.iter().flat_map(|step| &step.logins);
         logins.try_for_each(|login| state.check_offered(&self.identity, &login.target, &login.role))?;
@@ -215,18 +215,19 @@ impl StartTask {
 
     /// A subtask gets at most the logins of its parent's current step, and acts for the same person.
     fn check_part(&self, state: &State, parent: &TaskName) -> Result<(), Refusal> {
-        let whole = state.open_task(parent)?;
+        let parent_task = state.open_task(parent)?;
         if state.parents_of(parent).count() + 1 >= caps::TASK_DEPTH {
             let message = format!("task `{parent}` was handed on {} times already", caps::TASK_DEPTH - 1);
             return refuse(Code::BeyondParent, message);
         }
-        if !self.on_behalf_of.is_empty() && self.on_behalf_of != whole.on_behalf_of {
+        if !self.on_behalf_of.is_empty() && self.on_behalf_of != parent_task.on_behalf_of {
             let message = format!("task `{parent}` is not done for `{}`", self.on_behalf_of);
             return refuse(Code::BeyondParent, message);
         }
-        let has = |login: &TaskLogin| whole.present().is_some_and(|step| step.logins.contains(login));
-        let beyond = self.steps.iter().flat_map(|step| &step.logins).find(|login| !has(login));
-        match beyond {
+        let parent_has =
+            |login: &TaskLogin| parent_task.present().is_some_and(|step| step.logins.contains(login));
+        let excess = self.steps.iter().flat_map(|step| &step.logins).find(|login| !parent_has(login));
+        match excess {
             Some(login) => {
                 let message = format!(
                     "the present step of task `{parent}` has no role `{}` at `{}`",
@@ -298,15 +299,15 @@ impl State {
         }
     }
 
-    /// The step for which a login may be leased, when the task has steps.
+    /// Returns the current step if it allows leasing `login`, or `None` if the task has no steps.
     pub(crate) fn step_for(
         &self,
         task: &str,
         identity: &IdentityName,
         login: &TaskLogin,
     ) -> Result<Option<(&Task, &TaskStep)>, Refusal> {
-        let known = task.parse().ok().filter(|name| self.tasks.contains(name));
-        let Some(name) = known else { return Ok(None) };
+        let existing = task.parse().ok().filter(|name| self.tasks.contains(name));
+        let Some(name) = existing else { return Ok(None) };
         let task = self.open_task(&name)?;
         if task.identity != *identity {
             let message = format!("task `{name}` is done by identity `{}`", task.identity);
@@ -331,26 +332,26 @@ impl State {
         self.tasks.get(&name.parse().ok()?).filter(|row| row.identity == *identity)
     }
 
-    /// The outermost declared task that a subtask is a part of. Policies and limits go by that task, because the workload
+    /// The outermost declared ancestor of a subtask. Policies and limits apply to that task, because the workload
     /// chooses the names of its subtasks and of their steps.
     #[must_use]
     pub fn declared_root(&self, identity: &IdentityName, subtask: &str) -> Option<&Task> {
         let subtask = self.task_of(identity, subtask)?;
         let mut started = subtask.started;
-        // The name of a parent that has ended may belong to a newer task.
+        // The name of a parent that has ended may have been reused by a newer task.
         let parents = self.parents_of(&subtask.name);
         let parents = parents.take_while(|it| it.started <= std::mem::replace(&mut started, it.started));
         parents.filter(|it| it.declaration.is_some()).last()
     }
 
-    /// The tasks that a task is a part of, the nearest first.
+    /// The ancestors of a task, nearest first.
     fn parents_of(&self, name: &TaskName) -> impl Iterator<Item = &Task> {
-        let above = |task: &Task| self.tasks.get(task.parent.as_ref()?);
-        std::iter::successors(self.tasks.get(name).and_then(above), move |task| above(task))
+        let parent_of = |task: &Task| self.tasks.get(task.parent.as_ref()?);
+        std::iter::successors(self.tasks.get(name).and_then(parent_of), move |task| parent_of(task))
             .take(caps::TASK_DEPTH)
     }
 
-    /// For whom a task is done and of what it is a part, for the audit log.
+    /// Describes a task's ancestors and the person it is performed for, for the audit log.
     pub(crate) fn chain_of(&self, task: &str) -> String {
         let Some(task) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else {
             return String::new();
@@ -368,7 +369,7 @@ impl State {
         self.open_leases().filter(|(_, lease)| lease.task == task.as_str()).map(|(id, _)| id).collect()
     }
 
-    /// Ends a task with its leases and all its parts.
+    /// Ends a task with its leases and all its subtasks.
     pub(crate) fn end_task(&mut self, name: &TaskName, end: &GrantEnd) {
         self.end_parts_of(name, end);
         self.end_leases(self.leases_for(name), end);
@@ -380,10 +381,11 @@ impl State {
 
     fn end_parts_of(&mut self, name: &TaskName, end: &GrantEnd) {
         let now = self.now();
-        let parts = self.tasks.values().filter(|row| row.parent.as_ref() == Some(name) && row.is_open(now));
-        let parts: Vec<TaskName> = parts.map(|row| row.name.clone()).collect();
+        let subtasks =
+            self.tasks.values().filter(|row| row.parent.as_ref() == Some(name) && row.is_open(now));
+        let subtasks: Vec<TaskName> = subtasks.map(|row| row.name.clone()).collect();
         // There are no cycles: a subtask starts while its parent is open.
-        parts.iter().for_each(|part| self.end_task(part, end));
+        subtasks.iter().for_each(|subtask| self.end_task(subtask, end));
     }
 
     pub(crate) fn end_tasks_of(&mut self, identity: &IdentityName, end: &GrantEnd) {
@@ -393,15 +395,15 @@ impl State {
         own.iter().for_each(|name| self.end_task(name, end));
     }
 
-    /// Drops ended tasks at the limit.
+    /// Removes finished tasks once the table is full.
     fn forget_tasks(&mut self) {
         let now = self.now();
         if self.tasks.len() < caps::TASKS {
             return;
         }
-        let over: Vec<TaskName> =
+        let finished: Vec<TaskName> =
             self.tasks.values().filter(|row| !row.is_open(now)).map(|row| row.name.clone()).collect();
-        for name in over {
+        for name in finished {
             self.keep_task(&name);
             self.tasks.remove(&name);
         }

@@ -1,5 +1,5 @@
-//! What the receipts of tasks are made of. Leases and tasks leave their tables soon after their end; their records stay here,
-//! within [`caps::RECEIPT_BYTES`].
+//! The records from which task receipts are built. Leases and tasks are removed from their tables soon after they end,
+//! and their records are archived here, up to [`caps::RECEIPT_BYTES`].
 
 use std::{borrow::Cow, collections::BTreeSet};
 
@@ -34,7 +34,7 @@ pub struct TaskRecord {
     pub on_behalf_of: String,
     pub origin: Option<Origin>,
     pub started: Time,
-    /// When it ended, or will at the latest.
+    /// When the task ended, or when it will expire.
     pub ends: Time,
 }
 
@@ -48,24 +48,24 @@ pub struct LoginRecord {
     pub may: Option<Box<Permissions>>,
     pub requester: String,
     pub origin: Option<Origin>,
-    /// None if no login was made.
+    /// `None` if no login was created.
     pub username: Option<String>,
     pub issued: Time,
     pub ended: Option<(GrantEnd, Time)>,
-    /// When it was tried at `places`.
+    /// When the login was tested at `places`.
     pub refused: Option<Time>,
     pub places: Vec<AtPlace>,
     /// Whether nothing is left to do at the target.
     pub is_over: bool,
     pub notes: Vec<String>,
-    /// The rights that the target listed, and what it counted.
+    /// The rights that the target listed. `usage` holds what the target counted.
     pub granted: BTreeSet<Right>,
     pub usage: Option<Usage>,
-    /// How many more rights it had than `granted` holds.
+    /// The number of granted rights that `granted` omits.
     pub unlisted: u64,
 }
 
-/// Where the login of a lease was tried after its end. It goes with the lease.
+/// The places where a lease's login was tested after it ended. The row is removed with the lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TriedPlaces {
     pub places: Vec<AtPlace>,
@@ -83,16 +83,16 @@ pub enum KeptRecord {
 }
 
 impl Row for KeptRecord {
-    /// Whose it is, when it began, and its name in the audit log.
+    /// The identity, the start time, and the record's name in the audit log.
     type Key = (IdentityName, Time, String);
     const TAG: u8 = 146;
 }
 
-/// How much is kept of one identity.
+/// The size of one identity's archived records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
     pub bytes: u64,
-    /// When the newest of its forgotten records began.
+    /// The start time of the newest record that was evicted.
     pub forgotten_until: Option<Time>,
 }
 
@@ -102,40 +102,40 @@ impl Row for Retention {
 }
 
 impl State {
-    /// Every run of a declared task that is on record, in no order.
+    /// Every recorded run of a declared task, in no particular order.
     pub fn task_records(&self) -> impl Iterator<Item = Cow<'_, TaskRecord>> {
-        let kept = self.kept_records.values().filter_map(|row| match row {
+        let archived = self.kept_records.values().filter_map(|row| match row {
             KeptRecord::Task(task) => Some(Cow::Borrowed(&**task)),
             KeptRecord::Login(_) => None,
         });
-        kept.chain(self.tasks.values().map(|task| Cow::Owned(TaskRecord::from(task))))
+        archived.chain(self.tasks.values().map(|task| Cow::Owned(TaskRecord::from(task))))
     }
 
-    /// The logins on record of the leases that are `wanted`, by their ids.
-    pub fn login_records(&self, wanted: impl Fn(&Lease) -> bool) -> Vec<Cow<'_, LoginRecord>> {
-        let kept = self.kept_records.values().filter_map(|row| match row {
-            KeptRecord::Login(login) => wanted(&login.lease).then_some(Cow::Borrowed(&**login)),
+    /// The recorded logins of the leases that match `predicate`, ordered by id.
+    pub fn login_records(&self, predicate: impl Fn(&Lease) -> bool) -> Vec<Cow<'_, LoginRecord>> {
+        let archived = self.kept_records.values().filter_map(|row| match row {
+            KeptRecord::Login(login) => predicate(&login.lease).then_some(Cow::Borrowed(&**login)),
             KeptRecord::Task(_) => None,
         });
-        let present = self.grants.values().filter(|row| row.lease.as_ref().is_some_and(&wanted));
+        let current = self.grants.values().filter(|row| row.lease.as_ref().is_some_and(&predicate));
         let mut all: Vec<_> =
-            kept.chain(present.filter_map(|row| self.login_record(row).map(Cow::Owned))).collect();
+            archived.chain(current.filter_map(|row| self.login_record(row).map(Cow::Owned))).collect();
         all.sort_by_key(|login| login.id);
         all.dedup_by_key(|login| login.id);
         all
     }
 
-    /// Tasks and logins of `identity` that began up to this instant may be forgotten.
+    /// Tasks and logins of `identity` that began at or before this time may have been evicted.
     #[must_use]
     pub fn receipts_forgotten_until(&self, identity: &IdentityName) -> Option<Time> {
         self.retentions.get(identity)?.forgotten_until
     }
 
-    /// When the run of a declared task started that was under way `at`, or had ended shortly before.
+    /// The start time of the declared task's run that was in progress at `at`, or had ended shortly before.
     pub(crate) fn declared_run(&self, identity: &IdentityName, task: &str, at: Time) -> Option<Time> {
         let name: TaskName = task.parse().ok()?;
-        let present = self.tasks.get(&name).filter(|row| row.identity == *identity && row.started <= at);
-        let kept = || {
+        let current = self.tasks.get(&name).filter(|row| row.identity == *identity && row.started <= at);
+        let archived = || {
             let earliest = Time(at.0.saturating_sub(caps::TASK_MAX.0 + caps::RUN_PAUSE.0));
             let keys =
                 (identity.clone(), earliest, String::new())..=(identity.clone(), at, format!("task/{name}"));
@@ -145,19 +145,19 @@ impl State {
             })
         };
         let (started, ends) =
-            present.map(|row| (row.started, row.ended.unwrap_or(row.ends))).or_else(kept)?;
+            current.map(|row| (row.started, row.ended.unwrap_or(row.ends))).or_else(archived)?;
         (at.since(ends) <= caps::RUN_PAUSE).then_some(started)
     }
 
-    /// Finishes a step of a grant, and notes where a lease's login was tried.
+    /// Finishes a step of a grant, and records where a lease's login was tested.
     pub(super) fn finish_grant_with_places(&mut self, id: GrantId, outcome: &StepOutcome) -> Outcome {
         let is_proof = id.is_lease() && self.known_grant(id)?.stage == GrantStage::ProveRefused;
         let (true, StepOutcome::Seen { note, places }) = (is_proof, outcome) else {
             return self.finish_grant(id, outcome);
         };
         let effect = self.finish_grant(id, &StepOutcome::Done { note: note.clone() })?;
-        let mut places: Vec<AtPlace> = places.iter().map(|sight| sight.at.clipped()).collect();
-        // Of too many places, those that did not refuse it must stay.
+        let mut places: Vec<AtPlace> = places.iter().map(|observation| observation.at.clipped()).collect();
+        // If the list is truncated, keep the places that did not refuse the login.
         places.sort_by_key(|at| at.found == PlaceStatus::Refused);
         places.truncate(caps::PLACES);
         for at in places.iter_mut().filter(|at| at.found == PlaceStatus::Refused) {
@@ -167,7 +167,7 @@ impl State {
         Ok(effect)
     }
 
-    /// Call it before a grant, or anything that is known of it, is forgotten.
+    /// Archives a lease's login. Must be called before the grant or any of its related rows is removed.
     pub(crate) fn keep_login(&mut self, id: GrantId) {
         let Some(login) = self.grants.get(&id).and_then(|row| self.login_record(row)) else { return };
         if self.tried_places.contains(&id) {
@@ -177,7 +177,7 @@ impl State {
         self.keep(key, KeptRecord::Login(Box::new(login)));
     }
 
-    /// Call it before a task is forgotten, or replaced by another run.
+    /// Archives a task. Must be called before the task is removed or replaced by another run.
     pub(super) fn keep_task(&mut self, name: &TaskName) {
         let Some(task) = self.tasks.get(name).map(TaskRecord::from) else { return };
         let key = (task.identity.clone(), task.started, format!("task/{name}"));
@@ -220,9 +220,10 @@ impl State {
         self.forget_records(caps::RECEIPT_BYTES);
     }
 
-    /// The identity that takes the most room loses its oldest record, so that a busy one cannot push out those of others.
-    pub(crate) fn forget_records(&mut self, most_bytes: u64) {
-        while self.retentions.values().map(|row| row.bytes).sum::<u64>() > most_bytes {
+    /// Evicts records until they fit in `max_bytes`. The identity that uses the most space loses its oldest record, so
+    /// that a busy identity cannot evict the records of others.
+    pub(crate) fn forget_records(&mut self, max_bytes: u64) {
+        while self.retentions.values().map(|row| row.bytes).sum::<u64>() > max_bytes {
             let Some((identity, row)) = self.retentions.iter().max_by_key(|(_, row)| row.bytes) else {
                 return;
             };

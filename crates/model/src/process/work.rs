@@ -25,9 +25,9 @@ use crate::{
 pub struct Work {
     pub job: Job,
     pub step: Step,
-    /// How often this step has failed so far; decides how long to wait after the next failure.
+    /// How often this step has failed so far, which determines the backoff after the next failure.
     pub failures: u32,
-    /// Longest time the attempt may take.
+    /// The timeout of the attempt.
     pub timeout: Span,
 }
 
@@ -37,7 +37,7 @@ impl State {
         self.owed_of(&self.waiting, node, now)
     }
 
-    /// Those of [`State::owed`] that revocations and grants wait for.
+    /// The subset of [`State::owed`] that revocations and grants wait for.
     pub fn pressing(&self, node: NodeId, now: Time) -> impl Iterator<Item = Work> {
         self.owed_of(&self.pressing, node, now)
     }
@@ -53,35 +53,36 @@ impl State {
         waiting.range(..=(now, Job::LAST)).filter_map(move |(_, job)| {
             let process = self.process(*job)?;
             let (step, failures) = (process.step()?, process.progress().retry.count);
-            let may = !self.is_observing() || step.only_looks();
+            let is_allowed = !self.is_observing() || step.only_looks();
             let assignee = || node::assignee(*job, failures, reachable.iter().copied());
             let is_free = !step.is_lasting() || !self.is_shut_out(*job);
-            let is_ours = may && is_free && self.waits_for_person(*job).is_none() && assignee() == Some(node);
+            let is_ours =
+                is_allowed && is_free && self.waits_for_person(*job).is_none() && assignee() == Some(node);
             is_ours.then(|| Work { job: *job, step, failures, timeout: process.step_timeout() })
         })
     }
 
-    /// All of [`State::owed`].
+    /// Collects [`State::owed`].
     #[must_use]
     pub fn work(&self, node: NodeId, now: Time) -> Vec<Work> {
         self.owed(node, now).collect()
     }
 
-    /// When a step that is waiting now may be begun, the earliest of them; `None` when none is waiting.
+    /// The earliest time after `now` at which a waiting step becomes ready, or `None` if no step is waiting.
     #[must_use]
     pub fn next_work(&self, now: Time) -> Option<Time> {
         let later = (Bound::Excluded((now, Job::LAST)), Bound::Unbounded);
         self.waiting.range(later).next().map(|(at, _)| *at)
     }
 
-    /// The attempts in flight that `node` has begun: after a restart nobody performs them any more.
+    /// The attempts in flight that `node` has begun. After a restart of the node, no worker is running them.
     #[must_use]
     pub fn attempts_of(&self, node: NodeId) -> Vec<(Job, Attempt)> {
         let attempt = |job: &Job| Some((*job, self.process(*job)?.progress().attempt.clone()?));
         self.begun.iter().filter_map(attempt).filter(|(_, attempt)| attempt.node == node).collect()
     }
 
-    /// The next instant at which something changes by itself: when it has come, the leader proposes a tick.
+    /// The time of the next timer. The leader proposes a tick when it is reached.
     #[must_use]
     pub fn next_due(&self) -> Option<Time> {
         self.timers.get_min().map(|(at, _)| *at)
@@ -104,7 +105,7 @@ impl State {
         self.index.reviews_due(now)
     }
 
-    /// Before a job changes.
+    /// Removes a job from the work indexes. Must be called before the job changes.
     pub(crate) fn forget_work(&mut self, job: Job) {
         if let Some(at) = self.waits_from(job) {
             self.waiting.remove(&(at, job));
@@ -116,16 +117,16 @@ impl State {
         }
     }
 
-    /// After a job has changed.
+    /// Adds a job to the work indexes. Must be called after the job has changed.
     pub(crate) fn note_work(&mut self, job: Job) {
         let (waits_from, process) = (self.waits_from(job), self.process(job));
-        let is_owed = process.and_then(Process::step).is_some();
-        let presses = process.is_some_and(Process::is_pressing);
-        self.index_work(job, waits_from, is_owed, presses);
+        let has_step = process.and_then(Process::step).is_some();
+        let is_urgent = process.is_some_and(Process::is_pressing);
+        self.index_work(job, waits_from, has_step, is_urgent);
         self.announced.extend(self.has_announced(job));
     }
 
-    /// The rotation, if consumers may still have to answer for its new version.
+    /// The job's rotation id, if consumers may still have to acknowledge its new version.
     fn has_announced(&self, job: Job) -> Option<RotationId> {
         let Job::Rotation(id) = job else { return None };
         let rotation = self.rotations.get(&id)?;
@@ -133,25 +134,25 @@ impl State {
         (has_announced && !rotation.stage.is_terminal()).then_some(id)
     }
 
-    fn index_work(&mut self, job: Job, waits_from: Option<Time>, is_needed: bool, is_pressing: bool) {
+    fn index_work(&mut self, job: Job, waits_from: Option<Time>, has_step: bool, is_urgent: bool) {
         if let Some(at) = waits_from {
             self.waiting.insert((at, job));
-            if is_pressing {
+            if is_urgent {
                 self.pressing.insert((at, job));
             }
-        } else if is_needed {
+        } else if has_step {
             self.begun.insert(job);
         }
     }
 
-    /// From when the next step of a job may be begun, unless it is begun or there is none.
+    /// The earliest time at which the job's next step may begin. `None` if it is in flight or there is no step.
     fn waits_from(&self, job: Job) -> Option<Time> {
         let process = self.process(job).filter(|process| process.step().is_some())?;
         let Progress { attempt, retry } = process.progress();
         attempt.is_none().then_some(retry.not_before)
     }
 
-    /// Rebuilds what is derived from the tables.
+    /// Rebuilds the derived state from the tables.
     pub(crate) fn derive(&mut self) {
         self.counters = self.meta.get(&0).cloned().unwrap_or_default();
         self.index = Index::default();
@@ -162,7 +163,7 @@ impl State {
         self.derive_from(&rows);
     }
 
-    /// Adds what is derived from the rows of `part`, of which none has been counted in before.
+    /// Adds the derived state for the rows of `part`. None of these rows may have been added before.
     pub(crate) fn derive_from(&mut self, part: &Self) {
         if let Some(counters) = part.meta.get(&0) {
             self.counters = counters.clone();
@@ -174,7 +175,7 @@ impl State {
         part.revocations.values().for_each(|row| self.index.note_revocation(row));
         let ended = part.rotations.values().filter(|row| row.stage.is_terminal());
         ended.for_each(|row| self.index.add_ended(row));
-        // There may be as many as there are credentials: none is looked up again.
+        // There can be as many schedules as credentials, so avoid looking each one up again.
         for row in every_other_first(part.schedules.values()) {
             if let Some(at) = part.instant_of_schedule(row) {
                 self.timers.insert((at, Timer::Schedule(row.name.clone())));
@@ -197,15 +198,15 @@ impl State {
             {
                 self.open.insert(job);
                 let process = part.process(job);
-                let is_owed = process.and_then(Process::step).is_some();
-                let presses = process.is_some_and(Process::is_pressing);
-                self.index_work(job, part.waits_from(job), is_owed, presses);
+                let has_step = process.and_then(Process::step).is_some();
+                let is_urgent = process.is_some_and(Process::is_pressing);
+                self.index_work(job, part.waits_from(job), has_step, is_urgent);
                 self.announced.extend(part.has_announced(job));
             }
         }
     }
 
-    /// The instant at which `timer` goes off, if there is one.
+    /// When `timer` fires, if it is set.
     pub(crate) fn instant_of(&self, timer: &Timer) -> Option<Time> {
         match timer {
             Timer::Schedule(name) => self.instant_of_schedule(self.schedules.get(name)?),
@@ -233,7 +234,7 @@ impl State {
         self.process(job).is_some_and(|process| !process.is_over())
     }
 
-    /// What is derived must be what the tables say.
+    /// Asserts that the derived state matches the tables.
     #[cfg(test)]
     pub(crate) fn assert_derived(&self) {
         let mut fresh = self.clone();

@@ -1,4 +1,4 @@
-//! The commands of approvals: request, approve, deny and use.
+//! The approval commands: request, approve, deny and use.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub struct ApproveCall {
     pub id: ApprovalId,
 }
 
-/// Also withdraws an approval that is not used yet.
+/// Denies a call. This also withdraws an approval that has not been used yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DenyCall {
     pub id: ApprovalId,
@@ -41,7 +41,7 @@ pub struct UseApproval {
 }
 
 impl RequestApproval {
-    /// A node asks this first, so that a caller that keeps trying writes nothing to the log.
+    /// Validates the request. Nodes call this before proposing it, so that a retrying caller does not fill the log.
     pub fn check(&self, state: &State, now: Time) -> Result<(), Refusal> {
         let GatedCall { identity, task, listener, target, what, text } = &self.call;
         state.check_confirmed("approvals")?;
@@ -53,21 +53,21 @@ impl RequestApproval {
             check::text(field, value, Code::TextRequired)?;
         }
         check::at_most("call", text, caps::APPROVAL_CALL_BYTES)?;
-        // Other characters can be invisible, look like others, or change the order in which a line is read.
+        // Other characters can be invisible, resemble different ones, or change the reading order of a line.
         if text.is_empty() || !text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n')) {
             return refuse(Code::InvalidRequest, "`call` must be lines of printable ASCII");
         }
         if state.approval_of(&self.call, now).is_some() {
             return Ok(());
         }
-        let kept = state.approvals.values().filter(|row| now < row.expires);
-        let own = kept.clone().filter(|row| row.is_open(now) && row.call.identity == *identity).count();
+        let unexpired = state.approvals.values().filter(|row| now < row.expires);
+        let own = unexpired.clone().filter(|row| row.is_open(now) && row.call.identity == *identity).count();
         if own >= caps::APPROVALS_OF_IDENTITY {
             let message =
                 format!("identity `{identity}` has {own} calls that wait, are approved or were denied");
             return refuse(Code::TooManyApprovals, message);
         }
-        if kept.count() >= caps::APPROVALS {
+        if unexpired.count() >= caps::APPROVALS {
             let message = format!("{} approvals were asked for and have not expired", caps::APPROVALS);
             return refuse(Code::TooManyApprovals, message);
         }
@@ -97,7 +97,7 @@ impl Apply for RequestApproval {
         if state.approval_of(&self.call, now).is_some() {
             return Ok(CommandEffect::Unchanged);
         }
-        // Taken from the time and not from a counter, so that a restored state gives no id out again.
+        // The id is derived from the time instead of a counter, so that a restored state does not reuse ids.
         let id = ApprovalId(
             state.approvals.keys().next_back().map_or(0, |last| last.0.saturating_add(1)).max(now.0),
         );

@@ -1,5 +1,5 @@
-//! Attempts: begun, finished, lost, cancelled. A worker commits its intent, acts, and commits the outcome under the
-//! fencing number that the intent was given.
+//! Begins, finishes, times out and cancels attempts. A worker commits its intent, acts, and then commits the outcome
+//! with the fencing number that the intent was assigned.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,21 +18,21 @@ use crate::{
     usage::Measurement,
 };
 
-/// Intent: an attempt begins.
+/// Records a worker's intent to attempt a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Begin {
     pub job: Job,
     pub step: Step,
     pub node: NodeId,
-    /// What the login of a lease did. It comes with the intent to remove the login, so that no crash loses it.
+    /// The usage of a lease's login. It is committed with the intent to remove the login, so a crash cannot lose it.
     pub measured: Option<Box<Measurement>>,
 }
 
-/// Outcome: an attempt has ended.
+/// Records the outcome of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finish {
     pub job: Job,
-    /// The number that `Begin` returned.
+    /// The fencing number that was assigned when the attempt began.
     pub fence: u64,
     pub outcome: StepOutcome,
 }
@@ -125,8 +125,9 @@ impl Apply for Finish {
                 (false, _) => state.release(self.job),
             });
         }
-        let fits_fence = |attempt: &Attempt| attempt.fence == self.fence || is_mutated(Mutation::StaleFence);
-        let Some(attempt) = progress.attempt.filter(fits_fence) else {
+        let matches_fence =
+            |attempt: &Attempt| attempt.fence == self.fence || is_mutated(Mutation::StaleFence);
+        let Some(attempt) = progress.attempt.filter(matches_fence) else {
             let message = format!("attempt {} is not the one in flight for {}", self.fence, self.job);
             return refuse(Code::StaleAttempt, message);
         };
@@ -142,7 +143,7 @@ impl Apply for Finish {
 }
 
 impl State {
-    /// An attempt that was cancelled has ended: its outcome does not count any more, but others may be begun now.
+    /// Handles the end of a cancelled attempt. Its outcome is ignored, but a new attempt may now begin.
     fn release(&mut self, job: Job) -> CommandEffect {
         let now = self.now();
         self.change_progress(job, |progress| {
@@ -153,7 +154,7 @@ impl State {
         CommandEffect::Changed
     }
 
-    /// An attempt has passed its deadline: nobody knows what it did.
+    /// Finishes an attempt that has passed its deadline with an unknown outcome.
     pub(in crate::process) fn lose_attempt(&mut self, job: Job) {
         let before = self.content_digest();
         let message = "no outcome before the deadline".to_owned();

@@ -15,33 +15,33 @@ use crate::{
 
 pub use super::{Begin, Finish, Job, Progress};
 
-/// How the note of [`StepOutcome::StillLive`] begins.
+/// The prefix of the note for [`StepOutcome::StillLive`].
 pub(crate) const STILL_LIVE: &str = "still live: ";
 
-/// One thing a worker does at a target or store.
+/// One action that a worker performs at a target or store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Step {
-    /// Generate and seal the candidate; touches nothing.
+    /// Generate and seal the candidate. Changes nothing externally.
     Prepare,
-    /// Stage the candidate in the stores, then make the target honour it.
+    /// Stage the candidate in the stores, then make the target accept it.
     Install,
-    /// Find out which versions the target honours.
+    /// Find out which versions the target accepts.
     Probe,
     /// Log in with the candidate.
     Verify,
-    /// Flip the stores to the candidate.
+    /// Switch the stores to the candidate.
     Publish,
     /// Make the target refuse the old versions.
     Retire,
-    /// Cut the sessions opened with the old versions.
+    /// Terminate the sessions opened with the old versions.
     Sever,
-    /// Log in with the old versions and be refused.
+    /// Check that logins with the old versions are refused.
     ProveRefused,
-    /// Put target and stores back to the version before.
+    /// Restore the previous version at the target and in the stores.
     Rollback,
-    /// Remove a temporary principal and what it owns.
+    /// Remove a temporary principal and the objects that it owns.
     Remove,
-    /// Ask the target who still uses the old versions.
+    /// Query the target for clients that still use the old versions.
     Watch,
 }
 
@@ -65,13 +65,13 @@ impl Step {
 }
 
 impl Step {
-    /// Whether it only logs in, to see what is honoured.
+    /// Whether the step only checks logins and changes nothing.
     #[must_use]
     pub const fn only_looks(self) -> bool {
         matches!(self, Self::Probe | Self::Verify | Self::ProveRefused | Self::Watch)
     }
 
-    /// Whether it changes something at a target or in a store.
+    /// Whether the step changes something at a target or in a store.
     #[must_use]
     pub const fn is_lasting(self) -> bool {
         match self {
@@ -83,39 +83,39 @@ impl Step {
     }
 }
 
-/// One attempt of one step, begun and not yet finished.
+/// An attempt of a step that has begun and not yet finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// Unique and growing over the whole cluster; a `Finish` with any other is refused.
+    /// Unique and increasing across the cluster. An outcome with any other number is refused.
     pub fence: u64,
     pub step: Step,
     pub node: NodeId,
     pub begun: Time,
-    /// When it counts as lost.
+    /// When the attempt is considered lost.
     pub deadline: Time,
 }
 
-/// How often a step was tried, kept in the model so that a new leader goes on and does not start over.
+/// The retry state of a step. It is replicated, so that a new leader continues instead of starting over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retry {
     /// Attempts of the current step that did not succeed.
     pub count: u32,
-    /// How many of them the policy counts: not those that never reached the target or whose outcome is unknown.
+    /// The attempts that count against the policy's limit. Excludes unreachable targets and unknown outcomes.
     pub spent: u32,
-    /// Not to be tried before this instant.
+    /// The earliest time for the next attempt.
     pub not_before: Time,
     /// Why the last attempt failed.
     pub last: Option<Failure>,
-    /// A cancelled attempt that may still be running. `not_before` is its deadline; a conclusive `Finish` ends the
-    /// wait early.
+    /// The fencing number of a cancelled attempt that may still be running. `not_before` is its deadline, and a
+    /// conclusive outcome ends the wait early.
     pub called_off: Option<u64>,
     /// An attempt with an unknown outcome may take effect until this time. No conflicting step starts earlier.
     pub settled_by: Time,
 }
 
 impl Retry {
-    /// Resets retries for a change of direction. Waits until `attempt` and earlier attempts can no longer change
-    /// anything.
+    /// Resets the retry state when the job changes direction. The next attempt waits until `attempt` and earlier
+    /// attempts can no longer change anything.
     pub(crate) fn after_calling_off(&self, attempt: Option<Attempt>) -> Self {
         let (until, called_off) = match attempt.filter(|attempt| attempt.step.is_lasting()) {
             Some(attempt) => (attempt.deadline, Some(attempt.fence)),
@@ -129,24 +129,24 @@ impl Retry {
         Self { settled_by: self.settled_by, ..Self::default() }
     }
 
-    /// After `attempt` has ended like this: what it has asked for in doubt may take effect until its deadline.
+    /// Records that `attempt` may take effect until its deadline, if it has side effects and `outcome` is uncertain.
     pub(crate) fn with_uncertain_until(mut self, attempt: Option<&Attempt>, outcome: &StepOutcome) -> Self {
         let in_doubt = attempt.filter(|attempt| attempt.step.is_lasting() && outcome.is_in_doubt());
         self.settled_by = in_doubt.map_or(self.settled_by, |attempt| self.settled_by.max(attempt.deadline));
         self
     }
 
-    /// A new start that waits for `after`.
+    /// Resets the retry state and delays the next attempt by `after`.
     pub(crate) fn waiting(&self, now: Time, after: Span) -> Self {
         Self { not_before: now.plus(after.min(caps::RETRY_MAX)), ..self.reset() }
     }
 
-    /// The same, and not before an instant.
+    /// Delays the next attempt until at least `at`.
     pub(crate) fn no_sooner_than(self, at: Time) -> Self {
         Self { not_before: self.not_before.max(at), ..self }
     }
 
-    /// One more attempt has failed.
+    /// Counts a failed attempt.
     pub(crate) fn failed(&self, failure: &Failure, now: Time, after: Span) -> Self {
         let spent = match failure.class {
             FailureClass::Unreachable => self.spent,
@@ -175,28 +175,28 @@ impl Retry {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// What kind of failure it was, which decides what happens next.
+    /// The kind of failure, which determines what happens next.
     pub class: FailureClass,
-    /// What happened, for people; carries no secret.
+    /// A human-readable description. Contains no secret.
     pub message: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureClass {
-    /// Worth another try, up to the policy's number of attempts.
+    /// Retried up to the policy's number of attempts.
     Retryable,
-    /// The target understood and will not take this value or statement.
+    /// The target understood the request and rejected the value or statement.
     RejectedByTarget,
-    /// The administrative login was refused; trying on could lock it out.
+    /// The administrative login was refused. Retrying could lock it out.
     WrongCredential,
-    /// The target could not be reached; tried forever.
+    /// The target could not be reached. Retried indefinitely.
     Unreachable,
-    /// No further try can succeed.
+    /// No retry can succeed.
     Permanent,
 }
 
 impl FailureClass {
-    /// Whether another try may succeed without anybody's help.
+    /// Whether a retry may succeed without manual intervention.
     #[must_use]
     pub const fn may_pass(self) -> bool {
         match self {
@@ -217,18 +217,18 @@ impl FailureClass {
     }
 }
 
-/// What a worker found, as committed with `Finish`.
+/// The outcome of a step, as reported by a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StepOutcome {
-    /// The candidate: generated and sealed, not yet known to any target.
+    /// The candidate was generated and sealed. No target knows it yet.
     Prepared {
-        /// Whom it logs in as.
+        /// The user that the candidate logs in as.
         principal: String,
         sealed: Ciphertext,
     },
     /// The step took effect.
     Done {
-        /// What was seen, for people, such as `3 sessions cut`.
+        /// A human-readable result, such as `3 sessions cut`.
         note: String,
     },
     /// The step did not take effect.
@@ -237,53 +237,53 @@ pub enum StepOutcome {
         /// How long to wait before the next attempt.
         retry_after: Span,
     },
-    /// Nobody knows whether the step took effect; a probe has to tell.
+    /// It is unknown whether the step took effect. A probe has to determine that.
     Unknown {
         message: String,
     },
     Probed(ProbeResult),
-    /// A version that must be dead still logs in.
+    /// A retired version can still log in.
     StillLive {
         message: String,
-        /// How long to wait before it is retired again.
+        /// How long to wait before retiring the version again.
         retry_after: Span,
     },
     /// A candidate whose value the target will issue.
     Reserved {
-        /// Whose value it will be.
+        /// The principal that the value will be issued for.
         principal: String,
     },
     /// The target has issued the value of the candidate.
     Issued {
-        /// What it is known by at the target, such as the id of a key.
+        /// The value's identifier at the target, such as a key id.
         principal: String,
         sealed: Ciphertext,
     },
-    /// The step took effect at the places that answered.
+    /// The step took effect at the places that responded.
     Seen {
         note: String,
-        /// What is known of the versions at each place. Of `Sever` only those where nothing was cut.
+        /// The status of the versions at each place. For `Sever`, only the places where no session was terminated.
         places: Vec<Sight>,
     },
-    /// Somebody still uses an old version.
+    /// An old version is still in use.
     InUse {
         by: String,
-        /// How long to wait before the next look.
+        /// How long to wait before the next check.
         retry_after: Span,
     },
 }
 
-/// What is known of one version at one place.
+/// The observed status of one version at one place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sight {
     pub version: u32,
     pub at: AtPlace,
 }
 
-/// What a place does with a version.
+/// A place and the status of a version there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AtPlace {
-    /// By which people know it, such as `db-2:5432` or `app@10.%`.
+    /// A human-readable name, such as `db-2:5432` or `app@10.%`.
     pub place: String,
     pub found: PlaceStatus,
     pub note: String,
@@ -292,8 +292,8 @@ pub struct AtPlace {
 impl AtPlace {
     /// Truncates the texts, which come from the target.
     pub(crate) fn clipped(&self) -> Self {
-        let short = |text: &str| clip(text, caps::PLACE_BYTES).to_owned();
-        Self { place: short(&self.place), found: self.found, note: short(&self.note) }
+        let truncate = |text: &str| clip(text, caps::PLACE_BYTES).to_owned();
+        Self { place: truncate(&self.place), found: self.found, note: truncate(&self.note) }
     }
 }
 
@@ -302,9 +302,9 @@ impl AtPlace {
 pub enum PlaceStatus {
     Works,
     Refused,
-    /// The place did not answer: what was to be done there is owed.
+    /// The place did not respond, so the step is still pending there.
     NotReached,
-    /// It can never be found out from here.
+    /// Revolve has no way to check this place.
     CannotBeAsked,
 }
 
@@ -321,7 +321,7 @@ impl PlaceStatus {
 }
 
 impl StepOutcome {
-    /// Whether the step may take effect even after this was said of it.
+    /// Whether the step may still take effect after this outcome was reported.
     #[must_use]
     pub const fn is_in_doubt(&self) -> bool {
         match self {
@@ -344,7 +344,7 @@ impl StepOutcome {
     pub fn at(self, level: Level) -> Self {
         match self {
             Self::Seen { note, places } if level < Level::THIRD => {
-                match places.into_iter().find(|sight| sight.at.found == PlaceStatus::NotReached) {
+                match places.into_iter().find(|observation| observation.at.found == PlaceStatus::NotReached) {
                     None => Self::Done { note },
                     Some(Sight { at, .. }) => {
                         let message = format!("{}: {}", at.place, at.note);
@@ -366,7 +366,7 @@ impl StepOutcome {
         }
     }
 
-    /// Whether it can come from `step`.
+    /// Whether `step` can produce this outcome.
     pub(crate) const fn fits(&self, step: Step) -> bool {
         match self {
             Self::Prepared { .. } | Self::Reserved { .. } => matches!(step, Step::Prepare),
@@ -418,16 +418,16 @@ impl std::fmt::Display for StepOutcome {
     }
 }
 
-/// What a probe saw of each version.
+/// The liveness of each version, as found by a probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeResult {
     pub candidate: Liveness,
     pub current: Liveness,
-    /// How long to wait before the next probe when this one could not tell.
+    /// How long to wait before the next probe if this one was inconclusive.
     pub retry_after: Span,
 }
 
-/// Whether a target honours a version.
+/// Whether a target accepts a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Liveness {
     Live,

@@ -16,19 +16,19 @@ use crate::{
     time::Span,
 };
 
-/// Starts a job. Repeated while the job runs, it renews it.
+/// Starts a job, or renews it if it is already running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartJob {
     pub credential: CredentialName,
     pub name: JobName,
     pub consumer: ConsumerName,
-    /// The version that the job has read; `None` for the one that its consumer uses.
+    /// The version that the job has read. `None` selects the version that its consumer uses.
     pub version: Option<u32>,
-    /// How long it may be silent; 0 for [`caps::JOB_TTL`].
+    /// How long the job may go without a heartbeat. 0 selects [`caps::JOB_TTL`].
     pub ttl: Span,
 }
 
-/// The heartbeat: the job's `ttl` begins again.
+/// A heartbeat, which restarts the job's `ttl`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewJob {
     pub credential: CredentialName,
@@ -40,7 +40,7 @@ pub struct RenewJob {
 pub struct EndJob {
     pub credential: CredentialName,
     pub name: JobName,
-    /// `None` for a person, who may end the job of any consumer and has to give a reason.
+    /// `None` if a person ends the job. A person may end any consumer's job, but must give a reason.
     pub consumer: Option<ConsumerName>,
     pub reason: String,
 }
@@ -137,12 +137,12 @@ impl Apply for EndJob {
 }
 
 impl State {
-    /// Answers in the same way for a credential that the consumer may not read and for one that does not exist.
+    /// Returns the credential if the consumer may read it. A forbidden and a missing credential get the same refusal.
     fn subscribed(&self, consumer: &ConsumerName, name: &CredentialName) -> Result<&Credential, Refusal> {
         let subscription = &self.known_consumer(consumer)?.subscription;
-        let is_read =
+        let is_readable =
             |row: &&Credential| row.access_for.is_none() && subscription.covers_credential(name, &row.target);
-        self.credentials.get(name).filter(is_read).ok_or_else(|| {
+        self.credentials.get(name).filter(is_readable).ok_or_else(|| {
             let message = format!("credential `{name}` is not covered by the subscription");
             Refusal::new(Code::PermissionDenied, message)
         })

@@ -1,5 +1,5 @@
-//! Consumer jobs: work of a consumer, such as a nightly import, that must not lose its login in the middle. How rotations wait
-//! for them stands in `rotation/jobs.rs`.
+//! Consumer jobs: a consumer's work, such as a nightly import, that must not lose its login while it runs. See
+//! `rotation/jobs.rs` for how rotations wait for them.
 
 mod commands;
 
@@ -19,18 +19,18 @@ pub use commands::{EndJob, RenewJob, StartJob};
 /// The credential, and the name of the job.
 pub type JobKey = (CredentialName, String);
 
-/// A job that is running. Its row goes when it ends.
+/// A running job. Its row is removed when it ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerJob {
     pub credential: CredentialName,
     pub name: JobName,
     pub consumer: ConsumerName,
-    /// The version that it logs in with.
+    /// The version that the job logs in with.
     pub version: u32,
     pub started: Time,
-    /// How long it may be silent.
+    /// How long the job may go without a heartbeat.
     pub ttl: Span,
-    /// When it counts as dead, unless it is renewed.
+    /// When the job expires unless it is renewed.
     pub expires: Time,
 }
 
@@ -40,7 +40,7 @@ impl Row for ConsumerJob {
 }
 
 impl ConsumerJob {
-    /// When it ends however often it is renewed.
+    /// The latest time at which the job expires, regardless of renewals.
     #[must_use]
     pub const fn deadline(&self) -> Time {
         self.started.plus(caps::JOB_MAX)
@@ -62,27 +62,27 @@ impl std::fmt::Display for ConsumerJob {
 }
 
 impl State {
-    /// The jobs that use a credential, by name.
+    /// The jobs that use a credential, ordered by name.
     pub fn jobs_of<'a>(&'a self, credential: &'a CredentialName) -> impl Iterator<Item = &'a ConsumerJob> {
         let rows = self.consumer_jobs.range((credential.clone(), String::new())..).map(|(_, row)| row);
         rows.take_while(move |row| row.credential == *credential)
     }
 
-    /// Whether the version of a job has not ended. A job whose version was revoked holds nothing back.
+    /// Whether the job's version is still live. A job whose version was revoked does not delay rotations.
     #[must_use]
     pub fn has_login(&self, job: &ConsumerJob) -> bool {
         self.versions.get(&(job.credential.clone(), job.version)).is_some_and(|row| row.state.is_live())
     }
 
-    /// The `ttl` of a job has passed without a word.
+    /// Expires a job that has sent no heartbeat within its `ttl`.
     pub(crate) fn expire_job(&mut self, key: &JobKey) {
         let now = self.now();
         let Some(job) = self.consumer_jobs.get(key).filter(|row| row.expires <= now).cloned() else { return };
         let is_too_old = job.deadline() <= now;
-        // The timer is late when the cluster was away, and then the job could not be heard.
+        // A late timer means that the cluster was unavailable, so it could not have received a heartbeat.
         if !is_too_old && now.since(job.expires) > caps::JOB_TIMER_LATE {
-            let heard_by = now.plus(job.ttl.min(caps::JOB_OUTAGE_GRACE)).min(job.deadline());
-            return self.write_job(ConsumerJob { expires: heard_by, ..job });
+            let grace_until = now.plus(job.ttl.min(caps::JOB_OUTAGE_GRACE)).min(job.deadline());
+            return self.write_job(ConsumerJob { expires: grace_until, ..job });
         }
         let why = match is_too_old {
             true => format!("has run for {}, the longest that a job may", caps::JOB_MAX),
@@ -93,14 +93,14 @@ impl State {
         self.check_jobs_of(&job.credential);
     }
 
-    /// Ends a job that has not ended itself, and tells its owners.
+    /// Removes a job that did not end by itself, and notifies its owners.
     pub(in crate::process) fn drop_job(&mut self, job: &ConsumerJob, kind: Kind, action: &str, text: String) {
         let before = self.content_digest();
         self.remove_job(job);
         if self.has_login(job) {
             let mut owners = self.owners_of(self.credentials.get(&job.credential).map(|row| &row.identity));
             owners.extend(self.consumers.get(&job.consumer).map(|row| row.owner.clone()));
-            // Each run may have another name, and all of them make one finding.
+            // Each run may have a different name. The object omits it, so that all runs share one finding.
             let object = format!("consumer/{}/{}", job.consumer, job.credential);
             self.note_finding(kind, object, text.clone(), owners);
         }

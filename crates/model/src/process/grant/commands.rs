@@ -28,7 +28,7 @@ use crate::{
 pub struct RequestGrant {
     pub target: TargetName,
     pub role: String,
-    /// For how long, from approval.
+    /// How long the grant is valid, counted from its approval.
     pub duration: Span,
     pub ticket: String,
     pub reason: String,
@@ -86,8 +86,8 @@ impl Apply for RequestGrant {
         }
         state.check_reviewed(actor)?;
         let id = state.next_grant();
-        let asked = Grant::asked(id, actor, &self.target, &self.role, self.duration, state.now());
-        let grant = Grant { ticket: self.ticket.clone(), reason: self.reason.clone(), ..asked };
+        let base = Grant::asked(id, actor, &self.target, &self.role, self.duration, state.now());
+        let grant = Grant { ticket: self.ticket.clone(), reason: self.reason.clone(), ..base };
         state.write_grant(grant);
         Ok(CommandEffect::Requested(id))
     }
@@ -170,7 +170,7 @@ impl Apply for RevealGrant {
         state.scopes_of_grant(self.id)
     }
 
-    /// The secret may be shown now, this once: the caller opens the sealed blob after this is committed.
+    /// Records the one permitted reveal. The caller decrypts the secret after this command is committed.
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         state.check_confirmed("break-glass")?;
         let mut grant = state.known_grant(self.id)?.clone();
@@ -184,7 +184,7 @@ impl Apply for RevealGrant {
                 format!("{} was asked for by `{}`", grant.id, grant.requester),
             );
         }
-        // A lease's secret goes only into the response to its request.
+        // A lease's secret is only returned in the response to its request.
         if let Some(at) = grant.revealed.or(grant.lease.is_some().then_some(grant.requested)) {
             return refuse(Code::AlreadyRevealed, format!("the secret of {} was shown at {at}", grant.id));
         }
@@ -240,7 +240,7 @@ impl Apply for ReviewGrant {
 }
 
 impl State {
-    /// The request must not have lapsed, and the target must still offer the role.
+    /// Checks that the request has not lapsed and that the target still offers the role.
     fn check_request(&self, grant: &Grant) -> Result<(), Refusal> {
         if let Some(end) = grant.ends_by_itself().filter(|end| *end <= self.now()) {
             return refuse(Code::WrongStage, format!("{} lapsed at {end}, undecided", grant.id));
@@ -265,8 +265,8 @@ impl State {
             return refuse(Code::OutOfRange, "a grant is ended, not held");
         }
         let mut grant = self.known_grant(id)?.clone();
-        if let Some(standing) = grant.revocation.and_then(|standing| self.revocations.get(&standing)) {
-            return Ok(CommandEffect::Revoked { id: standing.id, revisions: standing.revisions.clone() });
+        if let Some(existing) = grant.revocation.and_then(|existing| self.revocations.get(&existing)) {
+            return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions.clone() });
         }
         if transition(grant.stage, GrantEvent::Over).is_err() || grant.ended.is_some() {
             return refuse(Code::NothingToRevoke, format!("{id} is `{}`", grant.stage.as_str()));
@@ -288,7 +288,7 @@ impl State {
         Ok(CommandEffect::Revoked { id: revocation, revisions })
     }
 
-    /// The grant's time is up, or that of its request. Whatever was in flight is dropped; the end takes over.
+    /// Expires a grant or an undecided request, and cancels any attempt in flight.
     pub(crate) fn expire_grant(&mut self, id: GrantId) {
         let Some(grant) = self.grants.get(&id).cloned() else { return };
         let before = self.content_digest();
@@ -369,14 +369,14 @@ impl State {
         Ok(CommandEffect::Changed)
     }
 
-    /// Keeps what the person who asked, and the one who reviews, have to know.
+    /// Adds a note for the requester and the reviewer.
     pub(in crate::process) fn note_grant(&self, grant: &mut Grant, note: &str) {
         if self.level() >= Level::SECOND && grant.notes.len() < caps::GRANT_NOTES {
             grant.notes.push(clip(note, caps::TEXT_BYTES).to_owned());
         }
     }
 
-    /// Keeps the first report that an ended login still works. It raises a finding.
+    /// Records the first report that an ended login still works. The note raises a finding.
     fn note_still_live(&self, grant: &mut Grant, outcome: &StepOutcome) {
         if self.level() >= Level::FOURTH && !grant.notes.iter().any(|note| note.starts_with(STILL_LIVE)) {
             self.note_grant(grant, &outcome.to_string());
@@ -429,7 +429,7 @@ impl State {
         if self.level() < Level::THIRD {
             return Ok(());
         }
-        let is_late = |row: &&Grant| {
+        let is_overdue = |row: &&Grant| {
             row.stage == GrantStage::AwaitingReview
                 && row.envelope.is_none()
                 && row
@@ -437,9 +437,9 @@ impl State {
                     .as_ref()
                     .is_some_and(|(_, at)| at.plus(caps::GRANT_REVIEWED_WITHIN) <= self.now())
         };
-        let late =
-            self.grants.values().filter(is_late).find(|row| self.is_same_person(&row.requester, actor));
-        late.map_or(Ok(()), |row| {
+        let overdue =
+            self.grants.values().filter(is_overdue).find(|row| self.is_same_person(&row.requester, actor));
+        overdue.map_or(Ok(()), |row| {
             let message = format!("{} was yours and has ended, and nobody has reviewed it", row.id);
             refuse(Code::ReviewMissing, message)
         })
@@ -491,7 +491,7 @@ impl State {
         }
     }
 
-    /// Forgets the oldest grants that are over, beyond [`caps::ENDED_GRANTS`] of them; leases apart from those of people.
+    /// Removes the oldest finished grants beyond [`caps::ENDED_GRANTS`]. Leases are counted separately.
     fn forget_grants(&mut self, leases: bool) {
         let is_over = |row: &&Grant| row.id.is_lease() == leases && row.stage.is_terminal();
         let ended: Vec<GrantId> = self.grants.values().filter(is_over).map(|row| row.id).collect();

@@ -22,54 +22,54 @@ use crate::{
 
 pub use commands::{ApproveGrant, DenyGrant, EndGrant, RequestGrant, RevealGrant, ReviewGrant};
 
-/// How long one attempt may take; rotations have it in their policy.
+/// The timeout of one attempt. Rotations take theirs from their policy.
 const STEP_TIMEOUT: Span = Span::seconds(30);
 
 /// A time-bound permission for a person.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub id: GrantId,
-    /// Who asked, and the only one who is shown the secret.
+    /// The principal that requested the grant. Only the requester may see the secret.
     pub requester: String,
     pub target: TargetName,
-    /// The role at the target that the temporary user becomes a member of, unless it has `may`.
+    /// The role at the target that the temporary user is given, unless `may` is set.
     pub role: String,
-    /// For how long, from approval.
+    /// How long the grant is valid, counted from its approval.
     pub duration: Span,
     pub ticket: String,
     pub reason: String,
     pub requested: Time,
     pub stage: GrantStage,
-    /// Who approved or denied it, and when.
+    /// Who approved or denied the grant, and when.
     pub decided: Option<(String, Time)>,
-    /// When it ends whatever happens.
+    /// When the grant expires.
     pub expires: Option<Time>,
     pub principal: Option<String>,
-    /// Its secret, bound with [`crate::sealed::associated::grant`]; gone once the end is proven.
+    /// The secret, bound with [`crate::sealed::associated::grant`]. Erased once the login is proven to be refused.
     pub sealed: Option<Ciphertext>,
-    /// When the secret was shown to the requester: at most once.
+    /// When the secret was revealed to the requester, which happens at most once.
     pub revealed: Option<Time>,
     pub progress: Progress,
-    /// Why it ended, and when the end began.
+    /// Why the grant ended, and when its teardown began.
     pub ended: Option<(GrantEnd, Time)>,
-    /// When a login with it was seen to be refused.
+    /// When a test login was refused.
     pub refused: Option<Time>,
-    /// The event that announced its end.
+    /// The revision of the event that announced the grant's end.
     pub ended_revision: Option<u64>,
-    /// The revocation that ended it, if one did.
+    /// The revocation that ended the grant, if any.
     pub revocation: Option<RevocationId>,
     pub review: Option<Review>,
-    /// Why it could not be activated, and what was left behind at the target; bounded.
+    /// Why activation failed, and what was left behind at the target. The list is bounded.
     pub notes: Vec<String>,
-    /// What it is for, if it is not a person's.
+    /// Set if the grant is a workload's lease and not a person's grant.
     pub lease: Option<Lease>,
-    /// Who holds the login in shares, if nobody is shown it.
+    /// Set if the login is split into shares among holders and never revealed.
     pub envelope: Option<Box<Envelope>>,
-    /// What its template allowed when it was issued, in place of a role.
+    /// The permissions that the template allowed when the lease was issued. They are used instead of a role.
     pub may: Option<Box<Permissions>>,
-    /// When the target showed that the envelope was opened. Its login works for [`caps::ENVELOPE_GRACE`] more.
+    /// When the target reported that the envelope was opened. The login works for another [`caps::ENVELOPE_GRACE`].
     pub opened: Option<Time>,
-    /// The first key of the envelope's holders to expire, if one does before the envelope.
+    /// The first holder's key to expire, if any expires before the envelope.
     pub expiring_key: Option<Box<ExpiringKey>>,
 }
 
@@ -157,19 +157,19 @@ impl Grant {
         }
     }
 
-    /// Whether it permits anything at `now`.
+    /// Whether the grant is active and unexpired at `now`.
     #[must_use]
     pub fn is_live(&self, now: Time) -> bool {
         matches!(self.stage, GrantStage::Active) && self.expires.is_some_and(|end| now < end)
     }
 
-    /// Whether it is an envelope that lies ready. Nobody has access through it.
+    /// Whether this is an active envelope that has not been opened, so no one has access through it.
     #[must_use]
     pub const fn is_sealed(&self) -> bool {
         self.envelope.is_some() && self.opened.is_none() && matches!(self.stage, GrantStage::Active)
     }
 
-    /// When its opening was noticed, if it is an envelope that was opened.
+    /// When the opening was detected, if this is an opened envelope.
     #[must_use]
     pub const fn opened_at(&self) -> Option<Time> {
         match (self.opened, &self.ended) {
@@ -178,7 +178,7 @@ impl Grant {
         }
     }
 
-    /// The instant at which the current stage ends automatically.
+    /// When the current stage expires.
     #[must_use]
     pub fn ends_by_itself(&self) -> Option<Time> {
         match self.stage {
@@ -206,13 +206,13 @@ pub enum GrantEnd {
     },
     Revoked,
     ActivationFailed,
-    /// The target showed that the envelope was opened.
+    /// The target reported that the envelope was opened.
     Opened,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Review {
-    /// By whom; never the requester.
+    /// The reviewer, who is never the requester.
     pub by: String,
     pub at: Time,
     pub note: String,
@@ -223,25 +223,25 @@ pub enum GrantStage {
     Requested,
     /// A secret must be generated and sealed.
     Prepare,
-    /// The temporary user must be made.
+    /// The temporary user must be created.
     Install,
-    /// The outcome of that is unknown.
+    /// The outcome of the install is unknown.
     Uncertain,
     Active,
-    /// The temporary user must be refused.
+    /// The temporary user must be disabled.
     Retire,
-    /// Its sessions must be cut.
+    /// The user's sessions must be terminated.
     Sever,
-    /// A login must be refused.
+    /// A test login must be refused.
     ProveRefused,
     /// The temporary user must be removed.
     Remove,
-    /// Ended; another person must review it.
+    /// The grant has ended, and another person must review it.
     AwaitingReview,
     Reviewed,
-    /// Never in force: denied.
+    /// The request was denied.
     Denied,
-    /// Never in force: nobody decided in time.
+    /// The request expired before anyone decided on it.
     Lapsed,
 }
 
@@ -304,17 +304,17 @@ pub enum GrantEvent {
     Lost,
     /// A probe reported on the temporary user.
     Probed(Liveness),
-    /// The user that must be dead still logs in.
+    /// The retired user can still log in.
     StillLive,
-    /// It expired, or was ended or revoked.
+    /// The grant expired, or was ended or revoked.
     Over,
-    /// It was reviewed, or needs no review.
+    /// The grant was reviewed, or needs no review.
     Reviewed,
-    /// It may last longer, which the target must know.
+    /// The grant was extended, so the target must be updated.
     Renewed,
 }
 
-/// The state machine of a grant. Its end is never given up: failures on the way out are tried again for ever.
+/// The state machine of a grant. Teardown is never abandoned: its steps are retried indefinitely.
 ///
 /// # Errors
 /// [`crate::process::rotation::Illegal`] when the pair is not in the table.

@@ -42,7 +42,7 @@ const COLUMNS: [(&str, GrantEvent); 18] = [
 ];
 
 #[test]
-fn every_pair_of_stage_and_event_is_as_the_table_says() {
+fn transitions_match_the_table() {
     let mut text = format!("\n{:<16}", "");
     for (name, _) in COLUMNS {
         write!(text, " {name:<15}").unwrap();
@@ -65,7 +65,7 @@ fn every_pair_of_stage_and_event_is_as_the_table_says() {
 }
 
 #[test]
-fn only_what_is_owed_has_a_step_and_nothing_terminal_does() {
+fn terminal_stages_have_no_transitions_and_no_step() {
     for stage in STAGES {
         let events = COLUMNS.iter().filter(|(_, event)| transition(stage, *event).is_ok()).count();
         assert_eq!(events == 0, stage.is_terminal(), "{stage:?}");

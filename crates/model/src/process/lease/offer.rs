@@ -1,4 +1,4 @@
-//! Which template lends a login to an identity, for how long, and how often.
+//! Decides which template issues a lease to an identity, for how long, and how often.
 
 use crate::{
     State,
@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl State {
-    /// The template by which `identity` may have a lease now, and for how long; otherwise why not.
+    /// Checks that `identity` may have this lease now, and returns the template and the ttl.
     pub(crate) fn leasable(
         &self,
         identity: &IdentityName,
@@ -42,11 +42,12 @@ impl State {
             return refuse(Code::LeaseTooLong, message);
         }
         let ttl = if ttl == Span(0) { longest } else { ttl };
-        // A lease must not outlast the identity's review date, nor the exception that it needs.
+        // A lease must not outlive the identity's review date, or an exception that the lease depends on.
         Ok((template, ttl.min(until.since(now))))
     }
 
-    /// How long a lease would last if it were issued or renewed at `now`. A `requested` ttl of 0 selects the template's longest.
+    /// The ttl that a lease would get if issued or renewed at `now`. A `requested` ttl of 0 selects the template's
+    /// maximum.
     #[must_use]
     pub fn effective_lease_ttl(
         &self,
@@ -64,7 +65,7 @@ impl State {
         ends.filter(|end| *end > now).map(|end| end.since(now)).fold(ttl, Span::min)
     }
 
-    /// Until when somebody has said that the identity is needed.
+    /// Checks that the identity's review is not overdue, and returns when it is due.
     pub(crate) fn check_needed(&self, identity: &Identity, now: Time) -> Result<Time, Refusal> {
         let until = self.needed_until(identity);
         if until <= now {
@@ -82,7 +83,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether `identity` has this login only through a gate.
+    /// Whether `identity` can use this login only through a gate.
     #[must_use]
     pub fn is_gated(&self, identity: &IdentityName, login: &TaskLogin) -> bool {
         self.offered(identity, &login.target, &login.role).is_ok_and(|template| !template.gates.is_empty())
@@ -94,9 +95,9 @@ impl State {
         target: &TargetName,
         role: &str,
     ) -> Result<&LeaseTemplate, Refusal> {
-        let offered = || self.templates.values().filter(|row| row.target == *target && row.role == role);
-        offered().find(|row| row.identities.contains(identity)).ok_or_else(|| {
-            let message = match offered().next() {
+        let templates = || self.templates.values().filter(|row| row.target == *target && row.role == role);
+        templates().find(|row| row.identities.contains(identity)).ok_or_else(|| {
+            let message = match templates().next() {
                 Some(other) => format!("template `{}` is not for identity `{identity}`", other.name),
                 None => format!("no template leases role `{role}` at target `{target}`"),
             };
@@ -104,7 +105,7 @@ impl State {
         })
     }
 
-    /// Refuses a login that no template has for `identity`, now or at another time.
+    /// Checks that a template offers this login to `identity`, regardless of the template's schedule.
     pub(crate) fn check_offered(
         &self,
         identity: &IdentityName,
@@ -114,7 +115,7 @@ impl State {
         self.offered(identity, target, role).map(drop)
     }
 
-    /// Refuses more leases than the template allows at the same time, or in a minute.
+    /// Enforces the template's limits on concurrent leases and on leases per minute.
     pub(super) fn check_room(
         &self,
         template: &LeaseTemplate,
@@ -128,15 +129,19 @@ impl State {
         if template.per_minute == 0 {
             return Ok(());
         }
-        let minute = Time(self.now().0.saturating_sub(Span::minutes(1).0));
-        let is_alike = |row: &Grant| row.lease.as_ref().is_some_and(|lease| lease.template == template.name);
-        let since = |begin: Time| {
-            let last = self.grants.range(GrantId::FIRST_LEASE..).rev();
-            last.take_while(|(_, row)| row.requested > begin).filter(|(_, row)| is_alike(row)).count()
+        let minute_ago = Time(self.now().0.saturating_sub(Span::minutes(1).0));
+        let has_same_template =
+            |row: &Grant| row.lease.as_ref().is_some_and(|lease| lease.template == template.name);
+        let count_since = |begin: Time| {
+            let newest_first = self.grants.range(GrantId::FIRST_LEASE..).rev();
+            newest_first
+                .take_while(|(_, row)| row.requested > begin)
+                .filter(|(_, row)| has_same_template(row))
+                .count()
         };
         let is_full = |count: usize| count >= template.per_minute as usize;
         // Leases from before an unlock do not count.
-        if is_full(since(minute)) && is_full(since(minute.max(self.unlocked(identity)))) {
+        if is_full(count_since(minute_ago)) && is_full(count_since(minute_ago.max(self.unlocked(identity)))) {
             let message =
                 format!("template `{}` allows {} leases in a minute", template.name, template.per_minute);
             return refuse(Code::LeaseBurst, message);

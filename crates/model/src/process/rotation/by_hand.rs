@@ -19,15 +19,15 @@ use crate::{
     time::{Span, Time},
 };
 
-/// A person has done what a rotation waits for.
+/// Confirms that a person has performed the step that a rotation waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmStep {
     pub id: RotationId,
-    /// What shows it, such as a ticket.
+    /// Evidence of the change, such as a ticket.
     pub evidence: String,
-    /// What the new value is known by at the target, when one was made.
+    /// The new value's identifier at the target, if a value was created.
     pub principal: String,
-    /// The new value, when one was made.
+    /// The new value, if one was created.
     pub sealed: Option<Ciphertext>,
 }
 
@@ -47,7 +47,7 @@ impl Apply for ConfirmStep {
     }
 
     /// One confirmation covers all steps up to the next manual change: installing includes verifying, and retiring
-    /// includes seeing the login refused.
+    /// includes checking that the login is refused.
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         check::text("evidence", &self.evidence, Code::TextRequired)?;
         let rotation = state.open_rotation(self.id)?;
@@ -95,12 +95,12 @@ impl Apply for ConfirmStep {
 }
 
 impl State {
-    /// The step that a person has to take before the job goes on.
+    /// The step that a person must perform before the job can continue.
     #[must_use]
     pub fn waits_for_person(&self, job: Job) -> Option<Step> {
         let step = self.process(job)?.step()?;
-        let is_by_hand = self.target_of_job(job).is_some_and(|target| target.provider == BY_HAND);
-        (is_by_hand && !matches!(step, Step::Prepare | Step::Publish)).then_some(step)
+        let is_manual = self.target_of_job(job).is_some_and(|target| target.provider == BY_HAND);
+        (is_manual && !matches!(step, Step::Prepare | Step::Publish)).then_some(step)
     }
 
     /// The deadline of the manual step, if the target sets one.

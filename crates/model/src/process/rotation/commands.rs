@@ -97,7 +97,7 @@ impl Apply for RetryRotation {
 }
 
 impl State {
-    /// Starts a rotation of a credential that has none under way.
+    /// Starts a rotation of a credential that has none in progress.
     pub(crate) fn start_rotation(
         &mut self,
         credential: &CredentialName,
@@ -238,21 +238,21 @@ impl State {
     }
 
     /// Adjusts `event` where giving up would lock users out or leave a revoked login working. The step then repeats
-    /// until it succeeds, or the change rolls back.
+    /// until it succeeds, or the rotation rolls back.
     fn persisting(&self, rotation: &Rotation, event: Event) -> Event {
-        let is_bound = match rotation.stage {
+        let must_finish = match rotation.stage {
             Stage::Retire | Stage::Sever | Stage::ProveRefused | Stage::Rollback => true,
-            // The target may honour the new value alone.
+            // The target may accept only the new value.
             Stage::Verify | Stage::Publish => rotation.from.is_some() || rotation.cause == Cause::Revoked,
             Stage::Prepare | Stage::Install | Stage::Uncertain => {
                 let current = self.credentials.get(&rotation.credential).and_then(|row| row.current);
-                // A rotation that a revocation has turned around keeps its cause.
-                let is_turned = self.level() >= Level::THIRD && rotation.order == Order::RevokeFirst;
-                (rotation.cause == Cause::Revoked || is_turned) && current.is_none()
+                // A rotation that a revocation has reordered keeps its original cause.
+                let is_reordered = self.level() >= Level::THIRD && rotation.order == Order::RevokeFirst;
+                (rotation.cause == Cause::Revoked || is_reordered) && current.is_none()
             }
             Stage::Drain | Stage::Quarantined | Stage::Settled | Stage::Aborted => false,
         };
-        if self.level() < Level::SECOND || !is_bound {
+        if self.level() < Level::SECOND || !must_finish {
             return event;
         }
         match event {
@@ -280,10 +280,10 @@ impl State {
         }
     }
 
-    /// Moves a rotation into a stage and does what entering it means.
+    /// Moves a rotation into `stage` and applies the effects of entering it.
     pub(crate) fn enter(&mut self, mut rotation: Rotation, stage: Stage) {
-        let goes_on = stage == Stage::Settled && self.take_up_survivors(&mut rotation);
-        rotation.stage = if goes_on { Stage::Drain } else { stage };
+        let has_more_to_retire = stage == Stage::Settled && self.take_up_survivors(&mut rotation);
+        rotation.stage = if has_more_to_retire { Stage::Drain } else { stage };
         (rotation.job_wait_until, rotation.deferred_until) = (None, None);
         if rotation.stage == Stage::Rollback && self.needs_reverse_overlap(&rotation) {
             rotation.reverting.get_or_insert_default();
@@ -315,7 +315,8 @@ impl State {
         }
     }
 
-    /// A repair has come to its end: versions that were not revoked and are not the new one go the ordinary way.
+    /// When a repair finishes, queues the other versions that are still live for an ordinary drain and retirement.
+    /// Returns whether there are any.
     fn take_up_survivors(&self, rotation: &mut Rotation) -> bool {
         let Some(to) = rotation.to else { return false };
         let survivors: Vec<u32> = self
@@ -335,7 +336,7 @@ impl State {
         true
     }
 
-    /// Forgets the ended rotations of a credential beyond the newest [`caps::ENDED_ROTATIONS`].
+    /// Removes the finished rotations of a credential beyond the newest [`caps::ENDED_ROTATIONS`].
     pub(crate) fn forget_rotations(&mut self, credential: &CredentialName) {
         let old: Vec<RotationId> = self.index.ended_of(credential).skip(caps::ENDED_ROTATIONS).collect();
         for id in old {
@@ -361,7 +362,7 @@ impl State {
     }
 
     fn event_of(&self, rotation: &Rotation, outcome: &StepOutcome) -> Event {
-        let last = |count: u32| count.saturating_add(1) >= rotation.policy.max_attempts;
+        let is_last_attempt = |count: u32| count.saturating_add(1) >= rotation.policy.max_attempts;
         match outcome {
             StepOutcome::Done { .. } if rotation.stage == Stage::Drain => {
                 if self.quiet_remaining(rotation) > Span(0) { Event::InUse } else { Event::Drained }
@@ -377,12 +378,15 @@ impl State {
             | StepOutcome::Reserved { .. }
             | StepOutcome::Issued { .. }
             | StepOutcome::Done { .. } => Event::Done,
-            StepOutcome::Failed { failure, .. } => {
-                Event::Failed { class: failure.class, exhausted: last(rotation.progress.retry.spent) }
-            }
+            StepOutcome::Failed { failure, .. } => Event::Failed {
+                class: failure.class,
+                exhausted: is_last_attempt(rotation.progress.retry.spent),
+            },
             StepOutcome::Unknown { .. } => Event::Lost,
             StepOutcome::Probed(probed) => Event::Probed(probed.candidate),
-            StepOutcome::StillLive { .. } => Event::StillLive { exhausted: last(rotation.refuted) },
+            StepOutcome::StillLive { .. } => {
+                Event::StillLive { exhausted: is_last_attempt(rotation.refuted) }
+            }
         }
     }
 
@@ -416,12 +420,12 @@ impl State {
         }
     }
 
-    /// What is seen again and again is noted once.
+    /// Adds the outcome to the history. An identical `InUse` outcome is not repeated.
     fn remember(&self, rotation: &mut Rotation, outcome: &StepOutcome) {
         let note = outcome.to_string();
-        let is_known = matches!(outcome, StepOutcome::InUse { .. })
+        let is_repeat = matches!(outcome, StepOutcome::InUse { .. })
             && rotation.history.last().is_some_and(|last| last.note == clip(&note, caps::TEXT_BYTES));
-        if !is_known {
+        if !is_repeat {
             self.note(rotation, note);
         }
     }
@@ -453,7 +457,7 @@ impl State {
     }
 }
 
-/// The wait before retiring an old version again. Every round writes to the log and the target.
+/// The delay before retiring an old version again. It backs off because every round writes to the log and the target.
 pub(in crate::process) fn next_round(refuted: u32) -> Span {
     Span(caps::LOST_WAIT.0 << refuted.min(16)).min(caps::ROUND_WAIT_MAX)
 }

@@ -1,4 +1,4 @@
-//! What a completed stage of a rotation does to the versions of its credential, and which events it appends.
+//! Applies a completed rotation stage to the credential's versions, and appends the resulting events.
 
 use crate::{
     State, caps,
@@ -60,11 +60,12 @@ impl State {
             self.append_event(EventKind::CredentialRotated, about, ReasonCode::Superseded, None, within);
     }
 
-    /// The old versions are proven dead: their secrets are erased and consumers are notified.
+    /// Erases the secrets of the old versions and notifies consumers, once the versions are proven to be refused.
     fn destroy_retired(&mut self, rotation: &Rotation) {
         let now = self.now();
-        // What a person says is no evidence.
-        let is_seen = self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|it| it.provider != BY_HAND);
+        // A person's confirmation does not count as proof.
+        let is_probed =
+            self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|it| it.provider != BY_HAND);
         for number in &rotation.retiring {
             let key = (rotation.credential.clone(), *number);
             if self.versions.get(&key).is_some_and(Version::is_owed_an_end) {
@@ -83,14 +84,14 @@ impl State {
                 version.state = VersionState::Destroyed;
                 version.sealed = None;
                 let is_proven = version.places.iter().all(|at| at.found == PlaceStatus::Refused);
-                version.refused = (is_seen && is_proven).then_some(now);
+                version.refused = (is_probed && is_proven).then_some(now);
                 version.revoked_revision = version.revoked_revision.or(revision);
             });
         }
     }
 
-    /// Target and stores are back at the old version: so is the model, and consumers are notified if they had
-    /// moved.
+    /// Restores the old version in the model after the target and the stores were rolled back. Notifies consumers if
+    /// the new version had been published.
     fn roll_back(&mut self, rotation: &mut Rotation) {
         let now = self.now();
         self.change_versions(rotation, rotation.to, |version| {
@@ -130,20 +131,21 @@ impl State {
         }
     }
 
-    /// Records the status per place. A refused login counts as ended only where its sessions were cut.
+    /// Records the status per place. A refused login counts as ended only where its sessions were terminated.
     pub(super) fn note_places(&mut self, rotation: &Rotation, places: &[Sight]) {
         let numbers =
             if rotation.stage == Stage::Verify { rotation.to.as_slice() } else { &rotation.retiring };
         let is_proof = rotation.stage == Stage::ProveRefused;
         self.change_versions(rotation, numbers.to_vec(), |version| {
-            let uncut = std::mem::take(&mut version.places);
-            let seen = places.iter().filter(|sight| sight.version == version.number).take(caps::PLACES);
-            version.places = seen.map(|sight| sight.at.clipped()).collect();
+            let previous = std::mem::take(&mut version.places);
+            let observed =
+                places.iter().filter(|observation| observation.version == version.number).take(caps::PLACES);
+            version.places = observed.map(|observation| observation.at.clipped()).collect();
             for at in version.places.iter_mut().filter(|at| is_proof && at.found == PlaceStatus::Refused) {
-                if let Some(uncut) =
-                    uncut.iter().find(|it| it.place == at.place && it.found == PlaceStatus::NotReached)
+                if let Some(previous) =
+                    previous.iter().find(|it| it.place == at.place && it.found == PlaceStatus::NotReached)
                 {
-                    at.clone_from(uncut);
+                    at.clone_from(previous);
                 }
             }
         });

@@ -1,5 +1,5 @@
-//! Gates during the overlap. A connection that a gate cannot move to the new login stays on the old one until `overlapMax`.
-//! The gate then closes it, and the rotation waits a moment longer for the acknowledgement.
+//! Gates during the overlap. A connection that a gate cannot move to the new login stays on the old one until
+//! `overlapMax`. The gate then closes it, and the rotation waits briefly for the acknowledgement.
 
 use crate::{
     State,
@@ -39,7 +39,8 @@ impl State {
         self.versions.get(&(credential.name.clone(), number))
     }
 
-    /// Extends an overlap that is over, once, if it waits only for gates that can use the new version. Returns whether it did.
+    /// Extends an expired overlap once, if it waits only for gates that can use the new version. Returns whether it
+    /// was extended.
     pub(super) fn let_gates_close(&mut self, id: RotationId) -> bool {
         let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == Stage::Drain) else {
             return false;

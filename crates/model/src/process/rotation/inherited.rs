@@ -1,5 +1,5 @@
-//! Inherited logins: users of a credential whose password is from before Revolve had it. A revocation closes them. Nobody can try such
-//! a password, so it is never called refused.
+//! Inherited logins: users of a credential whose password was set before Revolve managed it. A revocation disables
+//! them. Revolve cannot test a password that it does not know, so it never reports one as refused.
 
 use crate::{
     State,
@@ -14,7 +14,7 @@ use crate::{
     resource::credential::{Credential, Version, VersionState},
 };
 
-/// The version number under which a worker reports an inherited login that it could not end.
+/// The version number under which a worker reports an inherited login that it could not disable.
 pub const INHERITED: u32 = 0;
 
 impl State {
@@ -34,29 +34,31 @@ impl State {
     }
 
     fn inherited_users(&self, row: &Credential) -> Vec<String> {
-        // A released version, or a candidate that was taken back, says nothing of what logs in now.
-        let counts = |it: &&Version| it.state != VersionState::Destroyed || it.revoked_revision.is_some();
+        // A released version or a rolled-back candidate says nothing about which password works now.
+        let is_relevant =
+            |it: &&Version| it.state != VersionState::Destroyed || it.revoked_revision.is_some();
         let users = row.strategy.usernames();
-        // Values that a target issues have names of their own, and a rotation refuses to begin beside others.
-        if self.versions_of(&row.name).filter(counts).any(|it| !users.contains(&it.principal.as_str())) {
+        // Values that a target issues have their own names, and a rotation refuses to start while others exist.
+        if self.versions_of(&row.name).filter(is_relevant).any(|it| !users.contains(&it.principal.as_str())) {
             return Vec::new();
         }
         let is_known = |user: &str| {
             let mut own = self.versions_of(&row.name).filter(|it| it.principal == user).rev();
-            own.next().as_ref().is_some_and(counts) || own.any(|it| it.state.is_live())
+            own.next().as_ref().is_some_and(is_relevant) || own.any(|it| it.state.is_live())
         };
         users.into_iter().filter(|user| !is_known(user)).map(str::to_owned).collect()
     }
 
-    /// Whether the last version ended with the whole credential, which closed the inherited users too.
+    /// Whether the last version was revoked with the whole credential, which also disabled the inherited users.
     pub(crate) fn was_ended_as_a_whole(&self, name: &CredentialName) -> bool {
         self.versions_of(name).next_back().is_some_and(|last| {
-            let alone = Subject::Version(name.clone(), last.number);
-            last.revoked_revision.is_some() && !self.revocations.values().any(|row| row.subject == alone)
+            let version_only = Subject::Version(name.clone(), last.number);
+            last.revoked_revision.is_some()
+                && !self.revocations.values().any(|row| row.subject == version_only)
         })
     }
 
-    /// Gives each user a version without a secret, so that the feed and the evidence can name what is revoked.
+    /// Adds a version without a secret for each user, so that the feed and the evidence can refer to what is revoked.
     pub(crate) fn add_inherited_versions(
         &mut self,
         credential: &CredentialName,
@@ -65,7 +67,7 @@ impl State {
         users.iter().map(|user| self.add_version(credential, user, None)).collect()
     }
 
-    /// Has the rotation that ends the revoked versions close these users too.
+    /// Makes the rotation that retires the revoked versions also disable these users.
     pub(crate) fn close_inherited(&mut self, credential: &CredentialName, users: Vec<String>) {
         let id = self.credentials.get(credential).and_then(|row| row.rotation);
         let Some(mut rotation) = id.and_then(|id| self.rotations.get(&id)).cloned() else { return };
@@ -75,18 +77,18 @@ impl State {
         self.write_rotation(rotation);
     }
 
-    /// Tells people of each inherited login that a worker could not end.
-    pub(in crate::process) fn note_unclosed(&mut self, rotation: &Rotation, sights: &[Sight]) {
+    /// Raises a finding for each inherited login that a worker could not disable.
+    pub(in crate::process) fn note_unclosed(&mut self, rotation: &Rotation, observations: &[Sight]) {
         let Some(row) = self.credentials.get(&rotation.credential).cloned() else { return };
-        for sight in sights.iter().filter(|sight| sight.version == INHERITED) {
-            let AtPlace { place, note, .. } = sight.at.clipped();
+        for observation in observations.iter().filter(|observation| observation.version == INHERITED) {
+            let AtPlace { place, note, .. } = observation.at.clipped();
             let text = format!("`{place}` may still log in at `{}`, end it there: {note}", row.target);
             let object = format!("credential/{}/{place}", row.name);
             self.note_finding_at(&row.target, Some(&row.identity), Kind::EndOutstanding, &object, text);
         }
     }
 
-    /// Records that the versions without a secret were not tried.
+    /// Records that the versions without a secret could not be tested.
     pub(in crate::process) fn finish_inherited(&mut self, rotation: &mut Rotation) {
         let users = std::mem::take(&mut rotation.inherited);
         if users.is_empty() {

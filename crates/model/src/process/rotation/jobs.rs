@@ -1,5 +1,5 @@
-//! How a rotation waits for consumer jobs: before it begins, for the schedule's `jobWait` at most, and before it ends the old
-//! version, for as long as they run. It never waits to end a revoked version.
+//! How a rotation waits for consumer jobs. Before it starts, it waits for at most the schedule's `jobWait`. Before it
+//! retires the old version, it waits for as long as the jobs run. It never delays retiring a revoked version.
 
 use crate::{
     State,
@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl State {
-    /// The jobs that keep a rotation in its stage.
+    /// The jobs that keep a rotation in its current stage.
     pub fn jobs_awaited_by<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a ConsumerJob> {
         self.jobs_of(&rotation.credential).filter(move |job| {
             let is_awaited = if rotation.stage == Stage::Prepare {
@@ -40,16 +40,17 @@ impl State {
         rotation.started.plus(declared.filter(|wait| *wait > Span(0)).unwrap_or(caps::JOB_WAIT))
     }
 
-    /// A job with the new version is hit too where sessions are cut by user, or where the rotation goes back. Only those count that
-    /// began within the overlap, or jobs that follow each other would extend it for ever.
+    /// Whether ending the overlap would break `job`. A job on the new version is also affected if sessions are
+    /// terminated by user or if the rotation rolls back. It counts only if it started before the overlap expired,
+    /// because consecutive jobs would otherwise extend the overlap forever.
     fn is_hit_by_end_of_overlap(&self, rotation: &Rotation, job: &ConsumerJob) -> bool {
         if rotation.retiring.contains(&job.version) {
             return true;
         }
         let Some(end) = rotation.drain_until.filter(|end| job.started < *end) else { return false };
         let is_unfinished = || self.awaited_by(rotation).next().is_some() || !rotation.used_by.is_empty();
-        let goes_back = self.overlap_end_of(rotation) == OverlapEnd::Abort && end <= self.now();
-        goes_back && is_unfinished() || self.retires_user_of(rotation, job.version)
+        let rolls_back = self.overlap_end_of(rotation) == OverlapEnd::Abort && end <= self.now();
+        rolls_back && is_unfinished() || self.retires_user_of(rotation, job.version)
     }
 
     fn retires_user_of(&self, rotation: &Rotation, version: u32) -> bool {
@@ -58,14 +59,14 @@ impl State {
         rotation.retiring.iter().any(|old| user(*old) == user(version))
     }
 
-    /// After the jobs of a credential have changed.
+    /// Must be called after the jobs of a credential have changed.
     pub(in crate::process) fn check_jobs_of(&mut self, credential: &CredentialName) {
         if let Some(id) = self.credentials.get(credential).and_then(|row| row.rotation) {
             self.check_waits(id);
         }
     }
 
-    /// After `jobWait` may have changed.
+    /// Must be called after `jobWait` may have changed.
     pub(crate) fn review_job_wait(&mut self, credential: &CredentialName) {
         let rotation = self.credentials.get(credential).and_then(|row| self.rotations.get(&row.rotation?));
         if let Some(id) = rotation.filter(|row| row.stage == Stage::Prepare).map(|row| row.id) {
@@ -73,7 +74,7 @@ impl State {
         }
     }
 
-    /// Lets a rotation go on, or makes it wait, as its jobs and consumers ask.
+    /// Rechecks whether a rotation must wait for jobs or consumers, and advances it if not.
     pub(in crate::process) fn check_waits(&mut self, id: RotationId) {
         if self.rotations.get(&id).is_some_and(|row| row.stage == Stage::Drain) {
             self.check_drain(id);
@@ -82,7 +83,7 @@ impl State {
         }
     }
 
-    /// Writes down until when a rotation waits for jobs, and says whether it does.
+    /// Records until when a rotation waits for jobs. Returns whether it is waiting.
     pub(super) fn wait_for_jobs(&mut self, id: RotationId) -> bool {
         let Some(rotation) = self.rotations.get(&id) else { return false };
         let last = self.jobs_awaited_by(rotation).max_by_key(|job| job.deadline());
@@ -109,7 +110,7 @@ impl State {
         until.is_some()
     }
 
-    /// One user has one value, so the jobs that still run with the old one have lost it.
+    /// Drops the jobs that still run with the old version of a credential without overlap. They have lost their login.
     pub(super) fn interrupt_jobs(&mut self, rotation: &Rotation) {
         if !self.credentials.get(&rotation.credential).is_some_and(has_one_value) {
             return;
@@ -124,7 +125,7 @@ impl State {
         }
     }
 
-    /// The version that a new job keeps: the one that it has read, or else the one that its consumer is known to use.
+    /// The version for a new job: the one that it has read, or else the one that its consumer is known to use.
     pub(in crate::process) fn version_for_job(
         &self,
         credential: &Credential,
@@ -155,10 +156,10 @@ impl State {
         Ok(version)
     }
 
-    /// Whether a rotation is past waiting, and ends this version or its sessions within moments. One that fails or needs a person
-    /// may take days, and must not keep jobs from running.
+    /// Whether a rotation has stopped waiting and is about to retire this version or terminate its sessions. A rotation
+    /// that is failing or needs a person may take days, so it must not block jobs.
     fn is_about_to_hit(&self, credential: &Credential, rotation: &Rotation, version: u32) -> bool {
-        let hits = match rotation.stage {
+        let interrupts = match rotation.stage {
             Stage::Prepare => has_one_value(credential) && !self.may_be_deferred(rotation),
             Stage::Install | Stage::Uncertain | Stage::Verify | Stage::Publish => has_one_value(credential),
             Stage::Retire | Stage::Sever => self.retires_user_of(rotation, version),
@@ -171,7 +172,7 @@ impl State {
             || rotation.refuted > 0
             || rotation.deferred_until.is_some()
             || self.is_observing();
-        hits && !is_stuck && self.waits_for_person(Job::Rotation(rotation.id)).is_none()
+        interrupts && !is_stuck && self.waits_for_person(Job::Rotation(rotation.id)).is_none()
     }
 }
 

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! due → prepare → install → verify → publish → drain → retire → sever → prove-refused → settled
-//!                    └ outcome unknown → probe → install again, or on with verify
+//!                    └ outcome unknown → probe → install again, or continue with verify
 //! any step → retry → quarantined        any stage before retire → rollback → aborted
 //! ```
-//! A revocation reverses the order ([`Order::RevokeFirst`]): retire, sever and prove, then prepare to publish. If a
-//! version that was not revoked is still honoured then, the rotation goes on from drain with it.
+//! A revocation reverses the order ([`Order::RevokeFirst`]): retire, sever and prove come first, then prepare through
+//! publish. If an unrevoked older version is still accepted after that, the rotation continues from drain with it.
 
 pub mod by_hand;
 pub(super) mod commands;
@@ -50,45 +50,45 @@ pub struct Rotation {
     pub from: Option<u32>,
     /// The candidate, once prepared.
     pub to: Option<u32>,
-    /// The versions that must die.
+    /// The versions to retire.
     pub retiring: Vec<u32>,
     pub stage: Stage,
     pub passed: CompletedStages,
     pub progress: Progress,
-    /// How often a retired version was seen to log in anyway.
+    /// How often a retired version was found to still log in.
     pub refuted: u32,
-    /// The event that announced the candidate.
+    /// The revision of the event that announced the candidate.
     pub published_revision: Option<u64>,
-    /// When the overlap ends whatever consumers do.
+    /// When the overlap expires, regardless of consumers.
     pub drain_until: Option<Time>,
     pub policy: RotationPolicy,
     pub started: Time,
-    /// When it reached `settled` or `aborted`.
+    /// When the rotation reached `settled` or `aborted`.
     pub ended: Option<Time>,
-    /// What happened, newest last; bounded.
+    /// The most recent history entries, newest last.
     pub history: Vec<HistoryEntry>,
     /// Minimum overlap, even if all consumers have switched.
     pub overlap_min: Span,
-    /// Until then the overlap lasts in any case.
+    /// The overlap continues at least until this time.
     pub held_until: Option<Time>,
-    /// Whether every required consumer says that it has moved. Then the target is asked whether that is so.
+    /// Whether every required consumer has acknowledged the switch. The target is then queried to confirm it.
     pub is_acknowledged: bool,
-    /// Who was seen to use the old version since the new one was published, for people; empty for nobody.
+    /// Describes who was seen using the old version since the new one was published. Empty if no one was.
     pub used_by: String,
-    /// Users that a revocation closes although no version has their password.
+    /// Users that a revocation disables although no version holds their password.
     pub inherited: Vec<String>,
-    /// While it waits for consumer jobs, in `prepare` or `drain`: when that ends at the latest.
+    /// Set while the rotation waits for consumer jobs, in `prepare` or `drain`: the latest time that the wait ends.
     pub job_wait_until: Option<Time>,
-    /// Whether it may have changed anything at the target yet.
+    /// Whether the rotation may have changed anything at the target yet.
     pub target_change: TargetChange,
-    /// Set while it has changed nothing, and waits for its window or for the end of a freeze.
+    /// Set while the rotation has changed nothing and waits for its window or for the end of a freeze.
     pub deferred_until: Option<Time>,
     /// When the old version was last seen in use during the overlap.
     pub last_used: Option<Time>,
-    /// Set while an abort moves consumers back to the previous version: those that it waits for. After the rollback step,
-    /// `from` and `to` are swapped until the rotation ends.
+    /// Set while an abort moves consumers back to the previous version: the consumers that the rotation waits for.
+    /// After the rollback step, `from` and `to` are swapped until the rotation ends.
     pub reverting: Option<BTreeSet<ConsumerName>>,
-    /// `overlapMax` has passed, and `drain_until` was extended for gates to close what still uses the old version.
+    /// `overlapMax` has passed, and `drain_until` was extended so that gates can close connections on the old version.
     pub is_closing_gate_connections: bool,
 }
 
@@ -113,10 +113,10 @@ impl Row for Rotation {
 }
 
 impl Rotation {
-    /// When it came into its stage.
+    /// When the rotation entered its current stage.
     #[must_use]
     pub fn last_moved(&self) -> Time {
-        self.history.last().map_or(self.started, |passage| passage.at)
+        self.history.last().map_or(self.started, |entry| entry.at)
     }
 }
 
@@ -157,7 +157,7 @@ impl Process for Rotation {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
-    /// A schedule fell due at this instant.
+    /// A schedule became due at this time.
     Due {
         schedule: ScheduleName,
         at: Time,
@@ -166,18 +166,18 @@ pub enum Cause {
         schedule: ScheduleName,
     },
     Revoked,
-    /// Somebody who knows the value has left.
+    /// A person who knows the value has left.
     Departure,
 }
 
 /// The order in which a rotation goes through its stages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// The new version first; the old one dies after the overlap.
+    /// Create the new version first, and retire the old one after the overlap.
     OverlapFirst,
-    /// The old version dies now; then a new one is made.
+    /// Retire the old version now, then create a new one.
     RevokeFirst,
-    /// The old version dies now and none follows.
+    /// Retire the old version now, without a replacement.
     RevokeOnly,
 }
 
@@ -210,25 +210,25 @@ impl Order {
 pub enum Stage {
     /// A candidate must be generated and sealed.
     Prepare,
-    /// The target must be made to honour it.
+    /// The target must be made to accept the candidate.
     Install,
     /// The outcome of an install is unknown.
     Uncertain,
-    /// A login with it must succeed.
+    /// A login with the candidate must succeed.
     Verify,
-    /// The stores must be flipped.
+    /// The stores must be switched to the candidate.
     Publish,
     Drain,
     /// The old version must be removed at the target.
     Retire,
-    /// Its sessions must be cut.
+    /// The old version's sessions must be terminated.
     Sever,
-    /// A login with it must be refused.
+    /// A login with the old version must be refused.
     ProveRefused,
-    /// Target and stores must go back.
+    /// The target and the stores must be restored to the old version.
     Rollback,
     Quarantined,
-    /// Ended: the old version is proven dead.
+    /// Finished: the old version is proven to be refused.
     Settled,
     Aborted,
 }
@@ -258,7 +258,7 @@ impl Stage {
         matches!(self, Self::Settled | Self::Aborted)
     }
 
-    /// The step a worker must perform in this stage; none while waiting for consumers, a person or nothing.
+    /// The step that a worker must perform in this stage. `None` while draining, quarantined or finished.
     #[must_use]
     pub const fn step(self) -> Option<Step> {
         match self {
@@ -276,8 +276,8 @@ impl Stage {
     }
 }
 
-/// The set of stages a rotation has passed. `Uncertain` is in it while an install's outcome is unknown, and
-/// `Rollback` from the moment the old version is wanted back.
+/// The set of stages that a rotation has passed. It contains `Uncertain` while an install's outcome is unknown, and
+/// `Rollback` once a rollback has been requested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompletedStages(u16);
 
@@ -302,34 +302,34 @@ impl CompletedStages {
 pub enum Event {
     /// The stage's step took effect.
     Done,
-    /// The step did not take effect; `exhausted` says that the policy's attempts are used up.
+    /// The step did not take effect. `exhausted` means that the policy's attempts are used up.
     Failed { class: FailureClass, exhausted: bool },
     /// The outcome is unknown, or the attempt passed its deadline.
     Lost,
     /// A probe reported on the candidate.
     Probed(Liveness),
-    /// A version that must be dead still logs in.
+    /// A retired version can still log in.
     StillLive { exhausted: bool },
     /// All required receipts are in, or the overlap ended and the policy says to retire.
     Drained,
     /// The overlap ended and the policy says to hold.
     Held,
-    /// A person, or the policy, wants the old version back.
+    /// A person or the policy requested a rollback to the old version.
     AbortRequested,
-    /// A person wants a quarantined rotation to go on.
+    /// A person requested that a quarantined rotation continue.
     RetryRequested,
-    /// A version was revoked: the order was reversed.
+    /// A version was revoked, so the order was reversed.
     Reordered,
     /// A place with a pending retirement is still unreachable.
     Unreached,
-    /// Somebody still uses the old version.
+    /// The old version is still in use.
     InUse,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Illegal;
 
-/// The state machine: the stage that follows `stage` upon `event`, and the stages passed by then.
+/// The state machine of a rotation. Returns the stage that follows `stage` on `event`, and the stages passed by then.
 ///
 /// # Errors
 /// [`Illegal`] when the pair is not in the table; the rotation stays as it is.
@@ -342,19 +342,19 @@ pub fn transition(
     use Event as E;
     use Stage as S;
 
-    let onward = |passed: CompletedStages| Ok((order.next(passed), passed));
+    let advance = |passed: CompletedStages| Ok((order.next(passed), passed));
     match (stage, event) {
         (
             S::Prepare | S::Install | S::Verify | S::Publish | S::Retire | S::Sever | S::ProveRefused,
             E::Done,
-        ) => onward(passed.with(stage)),
+        ) => advance(passed.with(stage)),
         (S::Rollback, E::Done) => Ok((S::Aborted, passed)),
 
         (S::Install, E::Lost) => Ok((S::Uncertain, passed.with(S::Uncertain))),
         (working, E::Lost) if working.step().is_some() => Ok((stage, passed)),
-        (S::Uncertain, E::Probed(Liveness::Live)) => onward(passed.with(S::Install).without(S::Uncertain)),
+        (S::Uncertain, E::Probed(Liveness::Live)) => advance(passed.with(S::Install).without(S::Uncertain)),
         (S::Uncertain, E::Probed(Liveness::Refused | Liveness::Absent)) => {
-            onward(passed.without(S::Uncertain))
+            advance(passed.without(S::Uncertain))
         }
         (S::Uncertain, E::Probed(Liveness::Unknown)) => Ok((S::Uncertain, passed)),
 
@@ -368,7 +368,7 @@ pub fn transition(
 
         (S::ProveRefused, E::Unreached) => Ok((S::Retire, passed.without(S::Retire).without(S::Sever))),
 
-        (S::Drain, E::Drained) => onward(passed.with(S::Drain)),
+        (S::Drain, E::Drained) => advance(passed.with(S::Drain)),
         (S::Drain, E::InUse | E::Lost | E::Failed { .. }) => Ok((S::Drain, passed)),
         (S::Drain, E::Held) => Ok((S::Quarantined, passed)),
 
@@ -381,17 +381,17 @@ pub fn transition(
             (S::Aborted, passed)
         }),
         (S::Quarantined, E::RetryRequested) if passed.contains(S::Rollback) => Ok((S::Rollback, passed)),
-        (S::Quarantined, E::RetryRequested) => onward(passed),
+        (S::Quarantined, E::RetryRequested) => advance(passed),
         (open, E::Reordered) if !open.is_terminal() => {
-            onward(if passed.contains(S::Rollback) { turned_again(passed) } else { passed })
+            advance(if passed.contains(S::Rollback) { turned_again(passed) } else { passed })
         }
         _ => Err(Illegal),
     }
 }
 
-/// Whether the old version is untouched yet, so that it can be gone back to.
+/// Whether the old version is still intact, so that a rollback is possible.
 fn can_go_back(stage: Stage, order: Order, passed: CompletedStages) -> bool {
-    let ahead = match stage {
+    let upcoming = match stage {
         Stage::Quarantined if passed.contains(Stage::Rollback) => Stage::Rollback,
         Stage::Quarantined => order.next(passed),
         Stage::Prepare
@@ -407,12 +407,12 @@ fn can_go_back(stage: Stage, order: Order, passed: CompletedStages) -> bool {
         | Stage::Settled
         | Stage::Aborted => stage,
     };
-    let gone = matches!(ahead, Stage::Retire | Stage::Sever | Stage::ProveRefused);
-    matches!(order, Order::OverlapFirst) && !gone
+    let is_retiring = matches!(upcoming, Stage::Retire | Stage::Sever | Stage::ProveRefused);
+    matches!(order, Order::OverlapFirst) && !is_retiring
 }
 
-/// A revocation interrupted a rollback, so the state of the target is unknown: the install is uncertain, and what follows it is
-/// done again.
+/// The passed stages after a revocation has interrupted a rollback. The state of the target is unknown, so the install
+/// becomes uncertain and the stages after it are repeated.
 const fn turned_again(passed: CompletedStages) -> CompletedStages {
     let passed = passed.without(Stage::Rollback).without(Stage::Verify).without(Stage::Publish);
     if passed.contains(Stage::Prepare) {

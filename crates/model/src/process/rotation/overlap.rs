@@ -1,4 +1,4 @@
-//! The overlap: how long the old version lives beside the new one, and what ends it.
+//! The overlap: how long the old version stays valid alongside the new one, and what ends that period.
 
 use crate::{
     State, caps,
@@ -21,7 +21,7 @@ impl State {
         schedule.map_or(Span(0), |schedule| schedule.overlap_min)
     }
 
-    /// How long an old version that was seen in use must be idle before it is ended.
+    /// How long an old version that was seen in use must be idle before it is retired.
     #[must_use]
     pub fn overlap_quiet_of(&self, credential: &CredentialName) -> Span {
         let declared = self.schedule_of(credential).map(|schedule| schedule.overlap_quiet);
@@ -45,7 +45,8 @@ impl State {
         }
     }
 
-    /// Ends the wait for consumers when all required ones have answered, or when its time is up; never while a job needs it.
+    /// Ends the drain when all required consumers have acknowledged or the overlap has expired, unless a consumer job
+    /// still needs it.
     pub(crate) fn check_drain(&mut self, id: RotationId) {
         if self.wait_for_jobs(id) || self.let_gates_close(id) {
             return;
@@ -53,20 +54,20 @@ impl State {
         let Some(rotation) = self.rotations.get(&id).filter(|row| row.stage == Stage::Drain) else { return };
         let missing: Vec<String> =
             self.awaited_by(rotation).map(|consumer| consumer.name.to_string()).collect();
-        let over = rotation.drain_until.is_some_and(|end| end <= self.now());
+        let is_expired = rotation.drain_until.is_some_and(|end| end <= self.now());
         if rotation.held_until.is_some_and(|end| end > self.now()) {
             return;
         }
-        let alone = self.level() >= Level::SECOND && self.is_waited_out(rotation);
-        if alone && !over {
+        let has_no_consumers = self.level() >= Level::SECOND && self.is_waited_out(rotation);
+        if has_no_consumers && !is_expired {
             return self.end_least_overlap(id);
         }
         let is_used = !rotation.used_by.is_empty();
-        if missing.is_empty() && !alone && !over && self.tells_use(rotation) {
+        if missing.is_empty() && !has_no_consumers && !is_expired && self.tells_use(rotation) {
             return self.ask_for_use(id);
         }
-        let (event, note) = match (missing.is_empty(), over, self.overlap_end_of(rotation)) {
-            (true, _, _) if alone => (Event::Drained, "the overlap is over".to_owned()),
+        let (event, note) = match (missing.is_empty(), is_expired, self.overlap_end_of(rotation)) {
+            (true, _, _) if has_no_consumers => (Event::Drained, "the overlap is over".to_owned()),
             (true, _, _) if !is_used => (Event::Drained, MOVED.to_owned()),
             (false, false, _) => return self.end_least_overlap(id),
             (_, _, policy) => {
@@ -94,8 +95,8 @@ impl State {
         rotation.progress.call_off();
         (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
         rotation.passed = passed;
-        let back = event == Event::AbortRequested;
-        rotation.progress.retry = if back {
+        let rolls_back = event == Event::AbortRequested;
+        rotation.progress.retry = if rolls_back {
             rotation.progress.retry.after_calling_off(None)
         } else {
             rotation.progress.retry.reset()
@@ -104,13 +105,13 @@ impl State {
         self.record_effect(before, "rotation.drain", format!("rotation/{id}"), note);
     }
 
-    /// Whether the old version can still be in use, and a target may know by whom.
+    /// Whether the old version can still be in use, so that the target may be able to report its users.
     fn tells_use(&self, rotation: &Rotation) -> bool {
         self.level() >= Level::THIRD
             && self.credentials.get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
     }
 
-    /// Every required consumer says that it has moved: the target is asked who still uses the old version.
+    /// Starts querying the target for users of the old version, once every required consumer has acknowledged.
     fn ask_for_use(&mut self, id: RotationId) {
         let Some(mut rotation) = self.rotations.get(&id).filter(|row| !row.is_acknowledged).cloned() else {
             return;
@@ -120,7 +121,7 @@ impl State {
         self.write_rotation(rotation);
     }
 
-    /// The minimum overlap has passed, but something else extends it.
+    /// Clears the minimum overlap after it has passed, while something else keeps the overlap going.
     fn end_least_overlap(&mut self, id: RotationId) {
         let has_changed = |row: &&Rotation| row.held_until.is_some() || row.is_acknowledged;
         if let Some(mut rotation) = self.rotations.get(&id).filter(has_changed).cloned() {
@@ -140,8 +141,8 @@ impl State {
             && self.asked_of(rotation).next().is_none()
     }
 
-    /// The next rotation of a credential may begin while the old version of the last one only lives out its overlap. It ends that
-    /// version first.
+    /// Starts the next rotation of a credential. If the previous one is only waiting for its overlap to expire, the new
+    /// rotation takes over its old version and retires that first.
     pub(crate) fn next_rotation(
         &mut self,
         credential: &CredentialName,
@@ -158,7 +159,7 @@ impl State {
         id
     }
 
-    /// Settles a rotation of which only the time of the old version was left, and says what was to be retired.
+    /// Settles a rotation that is only waiting for its overlap to expire. Returns the versions left to retire.
     pub(crate) fn close_overlap(&mut self, credential: &CredentialName, note: &str) -> Option<Vec<u32>> {
         let last = self.credentials.get(credential)?.rotation?;
         let mut rotation = self.rotations.get(&last)?.clone();
@@ -174,7 +175,7 @@ impl State {
         Some(retiring)
     }
 
-    /// The rotation that keeps another one of `credential` from beginning.
+    /// The rotation that prevents another rotation of `credential` from starting.
     #[must_use]
     pub fn rotation_in_the_way(&self, credential: &CredentialName) -> Option<RotationId> {
         let id = self.credentials.get(credential)?.rotation?;

@@ -1,5 +1,5 @@
 //! Pending retirements at unreachable places. The rotation continues, and a second rotation retries those places
-//! until they answer. Only one of the two runs at a time, because both change the same accounts.
+//! until they respond. Only one of the two runs at a time, because both change the same accounts.
 
 use crate::{
     State,
@@ -23,12 +23,12 @@ impl State {
         version.state.is_live().then_some(number)
     }
 
-    /// Whether a rotation has nothing else to do than to end versions at places that do not answer yet.
+    /// Whether this is the follow-up rotation for pending retirements, and some places are still unreachable.
     pub(in crate::process) fn goes_on_trying(&self, rotation: &Rotation) -> bool {
         self.is_beside(rotation) && self.unreached_of(rotation).next().is_some()
     }
 
-    /// What could not be ended everywhere is handed to a rotation beside this one.
+    /// Hands the versions that could not be retired at every place to a follow-up rotation.
     pub(in crate::process) fn owe_ends(&mut self, rotation: &Rotation) {
         let numbers: Vec<u32> = self.unreached_of(rotation).collect();
         let Some(credential) = self.credentials.get(&rotation.credential).filter(|_| !numbers.is_empty())
@@ -36,13 +36,13 @@ impl State {
             return;
         };
         if let Some(mut open) = credential.owed.and_then(|id| self.rotations.get(&id)).cloned() {
-            let further = numbers.into_iter().filter(|number| !open.retiring.contains(number));
-            open.retiring.extend(further.collect::<Vec<_>>());
+            let additional = numbers.into_iter().filter(|number| !open.retiring.contains(number));
+            open.retiring.extend(additional.collect::<Vec<_>>());
             return self.write_rotation(open);
         }
         self.counters.rotations += 1;
         let id = RotationId(self.counters.rotations);
-        let mut beside = Rotation {
+        let mut follow_up = Rotation {
             id,
             order: Order::RevokeOnly,
             from: None,
@@ -65,10 +65,11 @@ impl State {
             is_closing_gate_connections: false,
             ..rotation.clone()
         };
-        beside.progress.retry = beside.progress.retry.waiting(self.now(), super::commands::next_round(1));
-        self.note(&mut beside, format!("what {} could not end everywhere", rotation.id));
+        follow_up.progress.retry =
+            follow_up.progress.retry.waiting(self.now(), super::commands::next_round(1));
+        self.note(&mut follow_up, format!("what {} could not end everywhere", rotation.id));
         self.credentials.update(&rotation.credential, |row| row.owed = Some(id));
-        self.write_rotation(beside);
+        self.write_rotation(follow_up);
     }
 
     /// Stops retrying, because the credential is no longer managed.
@@ -80,7 +81,7 @@ impl State {
         self.enter(rotation, Stage::Aborted);
     }
 
-    /// Whether the other rotation of the same credential is at work.
+    /// Whether the other rotation of the same credential has an attempt with side effects in flight.
     pub(in crate::process) fn is_shut_out(&self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
         let credential = self.rotations.get(&id).and_then(|row| self.credentials.get(&row.credential));

@@ -1,6 +1,6 @@
-//! Aborts a rotation whose new version is already in use. Ending that version at once would lock its users out, so the
-//! rotation runs its overlap in reverse: it publishes the previous version again, waits until consumers have switched back,
-//! and only then retires the aborted version.
+//! Aborts a rotation whose new version is already in use. Retiring that version immediately would lock its users out,
+//! so the rotation runs its overlap in reverse: it publishes the previous version again, waits until consumers have
+//! switched back, and only then retires the aborted version.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl State {
-    /// Whether both versions work, and an application may have switched to the new one. A store may hand it out as soon as it
-    /// is verified, even if publishing it to another store fails.
+    /// Whether both versions work and an application may have switched to the new one. A store may serve the new
+    /// version as soon as it is verified, even if publishing it to another store fails.
     pub(super) fn needs_reverse_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
         self.level() >= Level::FOURTH
@@ -36,7 +36,7 @@ impl State {
         switched.map(|consumer| consumer.name.clone()).collect()
     }
 
-    /// The previous version works and is back in the stores: announces it, and starts to drain the aborted one.
+    /// Announces the previous version, which works and is back in the stores, and starts to drain the aborted one.
     pub(super) fn start_reverse_overlap(&mut self, rotation: &mut Rotation) {
         let (Some(previous), Some(aborted)) = (rotation.from, rotation.to) else { return };
         let now = self.now();
@@ -46,7 +46,7 @@ impl State {
             version.verified = Some(now);
         });
         self.credentials.update(&rotation.credential, |row| row.current = Some(previous));
-        // While it is set, `asked_of` lists only the consumers in it.
+        // Clear it first: while it is set, the lookup considers only the consumers that it contains.
         rotation.reverting = None;
         rotation.reverting = Some(self.consumers_that_may_have_switched(rotation));
         let about = EventSubject::Version { credential: rotation.credential.clone(), version: previous };
@@ -62,13 +62,13 @@ impl State {
 }
 
 impl Rotation {
-    /// Whether an abort has restored the previous version, and the aborted one is still to be ended.
+    /// Whether an abort has restored the previous version, and the aborted one has yet to be retired.
     #[must_use]
     pub const fn is_reverted(&self) -> bool {
         self.reverting.is_some() && !self.passed.contains(Stage::Rollback)
     }
 
-    /// The aborted version has ended. The record shows again which version the rotation was to introduce.
+    /// Finishes the abort once the aborted version is retired. Swaps `from` and `to` back to their original values.
     pub(super) fn finish_reverse_overlap(&mut self) {
         self.reverting = None;
         std::mem::swap(&mut self.from, &mut self.to);

@@ -30,7 +30,7 @@ const CLASSES: [FailureClass; 5] = [
     FailureClass::Permanent,
 ];
 
-/// Every event but the failures, with its column.
+/// Every event except the failures, with its column name.
 const COLUMNS: [(&str, Event); 13] = [
     ("done", Event::Done),
     ("lost", Event::Lost),
@@ -47,15 +47,15 @@ const COLUMNS: [(&str, Event); 13] = [
     ("reorder", Event::Reordered),
 ];
 
-/// The stages that a rotation which stands in `stage` has passed.
+/// The stages that a rotation in `stage` has passed.
 fn passed_before(stage: Stage, order: Order) -> CompletedStages {
-    let of = |stages: &[Stage]| {
+    let set_of = |stages: &[Stage]| {
         stages.iter().fold(CompletedStages::default(), |passed, stage| passed.with(*stage))
     };
     match stage {
         Stage::Uncertain => passed_before(Stage::Install, order).with(Stage::Uncertain),
-        Stage::Rollback => of(&[Stage::Prepare, Stage::Install, Stage::Rollback]),
-        Stage::Settled | Stage::Aborted | Stage::Quarantined => of(order.stages()),
+        Stage::Rollback => set_of(&[Stage::Prepare, Stage::Install, Stage::Rollback]),
+        Stage::Settled | Stage::Aborted | Stage::Quarantined => set_of(order.stages()),
         Stage::Prepare
         | Stage::Install
         | Stage::Verify
@@ -66,7 +66,7 @@ fn passed_before(stage: Stage, order: Order) -> CompletedStages {
         | Stage::ProveRefused => {
             let before =
                 order.stages().iter().position(|other| *other == stage).unwrap_or(order.stages().len());
-            of(&order.stages()[..before])
+            set_of(&order.stages()[..before])
         }
     }
 }
@@ -106,15 +106,15 @@ fn table(order: Order) -> String {
 }
 
 #[test]
-fn every_pair_of_stage_and_event_is_as_the_table_says() {
+fn transitions_match_the_table() {
     assert_eq!(table(Order::OverlapFirst), include_str!("tests/overlap-first.txt"));
     assert_eq!(table(Order::RevokeFirst), include_str!("tests/revoke-first.txt"));
     assert_eq!(table(Order::RevokeOnly), include_str!("tests/revoke-only.txt"));
 }
 
-/// Failures are the same in every stage with a step, whatever the order: the class alone decides.
+/// In every stage with a step and in every order, only the class of a failure determines the next stage.
 #[test]
-fn a_failure_stays_or_is_quarantined_by_its_class() {
+fn the_failure_class_decides_between_retry_and_quarantine() {
     for order in ORDERS {
         for stage in STAGES {
             for class in CLASSES {
@@ -129,7 +129,7 @@ fn a_failure_stays_or_is_quarantined_by_its_class() {
                     };
                     let next = if gives_up { Stage::Quarantined } else { stage };
                     let expected = if stage == Stage::Drain {
-                        // Nobody can tell who uses the old version: the overlap goes on.
+                        // The users of the old version are unknown, so the overlap continues.
                         Ok((Stage::Drain, passed))
                     } else if stage.step().is_some() {
                         Ok((next, passed))
@@ -147,20 +147,20 @@ fn a_failure_stays_or_is_quarantined_by_its_class() {
 }
 
 #[test]
-fn what_has_been_passed_is_kept_through_doubt_and_the_way_back() {
+fn passed_stages_survive_uncertain_installs_and_rollbacks() {
     let order = Order::OverlapFirst;
     let next = |stage, event, passed| transition(stage, event, order, passed).unwrap();
     let set = |stages: &[Stage]| {
         stages.iter().fold(CompletedStages::default(), |passed, stage| passed.with(*stage))
     };
-    let (prepared, doubtful) = (set(&[Stage::Prepare]), set(&[Stage::Prepare, Stage::Uncertain]));
+    let (prepared, uncertain) = (set(&[Stage::Prepare]), set(&[Stage::Prepare, Stage::Uncertain]));
     let installed = set(&[Stage::Prepare, Stage::Install]);
 
-    assert_eq!(next(Stage::Install, Event::Lost, prepared), (Stage::Uncertain, doubtful));
+    assert_eq!(next(Stage::Install, Event::Lost, prepared), (Stage::Uncertain, uncertain));
     let live = Event::Probed(Liveness::Live);
-    assert_eq!(next(Stage::Uncertain, live, doubtful), (Stage::Verify, installed));
+    assert_eq!(next(Stage::Uncertain, live, uncertain), (Stage::Verify, installed));
     let refused = Event::Probed(Liveness::Refused);
-    assert_eq!(next(Stage::Uncertain, refused, doubtful), (Stage::Install, prepared));
+    assert_eq!(next(Stage::Uncertain, refused, uncertain), (Stage::Install, prepared));
     let back = installed.with(Stage::Rollback);
     assert_eq!(next(Stage::Verify, Event::AbortRequested, installed), (Stage::Rollback, back));
     assert_eq!(next(Stage::Quarantined, Event::RetryRequested, back), (Stage::Rollback, back));
@@ -170,12 +170,13 @@ fn what_has_been_passed_is_kept_through_doubt_and_the_way_back() {
     let still = Event::StillLive { exhausted: false };
     assert_eq!(next(Stage::ProveRefused, still, proving), (Stage::Retire, again));
 
-    let turned = transition(Stage::Rollback, Event::Reordered, Order::RevokeFirst, back.with(Stage::Verify));
-    assert_eq!(turned, Ok((Stage::Retire, doubtful)), "nobody knows how far the way back has come");
+    let reordered =
+        transition(Stage::Rollback, Event::Reordered, Order::RevokeFirst, back.with(Stage::Verify));
+    assert_eq!(reordered, Ok((Stage::Retire, uncertain)), "nobody knows how far the way back has come");
 }
 
 #[test]
-fn a_set_of_stages_holds_each_of_them_apart() {
+fn completed_stages_tracks_each_stage_independently() {
     for one in STAGES {
         for other in STAGES {
             assert_eq!(CompletedStages::default().with(one).contains(other), one == other);

@@ -1,5 +1,5 @@
-//! Rotations that have not changed their target yet. Such a rotation can be aborted without the target, and a scheduled one
-//! still waits for its window and for freezes.
+//! Rotations that have not changed their target yet. Such a rotation can be aborted without contacting the target, and
+//! a scheduled one still waits for its window and for freezes.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ const RECHECK_AFTER: Span = Span::days(30);
 /// Whether a rotation has changed its target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetChange {
-    /// It has, or it may have. Rotations that began below feature level 4 are always in this state.
+    /// The target was or may have been changed. Rotations that began below feature level 4 are always in this state.
     #[default]
     Possible,
     /// Every attempt so far is known to have failed.
@@ -41,7 +41,7 @@ impl TargetChange {
 }
 
 impl State {
-    /// A person may change a manual target at any moment without telling Revolve.
+    /// Manual targets are not tracked, because a person may change one at any time without notifying Revolve.
     pub(super) fn initial_target_change(&self, credential: &CredentialName) -> TargetChange {
         let target = self.credentials.get(credential).and_then(|row| self.targets.get(&row.target));
         let is_tracked = self.level() >= Level::FOURTH && target.is_some_and(|it| it.provider != BY_HAND);
@@ -105,7 +105,7 @@ impl State {
             && !is_exposed()
     }
 
-    /// An operator runs a deferred rotation now. Like a triggered one, it ignores windows and freezes from here on.
+    /// Runs a deferred rotation now, for an operator. Like a triggered rotation, it then ignores windows and freezes.
     pub(super) fn override_deferral(&mut self, mut rotation: Rotation) {
         if let Cause::Due { schedule, .. } = &rotation.cause {
             rotation.cause = Cause::Triggered { schedule: schedule.clone() };

@@ -1,4 +1,4 @@
-//! Declared tasks: a person or a named identity writes the steps, and the workload only enters them.
+//! Declared tasks: a person or an authorized identity defines the steps, and the workload only enters them.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +19,14 @@ use crate::{
     time::Span,
 };
 
-/// Refusals that show a workload asking for more than was declared.
+/// Refusal codes which show that a workload requested more than was declared.
 const OUTSIDE: [Code; 4] = [Code::OutsideStep, Code::BeyondParent, Code::TaskOver, Code::NotLeased];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declaration {
-    /// The identity that declared the task; none for a person.
+    /// The identity that declared the task, or `None` for a person.
     pub by: Option<IdentityName>,
-    /// What the workload's proof must say.
+    /// The claims that the workload's proof must contain.
     pub claims: BTreeMap<String, String>,
 }
 
@@ -38,9 +38,9 @@ pub struct DeclareTask {
     pub steps: Vec<TaskStep>,
     /// May be empty.
     pub on_behalf_of: String,
-    /// 0 for as long as a task may last.
+    /// 0 selects the maximum.
     pub ttl: Span,
-    /// What the workload's proof must say.
+    /// The claims that the workload's proof must contain.
     pub claims: BTreeMap<String, String>,
 }
 
@@ -103,7 +103,7 @@ impl DeclareTask {
 }
 
 impl StartTask {
-    /// How the task counts as declared, if its identity or its parent calls for that.
+    /// The task's declaration, if its identity requires one or it inherits one from its parent.
     pub(super) fn declaration(
         &self,
         state: &State,
@@ -111,9 +111,10 @@ impl StartTask {
     ) -> Result<Option<Declaration>, Refusal> {
         if let Some(parent) = &self.parent {
             state.check_worker(requester, parent.as_str())?;
-            let whole = state.tasks.get(parent).filter(|whole| whole.identity == self.identity);
-            // A part of its own task only narrows it, and stays bound to the same run.
-            if let Some(declaration) = whole.and_then(|whole| whole.declaration.clone()) {
+            let parent_task =
+                state.tasks.get(parent).filter(|parent_task| parent_task.identity == self.identity);
+            // A subtask of the identity's own task only narrows that task, and stays bound to the same run.
+            if let Some(declaration) = parent_task.and_then(|parent_task| parent_task.declaration.clone()) {
                 return Ok(Some(declaration));
             }
         }
@@ -126,7 +127,7 @@ impl StartTask {
 }
 
 impl State {
-    /// Whether the identity works only in tasks that others have declared.
+    /// Whether the identity may work only in tasks that others have declared.
     #[must_use]
     pub fn needs_declared_tasks(&self, identity: &IdentityName) -> bool {
         self.declared_tasks(identity).is_some()
@@ -143,7 +144,7 @@ impl State {
         self.identities.get(identity)?.declared_tasks.as_deref()
     }
 
-    /// The identity as which the requester may declare a task for `identity`; none for a person.
+    /// Checks that the requester may declare a task for `identity`. Returns its identity, or `None` for a person.
     fn declarer(
         &self,
         requester: &Requester<'_>,
@@ -173,7 +174,8 @@ impl State {
         Ok(Some(own.clone()))
     }
 
-    /// The audience does not count, because most workloads choose it themselves.
+    /// Whether the requester's proof also authenticates `other`. The audience is ignored, because most workloads choose
+    /// it themselves.
     fn proves_both(&self, requester: &Requester<'_>, own: &IdentityName, other: &IdentityName) -> bool {
         let authentication = |name: &IdentityName| self.identities.get(name)?.authentication.as_ref();
         authentication(own).zip(authentication(other)).is_some_and(|(own, other)| {
@@ -182,7 +184,7 @@ impl State {
         })
     }
 
-    /// Holds for as long as the task is used, so that a withdrawn right ends what was declared by it.
+    /// This is rechecked whenever the task is used, so that withdrawing the right also invalidates the declared tasks.
     fn check_declarer(&self, declarer: &IdentityName, identity: &IdentityName) -> Result<(), Refusal> {
         let problem = if !self.declared_tasks(identity).is_some_and(|it| it.from.contains(declarer)) {
             "it is not in `tasksFrom`"
@@ -197,7 +199,7 @@ impl State {
         refuse(Code::OutsideTask, message)
     }
 
-    /// Refuses work of `identity` outside of a declared task, if it needs one, and work of another run.
+    /// Refuses work outside a declared task if `identity` requires one, and work that belongs to another run.
     pub(crate) fn check_declared(
         &self,
         requester: &Requester<'_>,
@@ -224,7 +226,7 @@ impl State {
         own.map_or(Ok(()), |_| self.check_run(requester, task))
     }
 
-    /// The same for a command that names only the task.
+    /// Like [`Self::check_declared`], for a command that names only the task.
     pub(super) fn check_worker(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
         let owner = self.declared_task(task).map(|(row, _)| &row.identity);
         match (requester.identity(), owner) {
@@ -249,7 +251,7 @@ impl State {
         refuse(Code::OutsideTask, message)
     }
 
-    /// Makes a finding of a workload's refused request, where tasks are declared.
+    /// Raises a finding when a workload's request is refused for going outside its declared task.
     pub(crate) fn note_outside_task(&mut self, actor: &str, task: &str, outcome: &Outcome) {
         let Err(refusal) = outcome else { return };
         let requester = Requester::of(self, actor);

@@ -1,5 +1,5 @@
-//! What tasks have used of the limits of gates. Gates report their own counts and learn those of the others, so that a limit holds
-//! across gates, and across the subtasks of a declared task.
+//! Tracks how much of the gates' limits each task has used. Gates report their own counts and receive those of other
+//! gates, so that a limit holds across gates and across the subtasks of a declared task.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,15 +15,15 @@ use crate::{
     time::{Span, Time},
 };
 
-/// Most counters of one task. The oldest are then added to [`MERGED_COUNTERS`].
+/// The maximum number of counters per task. Beyond it, the oldest are merged into [`MERGED_COUNTERS`].
 const COUNTERS_PER_TASK: usize = 256;
 const MERGED_COUNTERS: u64 = 0;
-/// Most rows of the table; there is room for all open tasks.
+/// The maximum number of rows in the table, which is enough for all open tasks.
 const COUNTED_TASKS: usize = 2 * caps::TASKS;
 /// A counter is written at most this often.
 const WRITE_INTERVAL: Span = Span::seconds(1);
 
-/// The counters of one task. The key is that of [`State::limit_key`].
+/// The counters of one task, keyed by [`State::limit_key`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitCounters(pub Vec<LimitCounter>);
 
@@ -32,7 +32,7 @@ impl Row for LimitCounters {
     const TAG: u8 = 162;
 }
 
-/// What one gate process has counted for a task.
+/// The usage that one gate process has counted for a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitCounter {
     /// Chosen at random by the gate.
@@ -45,7 +45,7 @@ pub struct LimitCounter {
 pub struct LimitUse {
     pub rows: u64,
     pub bytes: u64,
-    /// Within the last minute.
+    /// The requests within the last minute.
     pub requests: u64,
 }
 
@@ -79,7 +79,7 @@ impl Apply for ReportLimitUse {
         for ReportedUse { task, counter: id, used } in &self.counters {
             let mut counters = state.live_counters(task, now).to_vec();
             let before = counters.iter().position(|it| it.id == *id).map(|at| counters.remove(at).used);
-            // Reports through different nodes can overtake each other.
+            // Reports that go through different nodes can arrive out of order.
             let before = before.unwrap_or_default();
             let used =
                 LimitUse { rows: used.rows.max(before.rows), bytes: used.bytes.max(before.bytes), ..*used };
@@ -97,7 +97,7 @@ impl Apply for ReportLimitUse {
 }
 
 impl ReportedUse {
-    /// Whether it differs from the stored counter, and that was not written just now.
+    /// Whether the report should be written: it differs from the stored counter, which was not updated just now.
     #[must_use]
     pub fn is_due(&self, state: &State, now: Time) -> bool {
         match state.live_counters(&self.task, now).iter().find(|it| it.id == self.counter) {
@@ -106,7 +106,7 @@ impl ReportedUse {
         }
     }
 
-    /// What the task has used beside this counter. Gates that report no counters are known through their records.
+    /// The task's usage outside this counter. For gates that report no counters, it comes from their call records.
     #[must_use]
     pub fn used_elsewhere(&self, state: &State, now: Time) -> LimitUse {
         let others = state.live_counters(&self.task, now).iter().filter(|it| it.id != self.counter);
@@ -130,8 +130,8 @@ impl LimitUse {
 }
 
 impl State {
-    /// The task against whose limits this one counts: the declared task that it is a part of, or else itself. The time is when
-    /// that task started, and 0 for a task without steps.
+    /// The task whose limits apply to this one: its declared ancestor, or else the task itself. The time is when that
+    /// task started, or 0 for a task without steps.
     #[must_use]
     pub fn limit_key(&self, identity: &IdentityName, task: &str) -> RunKey {
         match self.declared_root(identity, task).or_else(|| self.task_of(identity, task)) {
@@ -140,7 +140,7 @@ impl State {
         }
     }
 
-    /// What a task has used at all gates, together with the tasks that share its limits.
+    /// A task's usage at all gates, including the tasks that share its limits.
     #[must_use]
     pub fn limit_use(&self, identity: &IdentityName, task: &str, now: Time) -> LimitUse {
         let key = self.limit_key(identity, task);
@@ -170,13 +170,14 @@ impl State {
         row.map_or((0, 0), |row| (row.totals.rows, row.totals.bytes))
     }
 
-    /// The oldest comes first. A task without steps starts again after a pause, as its run does.
+    /// The task's counters, oldest first. A task without steps starts from zero after a pause, as its run does.
     fn live_counters(&self, key: &RunKey, now: Time) -> &[LimitCounter] {
         let is_live = |row: &&LimitCounters| key.2 != Time(0) || now.since(row.written()) <= caps::RUN_PAUSE;
         self.limit_counters.get(key).filter(is_live).map_or(&[], |row| &row.0)
     }
 
-    /// Drops the oldest tenth of a full table. Open tasks with steps go last, so that no flood of names resets their limits.
+    /// Drops the oldest tenth of a full table. Open tasks with steps are dropped last, so that flooding the table with
+    /// task names cannot reset their limits.
     fn forget_old_counters(&mut self) {
         if self.limit_counters.len() <= COUNTED_TASKS {
             return;
