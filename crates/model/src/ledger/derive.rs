@@ -1,4 +1,4 @@
-//! Derives the ledger entries of a command by comparing the rows that it wrote with what they were before.
+//! Derives the ledger entries of a command by comparing the rows that it wrote with their previous values.
 
 use super::{Cursor, LedgerEntry, LedgerFact, LedgerHead, ResourceKind, Statement};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl State {
-    /// Takes the entries made since the last call, in order.
+    /// Takes the entries created since the last call, in order.
     pub fn drain_ledger(&mut self) -> Vec<LedgerEntry> {
         std::mem::take(&mut self.stated)
     }
@@ -21,23 +21,23 @@ impl State {
     }
 
     /// Appends the ledger entries of the last command. Most commands have none.
-    pub(crate) fn state_in_ledger(&mut self, stamped: &StampedCommand, why: impl FnOnce() -> String) {
-        let whats = self.statements();
-        if whats.is_empty() {
+    pub(crate) fn state_in_ledger(&mut self, stamped: &StampedCommand, reason: impl FnOnce() -> String) {
+        let facts = self.statements();
+        if facts.is_empty() {
             return;
         }
-        let why = why();
-        let why = why.get(..why.floor_char_boundary(caps::LEDGER_TEXT_BYTES)).unwrap_or_default();
+        let reason = reason();
+        let reason = reason.get(..reason.floor_char_boundary(caps::LEDGER_TEXT_BYTES)).unwrap_or_default();
         let (actor, _) = who(&stamped.actor);
         let actor = actor.get(..actor.floor_char_boundary(caps::LEDGER_TEXT_BYTES)).unwrap_or_default();
         let mut head = self.ledger_head();
-        for what in whats {
+        for fact in facts {
             let statement = Statement {
                 at: self.now(),
                 actor: actor.to_owned(),
                 action: stamped.command.action().to_owned(),
-                why: why.to_owned(),
-                what,
+                why: reason.to_owned(),
+                what: fact,
             };
             let entry = LedgerEntry::behind(head, &statement);
             head = entry.head();
@@ -46,87 +46,87 @@ impl State {
         self.ledger.put(0, head);
     }
 
-    /// Forgets what was written so far: it is in the ledger already.
+    /// Discards the tracked row changes without creating entries, because the ledger already contains them.
     pub(crate) fn forget_displaced(&mut self) {
         drop(self.statements());
     }
 
     fn statements(&mut self) -> Vec<LedgerFact> {
-        let mut whats = Vec::new();
+        let mut facts = Vec::new();
         for (revision, old) in self.events.take_displaced() {
             if old.is_none() {
-                whats.extend(self.events.get(&revision).cloned().map(LedgerFact::Event));
+                facts.extend(self.events.get(&revision).cloned().map(LedgerFact::Event));
             }
         }
         for (key, old) in self.versions.take_displaced() {
             let new = self.versions.get(&key).filter(|new| old.is_none_or(|old| old.state != new.state));
-            whats.extend(new.map(|new| LedgerFact::Version(Version { sealed: None, ..new.clone() })));
+            facts.extend(new.map(|new| LedgerFact::Version(Version { sealed: None, ..new.clone() })));
         }
-        self.currents(&mut whats);
+        self.currents(&mut facts);
         for (id, _) in self.revocations.take_displaced() {
-            whats.extend(self.revocations.get(&id).cloned().map(LedgerFact::Revocation));
+            facts.extend(self.revocations.get(&id).cloned().map(LedgerFact::Revocation));
         }
         for (id, old) in self.grants.take_displaced() {
             let new = self.grants.get(&id).filter(|new| old.is_none_or(|old| old.stage != new.stage));
-            whats.extend(new.map(|new| LedgerFact::Grant(Box::new(without_secret(new)))));
+            facts.extend(new.map(|new| LedgerFact::Grant(Box::new(without_secret(new)))));
         }
         for (name, old) in self.tokens.take_displaced() {
             let was_revoked = old.is_some_and(|old| old.revoked.is_some());
             if !was_revoked && self.tokens.get(&name).is_some_and(|new| new.revoked.is_some()) {
-                whats.push(LedgerFact::TokenRevoked(name));
+                facts.push(LedgerFact::TokenRevoked(name));
             }
         }
-        self.departures_and_users(&mut whats);
-        // Consumers have more to state than their removal.
+        self.departures_and_users(&mut facts);
+        // `cursors` handles consumers, because it records more than their removal.
         for kind in ResourceKind::ALL.into_iter().filter(|kind| *kind != ResourceKind::Consumer) {
-            whats.extend(self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }));
+            facts.extend(self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }));
         }
-        self.cursors(&mut whats);
+        self.cursors(&mut facts);
         for (key, old) in self.restoration.take_displaced() {
             if let Some(row) = self.restoration.get(&key).filter(|row| old.is_none_or(|old| old.at != row.at))
             {
-                whats.push(LedgerFact::Restored { backup: row.backup, next_revision: self.revision() + 1 });
+                facts.push(LedgerFact::Restored { backup: row.backup, next_revision: self.revision() + 1 });
             }
         }
-        whats
+        facts
     }
 
-    fn departures_and_users(&mut self, whats: &mut Vec<LedgerFact>) {
+    fn departures_and_users(&mut self, facts: &mut Vec<LedgerFact>) {
         let (owners, users) = (self.departures.take_displaced(), self.directory_users.take_displaced());
         if self.level() < Level::FOURTH {
             return;
         }
         for (owner, _) in owners {
             let departure = self.departures.get(&owner).cloned();
-            whats.push(departure.map_or(LedgerFact::Returned { owner }, LedgerFact::Departure));
+            facts.push(departure.map_or(LedgerFact::Returned { owner }, LedgerFact::Departure));
         }
         for (id, _) in users {
-            whats.extend(self.directory_users.get(&id).cloned().map(LedgerFact::DirectoryUser));
+            facts.extend(self.directory_users.get(&id).cloned().map(LedgerFact::DirectoryUser));
         }
     }
 
-    fn currents(&mut self, whats: &mut Vec<LedgerFact>) {
+    fn currents(&mut self, facts: &mut Vec<LedgerFact>) {
         for (credential, old) in self.credentials.take_displaced() {
             match self.credentials.get(&credential) {
-                None if old.is_some() => whats.push(LedgerFact::Removed {
+                None if old.is_some() => facts.push(LedgerFact::Removed {
                     kind: ResourceKind::Credential,
                     name: credential.to_string(),
                 }),
                 Some(new) if old.as_ref().and_then(|old| old.current) != new.current => {
-                    whats.push(LedgerFact::Current { credential, version: new.current });
+                    facts.push(LedgerFact::Current { credential, version: new.current });
                 }
                 None | Some(_) => {}
             }
         }
     }
 
-    /// One statement covers all consumers in the command.
-    fn cursors(&mut self, whats: &mut Vec<LedgerFact>) {
+    /// Records removed consumers, and one statement for all cursors that the command moved.
+    fn cursors(&mut self, facts: &mut Vec<LedgerFact>) {
         let mut moved = Vec::new();
         for (name, old) in self.consumers.take_displaced() {
             match self.consumers.get(&name) {
                 None if old.is_some() => {
-                    whats.push(LedgerFact::Removed { kind: ResourceKind::Consumer, name: name.to_string() });
+                    facts.push(LedgerFact::Removed { kind: ResourceKind::Consumer, name: name.to_string() });
                 }
                 Some(new) if old.as_ref().map(|old| cursor(old)) != Some(cursor(new)) => {
                     moved.push(cursor(new))
@@ -135,7 +135,7 @@ impl State {
             }
         }
         if !moved.is_empty() {
-            whats.push(LedgerFact::Cursors(moved));
+            facts.push(LedgerFact::Cursors(moved));
         }
     }
 }

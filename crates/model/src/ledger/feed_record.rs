@@ -24,23 +24,23 @@ pub type RecordedSnapshot = BTreeMap<(CredentialName, u32), RecordedState>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordedState {
-    /// What holders should use.
+    /// The version that consumers should use.
     Active,
-    /// Still honoured; holders must move.
+    /// Still accepted by the target, but consumers must switch away from it.
     Tainted,
-    /// Not valid for the time being.
+    /// Temporarily invalid.
     Held,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// No cluster gives out such numbers.
+    /// The number is outside the range that a cluster can issue.
     #[error("{what} {number} lies beyond all that a cluster gives out")]
     Number { what: &'static str, number: u64 },
     /// Two records disagree about a revision.
     #[error("revision {0} was told in another way before")]
     Contradiction(u64),
-    /// An event is about one version or one grant.
+    /// An event must refer to exactly one version or one grant.
     #[error("revision {0} names neither a version nor a grant, or both")]
     Subject(u64),
     #[error("there are more than {most} events; keep the newest lines", most = caps::SEEN_EVENTS)]
@@ -48,17 +48,17 @@ pub enum RecordError {
 }
 
 impl FeedRecord {
-    /// Adds an event, or nothing on error. Repeats are ignored, and a missing time (0) is no contradiction.
+    /// Adds an event, or changes nothing on error. Duplicates are ignored, and a missing time (0) is not a conflict.
     pub fn add_event(&mut self, event: Event) -> Result<(), RecordError> {
         check_number("revision", event.revision, caps::SEEN_REVISION)?;
         check_numbers(&event)?;
         self.raise_revision(event.revision)?;
         let is_full = self.events.len() >= caps::SEEN_EVENTS;
         match self.events.get_mut(&event.revision) {
-            Some(held) if contradict(held, &event) => Err(RecordError::Contradiction(event.revision)),
-            Some(held) => {
-                held.at = held.at.max(event.at);
-                held.deadline = held.deadline.max(event.deadline);
+            Some(existing) if contradict(existing, &event) => Err(RecordError::Contradiction(event.revision)),
+            Some(existing) => {
+                existing.at = existing.at.max(event.at);
+                existing.deadline = existing.deadline.max(event.deadline);
                 Ok(())
             }
             None if is_full => Err(RecordError::TooMany),
@@ -69,7 +69,7 @@ impl FeedRecord {
         }
     }
 
-    /// Adds a snapshot as of `revision`, or nothing on error.
+    /// Adds a snapshot as of `revision`, or changes nothing on error.
     pub fn add_snapshot(&mut self, revision: u64, snapshot: RecordedSnapshot) -> Result<(), RecordError> {
         for (_, version) in snapshot.keys() {
             check_number("version", u64::from(*version), u64::from(caps::SEEN_VERSION))?;
@@ -79,14 +79,14 @@ impl FeedRecord {
         Ok(())
     }
 
-    /// Notes that `revision` was issued.
+    /// Records that `revision` was issued.
     pub fn raise_revision(&mut self, revision: u64) -> Result<(), RecordError> {
         check_number("revision", revision.max(1), caps::SEEN_REVISION)?;
         self.revision = self.revision.max(revision);
         Ok(())
     }
 
-    /// Everything of this was handed to `consumer`.
+    /// Records that `consumer` has received every revision in this record.
     pub fn handed_to(&mut self, consumer: ConsumerName) {
         let delivered = self.delivered.entry(consumer).or_default();
         *delivered = self.revision.max(*delivered);
@@ -108,7 +108,7 @@ impl FeedRecord {
         Ok(())
     }
 
-    /// The highest revision that is known to have been given out; 0 when there is none.
+    /// The highest revision that is known to have been issued, or 0 if there is none.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
@@ -118,19 +118,19 @@ impl FeedRecord {
         self.events.values()
     }
 
-    /// Whether `event` says something else than what is held of its revision.
+    /// Whether `event` conflicts with the recorded event of the same revision.
     #[must_use]
     pub fn contradicts(&self, event: &Event) -> bool {
-        self.events.get(&event.revision).is_some_and(|held| contradict(held, event))
+        self.events.get(&event.revision).is_some_and(|existing| contradict(existing, event))
     }
 
-    /// The end of the gapless run of events after `known`.
+    /// The last revision of the gapless sequence of events after `known`.
     #[must_use]
     pub fn complete_up_to(&self, known: u64) -> u64 {
-        let behind = self.events.range(known.saturating_add(1)..);
+        let later = self.events.range(known.saturating_add(1)..);
         (known + 1..)
-            .zip(behind)
-            .take_while(|(next, (held, _))| next == *held)
+            .zip(later)
+            .take_while(|(next, (recorded, _))| next == *recorded)
             .last()
             .map_or(known, |(at, _)| at)
     }
@@ -143,11 +143,11 @@ impl FeedRecord {
         self.snapshots.get(&revision).map_or(&[], Vec::as_slice)
     }
 
-    /// The revisions after `known` of which something is held.
+    /// The revisions after `known` that have an event or a snapshot.
     pub(crate) fn revisions_behind(&self, known: u64) -> std::collections::BTreeSet<u64> {
-        let behind = known.saturating_add(1)..;
-        let events = self.events.range(behind.clone()).map(|(at, _)| *at);
-        events.chain(self.snapshots.range(behind).map(|(at, _)| *at)).collect()
+        let later = known.saturating_add(1)..;
+        let events = self.events.range(later.clone()).map(|(at, _)| *at);
+        events.chain(self.snapshots.range(later).map(|(at, _)| *at)).collect()
     }
 
     pub(crate) const fn delivered(&self) -> &BTreeMap<ConsumerName, u64> {
@@ -165,18 +165,18 @@ fn check_numbers(event: &Event) -> Result<(), RecordError> {
     event.revocation.map_or(Ok(()), |id| check_number("revocation", id.0, caps::SEEN_REVISION))
 }
 
-const fn check_number(what: &'static str, number: u64, most: u64) -> Result<(), RecordError> {
-    if number == 0 || number > most { Err(RecordError::Number { what, number }) } else { Ok(()) }
+const fn check_number(what: &'static str, number: u64, max: u64) -> Result<(), RecordError> {
+    if number == 0 || number > max { Err(RecordError::Number { what, number }) } else { Ok(()) }
 }
 
-fn contradict(held: &Event, reported: &Event) -> bool {
+fn contradict(existing: &Event, reported: &Event) -> bool {
     let differ = |a: Time, b: Time| a != Time(0) && b != Time(0) && a != b;
-    held.kind != reported.kind
-        || held.about != reported.about
-        || held.target != reported.target
-        || held.reason != reported.reason
-        || held.revocation != reported.revocation
-        || differ(held.at, reported.at)
+    existing.kind != reported.kind
+        || existing.about != reported.about
+        || existing.target != reported.target
+        || existing.reason != reported.reason
+        || existing.revocation != reported.revocation
+        || differ(existing.at, reported.at)
 }
 
 #[cfg(test)]
@@ -199,43 +199,51 @@ mod tests {
     }
 
     fn record_of(events: impl IntoIterator<Item = Event>) -> FeedRecord {
-        let mut seen = FeedRecord::default();
-        events.into_iter().for_each(|event| seen.add_event(event).unwrap());
-        seen
+        let mut record = FeedRecord::default();
+        events.into_iter().for_each(|event| record.add_event(event).unwrap());
+        record
     }
 
     #[test]
-    fn what_is_complete_ends_at_the_first_revision_that_nobody_tells() {
-        let mut seen = record_of([event(3, 1), event(4, 2), event(6, 3)]);
-        assert_eq!((seen.complete_up_to(2), seen.complete_up_to(1), seen.complete_up_to(3)), (4, 1, 4));
-        assert_eq!((seen.revision(), seen.complete_up_to(9)), (6, 9));
-        seen.join(record_of([event(5, 9)])).unwrap();
-        assert_eq!(seen.complete_up_to(2), 6, "records complete each other");
+    fn completeness_ends_at_the_first_missing_revision() {
+        let mut record = record_of([event(3, 1), event(4, 2), event(6, 3)]);
+        assert_eq!((record.complete_up_to(2), record.complete_up_to(1), record.complete_up_to(3)), (4, 1, 4));
+        assert_eq!((record.revision(), record.complete_up_to(9)), (6, 9));
+        record.join(record_of([event(5, 9)])).unwrap();
+        assert_eq!(record.complete_up_to(2), 6, "records complete each other");
     }
 
     #[test]
-    fn a_revision_says_one_thing_and_repeats_are_taken_as_such() {
-        let mut seen = record_of([event(3, 1)]);
-        assert_eq!(seen.add_event(event(3, 1)), Ok(()));
-        assert_eq!(seen.add_event(Event { at: Time(0), ..event(3, 1) }), Ok(()), "the instant was left out");
-        assert_eq!(seen.add_event(event(3, 2)), Err(RecordError::Contradiction(3)));
-        assert_eq!(seen.add_event(Event { at: Time(9), ..event(3, 1) }), Err(RecordError::Contradiction(3)));
-        assert!(seen.contradicts(&event(3, 2)) && !seen.contradicts(&event(4, 2)));
-        assert_eq!(seen.join(record_of([event(3, 2)])), Err(RecordError::Contradiction(3)));
+    fn duplicates_are_ignored_and_conflicting_events_are_rejected() {
+        let mut record = record_of([event(3, 1)]);
+        assert_eq!(record.add_event(event(3, 1)), Ok(()));
+        assert_eq!(
+            record.add_event(Event { at: Time(0), ..event(3, 1) }),
+            Ok(()),
+            "the instant was left out"
+        );
+        assert_eq!(record.add_event(event(3, 2)), Err(RecordError::Contradiction(3)));
+        assert_eq!(
+            record.add_event(Event { at: Time(9), ..event(3, 1) }),
+            Err(RecordError::Contradiction(3))
+        );
+        assert!(record.contradicts(&event(3, 2)) && !record.contradicts(&event(4, 2)));
+        assert_eq!(record.join(record_of([event(3, 2)])), Err(RecordError::Contradiction(3)));
     }
 
     #[test]
-    fn numbers_that_no_cluster_gives_out_are_refused() {
-        let mut seen = FeedRecord::default();
-        for beyond in [event(0, 1), event(caps::SEEN_REVISION + 1, 1), event(1, 0), event(1, u32::MAX)] {
-            assert!(matches!(seen.add_event(beyond), Err(RecordError::Number { .. })));
+    fn out_of_range_numbers_are_rejected() {
+        let mut record = FeedRecord::default();
+        for invalid in [event(0, 1), event(caps::SEEN_REVISION + 1, 1), event(1, 0), event(1, u32::MAX)] {
+            assert!(matches!(record.add_event(invalid), Err(RecordError::Number { .. })));
         }
-        assert!(seen.raise_revision(u64::MAX).is_err());
+        assert!(record.raise_revision(u64::MAX).is_err());
         assert!(
-            seen.add_snapshot(1, [(("orders-db".parse().unwrap(), u32::MAX), RecordedState::Held)].into())
+            record
+                .add_snapshot(1, [(("orders-db".parse().unwrap(), u32::MAX), RecordedState::Held)].into())
                 .is_err()
         );
-        assert_eq!(seen, FeedRecord::default(), "nothing of it was taken in");
-        assert_eq!(seen.raise_revision(0), Ok(()), "a feed without events has begun");
+        assert_eq!(record, FeedRecord::default(), "nothing of it was taken in");
+        assert_eq!(record.raise_revision(0), Ok(()), "a feed without events has begun");
     }
 }

@@ -24,12 +24,12 @@ use crate::{
 pub use feed_record::{FeedRecord, RecordError, RecordedSnapshot, RecordedState};
 pub use restoration::{LastBackup, LoginCheck, LostSecret, Restoration};
 
-/// The end of the ledger, as the state keeps it.
+/// The last entry of the ledger, as stored in the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerHead {
-    /// The number of the last entry; 0 before the first.
+    /// The sequence number of the last entry, or 0 if the ledger is empty.
     pub sequence: u64,
-    /// Its hash; zeros before the first.
+    /// The hash of the last entry, or zeros if the ledger is empty.
     pub hash: [u8; 32],
 }
 
@@ -38,15 +38,15 @@ impl Row for LedgerHead {
     const TAG: u8 = 24;
 }
 
-/// One entry: a statement with its place in the chain. The statement stays encoded, so that a chain can be verified
-/// without being understood.
+/// A statement and its position in the chain. The statement stays encoded, so that the chain can be verified without
+/// decoding it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerEntry {
-    /// Its number: 1, 2, 3 … without gaps.
+    /// Starts at 1 and has no gaps.
     pub sequence: u64,
-    /// The hash of the entry before it; zeros for the first.
+    /// The hash of the previous entry, or zeros for the first entry.
     pub previous: [u8; 32],
-    /// The hash of all of the above and below.
+    /// The hash of `sequence`, `previous` and `body`.
     pub hash: [u8; 32],
     /// The statement, encoded with postcard.
     pub body: Vec<u8>,
@@ -66,7 +66,7 @@ pub enum BrokenLedger {
     Changed(u64),
     #[error("ledger entry {0} does not follow the one before it: their hashes differ")]
     Unlinked(u64),
-    /// A statement of a newer build, or damage that the hash covers up.
+    /// A newer build wrote the statement, or it is corrupt although its hash matches.
     #[error("ledger entry {0} does not decode; a newer build may have written it")]
     Undecodable(u64),
 }
@@ -125,14 +125,14 @@ impl LedgerEntry {
 pub struct Statement {
     pub at: Time,
     pub actor: String,
-    /// What was asked, such as `revocation.create`.
+    /// The command's action, such as `revocation.create`.
     pub action: String,
     pub why: String,
     pub what: LedgerFact,
 }
 
 impl Statement {
-    /// The row that it ends with may have grown.
+    /// A statement ends with a row, which may have gained fields at later feature levels.
     fn added_fields(&self) -> AddedFields {
         match &self.what {
             LedgerFact::Event(row) => row.added_fields(),
@@ -151,28 +151,28 @@ impl Statement {
     }
 }
 
-/// What a statement says. The numbers of the variants are persisted.
+/// The content of a statement. The variant indices are persisted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LedgerFact {
     /// The feed published this event.
     Event(Event),
-    /// A version has been made, or has moved on in its life.
+    /// A version was created or changed its state.
     Version(Version),
-    /// This version is what holders should use; `None`: none is.
+    /// The credential's current version changed. `None` means that it has no current version.
     Current {
         credential: CredentialName,
         version: Option<u32>,
     },
-    /// A revocation was stated, or a hold lifted.
+    /// A revocation was created, or a hold was lifted.
     Revocation(Revocation),
-    /// A grant was asked for, or has moved on.
+    /// A grant was requested or changed its stage.
     Grant(Box<Grant>),
     TokenRevoked(TokenName),
     Removed {
         kind: ResourceKind,
         name: String,
     },
-    /// Consumers were handed events or have answered for them.
+    /// Consumers were sent events or acknowledged them.
     Cursors(Vec<Cursor>),
     Restored {
         /// The ledger's head in the backup.
@@ -180,9 +180,9 @@ pub enum LedgerFact {
         /// The first revision after the restore.
         next_revision: u64,
     },
-    /// An owner has left under this name. From level 4 on, like the next two.
+    /// An owner with this name has left. This variant and the next two require feature level 4.
     Departure(Departure),
-    /// The departure under this name, in lower case, was lifted.
+    /// The departure of this owner (in lower case) was lifted.
     Returned {
         owner: String,
     },
@@ -193,17 +193,17 @@ pub enum LedgerFact {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     pub consumer: ConsumerName,
-    /// The highest revision delivered to it.
+    /// The highest revision delivered to the consumer.
     pub delivered: u64,
-    /// Everything up to here is received.
+    /// The consumer has received all revisions up to this one.
     pub received: u64,
-    /// Everything up to here is enforced.
+    /// The consumer has enforced all revisions up to this one.
     pub enforced: u64,
 }
 
 impl LedgerFact {
-    /// What it is about, such as `version/orders-db@3`. Exported ledgers hold it, and what [`Self::verb`] says, and are checked against
-    /// both: the words stay as they are.
+    /// The subject of the fact, such as `version/orders-db@3`. Exported ledgers contain this text and that of
+    /// [`Self::verb`] and are verified against both, so the wording must not change.
     #[must_use]
     pub fn subject(&self) -> String {
         match self {
@@ -221,7 +221,7 @@ impl LedgerFact {
         }
     }
 
-    /// What is said of it, in one word or a few.
+    /// A short description of what happened to the subject.
     #[must_use]
     pub fn verb(&self) -> String {
         match self {
@@ -243,7 +243,7 @@ impl LedgerFact {
         }
     }
 
-    /// The revision of the event it belongs to, when there is one.
+    /// The revision of the related event, if there is one.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         match self {

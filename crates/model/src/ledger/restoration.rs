@@ -1,11 +1,11 @@
-//! What a restored state records about its restore.
+//! The rows that record backups, restores and login checks.
 
 use serde::{Deserialize, Serialize};
 
 use super::LedgerHead;
 use crate::{growth::AddedFields, name::CredentialName, process::attempt::Liveness, table::Row, time::Time};
 
-/// Marks a restored state. Nothing fires until an operator confirms it.
+/// Marks a restored state. The cluster only observes until an operator confirms the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restoration {
     pub at: Time,
@@ -13,11 +13,11 @@ pub struct Restoration {
     pub backup_at: Time,
     /// The ledger's head in the backup.
     pub backup: LedgerHead,
-    /// The ledger's head that was applied on top of it.
+    /// The head of the ledger that was replayed on top of the backup.
     pub ledger: LedgerHead,
     /// The operator's reason for accepting the loss of later changes, if any.
     pub accepted_loss: Option<String>,
-    /// When, by whom and why it was confirmed.
+    /// When, by whom and why the restore was confirmed.
     pub confirmed: Option<(Time, String, String)>,
 }
 
@@ -27,8 +27,7 @@ impl Row for Restoration {
     const IN_LEDGER: bool = true;
 }
 
-/// A credential whose current version has a secret that the backup does not hold: nothing of it is served, and it must
-/// be rotated.
+/// A credential whose current secret is missing from the backup. The credential is not served and must be rotated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostSecret {
     pub credential: CredentialName,
@@ -44,15 +43,15 @@ impl Row for LostSecret {
 /// The last backup that was downloaded completely. The cluster cannot know whether the file still exists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastBackup {
-    /// When the state in it was read.
+    /// When the backed-up state was read.
     pub at: Time,
     pub by: String,
     pub reason: String,
-    /// The last entry of the log that is in it.
+    /// The last log entry in the backup.
     pub applied: u64,
-    /// The last revision in it.
+    /// The last revision in the backup.
     pub revision: u64,
-    /// The last entry of the ledger in it.
+    /// The last ledger entry in the backup.
     pub ledger: u64,
 }
 
@@ -61,16 +60,16 @@ impl Row for LastBackup {
     const TAG: u8 = 29;
 }
 
-/// The result of a test login with a version. It only informs people and triggers nothing.
+/// The result of a test login with a version. It is informational and triggers no action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginCheck {
     pub credential: CredentialName,
     pub version: u32,
     pub at: Time,
     pub found: Liveness,
-    /// The target's explanation; bounded.
+    /// The target's explanation, truncated.
     pub note: String,
-    /// What is wrong in the stores where consumers read the version; empty where nothing is.
+    /// Problems in the stores from which consumers read the version. Empty if there are none.
     pub stores: String,
 }
 

@@ -21,7 +21,7 @@ fn verify(entries: &[LedgerEntry]) -> Result<LedgerHead, BrokenLedger> {
 }
 
 #[test]
-fn an_untouched_ledger_verifies_and_what_was_changed_removed_or_swapped_is_found() {
+fn verification_detects_changed_removed_and_swapped_entries() {
     let good = chain(5);
     assert_eq!(verify(&good).unwrap().sequence, 5);
     let mut removed = good.clone();
@@ -36,7 +36,7 @@ fn an_untouched_ledger_verifies_and_what_was_changed_removed_or_swapped_is_found
 }
 
 #[test]
-fn every_flipped_bit_of_an_entry_is_found() {
+fn every_flipped_bit_of_an_entry_is_detected() {
     let entry = chain(1).remove(0);
     let bytes = postcard::to_stdvec(&entry).unwrap();
     for bit in 0..bytes.len() * 8 {
@@ -44,8 +44,8 @@ fn every_flipped_bit_of_an_entry_is_found() {
         flipped[bit / 8] ^= 1 << (bit % 8);
         let read =
             postcard::take_from_bytes::<LedgerEntry>(&flipped).ok().filter(|(_, rest)| rest.is_empty());
-        let sound = read.is_some_and(|(read, _)| read.check_behind(LedgerHead::default()).is_ok());
-        assert!(!sound, "bit {bit}");
+        let is_valid = read.is_some_and(|(read, _)| read.check_behind(LedgerHead::default()).is_ok());
+        assert!(!is_valid, "bit {bit}");
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
 /// The actor of changes that come from consumers' records.
 const BY: &str = "restore";
 
-/// How long consumers have to answer for an event whose deadline was not kept.
+/// How long consumers have to acknowledge an event whose deadline was not recorded.
 const ACK_WITHIN: Span = Span::hours(1);
 
 type VersionKey = (CredentialName, u32);
@@ -26,50 +26,50 @@ type VersionKey = (CredentialName, u32);
 type Holds = BTreeMap<VersionKey, RevocationId>;
 
 impl State {
-    /// Carries out what is `seen` behind the last revision, in order, and gives the number of events.
-    pub(crate) fn take_in(&mut self, seen: &FeedRecord, touched: &mut AffectedRows) -> u64 {
-        let known = self.counters.revision;
-        let (mut taken, mut holds) = (0, Holds::new());
-        for revision in seen.revisions_behind(known) {
-            if let Some(event) = seen.events_at(revision) {
-                self.take_in_event(event, touched, &mut holds);
+    /// Replays the part of `record` after the state's last revision, in order. Returns the number of events.
+    pub(crate) fn take_in(&mut self, record: &FeedRecord, affected: &mut AffectedRows) -> u64 {
+        let last_revision = self.counters.revision;
+        let (mut replayed, mut holds) = (0, Holds::new());
+        for revision in record.revisions_behind(last_revision) {
+            if let Some(event) = record.events_at(revision) {
+                self.take_in_event(event, affected, &mut holds);
                 self.tell_again(self.dated(event));
-                taken += 1;
+                replayed += 1;
             }
-            for snapshot in seen.snapshots_at(revision) {
-                self.take_in_snapshot(snapshot, touched);
+            for snapshot in record.snapshots_at(revision) {
+                self.take_in_snapshot(snapshot, affected);
             }
         }
-        self.go_on_from(seen.revision().saturating_add(1));
-        for (consumer, upto) in seen.delivered() {
+        self.go_on_from(record.revision().saturating_add(1));
+        for (consumer, upto) in record.delivered() {
             self.consumers.update(consumer, |row| row.delivered = row.delivered.max(*upto));
         }
-        taken
+        replayed
     }
 
-    /// The event with the instants that its consumer has not kept.
+    /// Fills in the times that the consumer did not record.
     fn dated(&self, event: &Event) -> Event {
         let at = if event.at == Time(0) { self.now() } else { event.at };
         let deadline = if event.deadline == Time(0) { self.now().plus(ACK_WITHIN) } else { event.deadline };
         Event { at, deadline, ..event.clone() }
     }
 
-    /// Carries out `events` that the state tells of already.
-    pub(crate) fn take_in_events(&mut self, events: &[Event], touched: &mut AffectedRows) {
+    /// Applies the effects of `events` that are already in the state's feed.
+    pub(crate) fn take_in_events(&mut self, events: &[Event], affected: &mut AffectedRows) {
         let mut holds = Holds::new();
         for event in events {
-            self.take_in_event(event, touched, &mut holds);
+            self.take_in_event(event, affected, &mut holds);
         }
     }
 
-    fn take_in_event(&mut self, event: &Event, touched: &mut AffectedRows, holds: &mut Holds) {
+    fn take_in_event(&mut self, event: &Event, affected: &mut AffectedRows, holds: &mut Holds) {
         if let Some(id) = event.revocation {
             self.counters.revocations = self.counters.revocations.max(id.0);
         }
         match &event.about {
             EventSubject::Version { credential, version } => {
                 let key = (credential.clone(), *version);
-                touched.credentials.insert(credential.clone());
+                affected.credentials.insert(credential.clone());
                 self.row_of(&key);
                 match event.kind {
                     EventKind::CredentialRotated | EventKind::CredentialRestored => self.seen_active(&key),
@@ -82,23 +82,24 @@ impl State {
                 }
             }
             EventSubject::Grant(id) => {
-                touched.grants.insert(*id);
+                affected.grants.insert(*id);
                 self.seen_ended(*id, event);
             }
         }
     }
 
-    /// Of each credential that is named, every other version that the target may honour is over.
-    fn take_in_snapshot(&mut self, snapshot: &RecordedSnapshot, touched: &mut AffectedRows) {
+    /// For each credential in the snapshot, revokes the active and tainted versions that the snapshot does not list.
+    fn take_in_snapshot(&mut self, snapshot: &RecordedSnapshot, affected: &mut AffectedRows) {
         let named: BTreeSet<&CredentialName> = snapshot.keys().map(|(credential, _)| credential).collect();
         for credential in named {
-            touched.credentials.insert(credential.clone());
-            let over = |row: &&Version| {
+            affected.credentials.insert(credential.clone());
+            let is_unlisted = |row: &&Version| {
                 matches!(row.state, VersionState::Active | VersionState::Tainted)
                     && !snapshot.contains_key(&(credential.clone(), row.number))
             };
-            let over: Vec<u32> = self.versions_of(credential).filter(over).map(|row| row.number).collect();
-            for number in over {
+            let unlisted: Vec<u32> =
+                self.versions_of(credential).filter(is_unlisted).map(|row| row.number).collect();
+            for number in unlisted {
                 self.seen_dead(&(credential.clone(), number), None);
             }
         }
@@ -112,7 +113,7 @@ impl State {
         }
     }
 
-    /// A version is what holders should use, unless it is over by all that is known.
+    /// Makes a version the current one, unless it is known to be no longer live.
     fn seen_active(&mut self, key: &VersionKey) {
         let (credential, number) = key;
         if !self.row_of(key).state.is_live() {
@@ -147,9 +148,9 @@ impl State {
         if !self.credentials.contains(&key.0) || self.is_held(&key.0, key.1) {
             return;
         }
-        let free = event.revocation.filter(|id| !self.revocations.contains(id));
-        let id = free.unwrap_or_else(|| self.next_revocation());
-        let held = Revocation {
+        let unused_id = event.revocation.filter(|id| !self.revocations.contains(id));
+        let id = unused_id.unwrap_or_else(|| self.next_revocation());
+        let hold = Revocation {
             id,
             subject: Subject::Version(key.0.clone(), key.1),
             code: ReasonCode::Hold,
@@ -160,11 +161,11 @@ impl State {
             deadline: event.deadline,
             lifted: None,
         };
-        self.write_revocation(held);
+        self.write_revocation(hold);
         holds.insert(key, id);
     }
 
-    /// A hold of which the ledger knows is lifted by people alone.
+    /// Lifts a hold that is known only from consumers' records. Only a person can lift a hold from the ledger.
     fn seen_lifted(&mut self, key: &VersionKey, holds: &mut Holds) {
         let now = self.now();
         if let Some(id) = holds.remove(key) {
@@ -172,7 +173,7 @@ impl State {
         }
     }
 
-    /// A grant is over. One that the state does not know keeps its number.
+    /// Ends a grant. If the state does not know the grant, its number is still reserved.
     fn seen_ended(&mut self, id: GrantId, event: &Event) {
         self.counters.know_grant(id);
         let now = self.now();

@@ -1,5 +1,4 @@
-//! Backups that were taken, and the results of logging in: with every version after a restore, and once a day with
-//! those in use.
+//! Records backups and login checks. Every version is checked after a restore, and versions in use are checked daily.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,22 +24,22 @@ pub struct RecordBackup {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupTaken {
-    /// When the state in it was read.
+    /// When the backed-up state was read.
     pub at: Time,
-    /// The last entry of the log that is in it.
+    /// The last log entry in the backup.
     pub applied: u64,
-    /// The last revision in it.
+    /// The last revision in the backup.
     pub revision: u64,
-    /// The last entry of the ledger in it.
+    /// The last ledger entry in the backup.
     pub ledger: u64,
     pub reason: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordLoginChecks {
-    /// What was found; at most [`caps::LOGIN_CHECKS`](crate::caps::LOGIN_CHECKS).
+    /// The results, at most [`caps::LOGIN_CHECKS`](crate::caps::LOGIN_CHECKS).
     pub login_checks: Vec<CheckedLogin>,
-    /// What was found in the stores of these versions, where that is anything to speak of.
+    /// The results for the stores of these versions, where there is something to report.
     pub stores: Vec<CheckedStores>,
 }
 
@@ -49,7 +48,7 @@ pub struct CheckedLogin {
     pub credential: CredentialName,
     pub version: u32,
     pub found: Liveness,
-    /// Why, in words; what is longer than [`caps::LOGIN_CHECK_NOTE_BYTES`](crate::caps::LOGIN_CHECK_NOTE_BYTES) is cut.
+    /// An explanation, truncated to [`caps::LOGIN_CHECK_NOTE_BYTES`](crate::caps::LOGIN_CHECK_NOTE_BYTES).
     pub note: String,
 }
 
@@ -57,7 +56,7 @@ pub struct CheckedLogin {
 pub struct CheckedStores {
     pub credential: CredentialName,
     pub version: u32,
-    /// What is wrong, in words; empty where nothing is any more. It is cut as notes are.
+    /// The remaining problems, or empty if there are none. Truncated like a note.
     pub wrong: String,
     /// What was repaired.
     pub mended: String,
@@ -88,7 +87,7 @@ impl Apply for BackupTaken {
         format!("up to entry {}, revision {}: {}", self.applied, self.revision, self.reason)
     }
 
-    /// Several may be taken at one time; the newest state counts.
+    /// Several backups may be taken concurrently. The one with the newest state is kept.
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         check::text("reason", &self.reason, Code::TextRequired)?;
         if state.backups.get(&0).is_some_and(|last| last.at >= self.at) {
@@ -117,7 +116,7 @@ impl Apply for RecordLoginChecks {
     }
 
     fn detail(&self) -> String {
-        let count = |found: Liveness| self.login_checks.iter().filter(|look| look.found == found).count();
+        let count = |found: Liveness| self.login_checks.iter().filter(|result| result.found == found).count();
         let refused = count(Liveness::Refused) + count(Liveness::Absent);
         let (live, unknown) = (count(Liveness::Live), count(Liveness::Unknown));
         let mut detail = format!("{live} log in, {refused} are refused, {unknown} could not be asked");
@@ -140,16 +139,17 @@ impl Apply for RecordLoginChecks {
             state.forget_looks_of_former();
         }
         let now = state.now();
-        for looked in &self.login_checks {
-            let key = (looked.credential.clone(), looked.version);
+        for result in &self.login_checks {
+            let key = (result.credential.clone(), result.version);
             if !state.versions.contains(&key) {
                 continue;
             }
-            let cut = |text: &str| clip(text, caps::LOGIN_CHECK_NOTE_BYTES).to_owned();
-            let of_stores = |it: &&CheckedStores| (&it.credential, it.version) == (&key.0, key.1);
-            let stores = self.stores.iter().find(of_stores).map(|it| cut(&it.wrong)).unwrap_or_default();
+            let truncate = |text: &str| clip(text, caps::LOGIN_CHECK_NOTE_BYTES).to_owned();
+            let is_same_version = |it: &&CheckedStores| (&it.credential, it.version) == (&key.0, key.1);
+            let stores =
+                self.stores.iter().find(is_same_version).map(|it| truncate(&it.wrong)).unwrap_or_default();
             let (credential, version) = key.clone();
-            let (found, note) = (looked.found, cut(&looked.note));
+            let (found, note) = (result.found, truncate(&result.note));
             state.login_checks.put(key, LoginCheck { credential, version, at: now, found, note, stores });
         }
         Ok(CommandEffect::Changed)
@@ -171,14 +171,14 @@ impl State {
             Some(key) => (std::ops::Bound::Excluded(key.clone()), std::ops::Bound::Unbounded),
             None => (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
         };
-        let looks = self.is_observing() || self.level() >= Level::SECOND;
-        let versions = looks.then(|| self.versions.range(range));
+        let is_enabled = self.is_observing() || self.level() >= Level::SECOND;
+        let versions = is_enabled.then(|| self.versions.range(range));
         versions.into_iter().flatten().map(|(_, row)| row).filter(move |row| {
             if self.is_observing() { self.is_to_look_at(row, now) } else { self.is_to_check(row, now) }
         })
     }
 
-    /// Whether an active version has to be tried again: somebody may have changed it behind our back.
+    /// Whether an active version is due for another check. It may have been changed outside Revolve.
     fn is_to_check(&self, row: &Version, now: Time) -> bool {
         let rotates = |row: &Credential| row.rotation.is_some();
         let is_used = row.state == VersionState::Active && row.sealed.is_some();
@@ -186,41 +186,41 @@ impl State {
             return false;
         }
         let due = match self.login_checks.get(&(row.credential.clone(), row.number)) {
-            Some(look) if look.found == Liveness::Live && look.stores.is_empty() => {
-                Some(look.at.plus(caps::LOGIN_CHECKED_EVERY))
+            Some(result) if result.found == Liveness::Live && result.stores.is_empty() => {
+                Some(result.at.plus(caps::LOGIN_CHECKED_EVERY))
             }
-            Some(look) => Some(look.at.plus(caps::REFUSED_CHECKED_EVERY)),
+            Some(result) => Some(result.at.plus(caps::REFUSED_CHECKED_EVERY)),
             None => row.verified.map(|at| at.plus(caps::LOGIN_CHECKED_EVERY)),
         };
         due.is_none_or(|due| due <= now)
     }
 
-    /// Active versions that did not log in when they were tried last.
+    /// The checks of active versions whose last test login failed.
     pub fn refused_logins(&self) -> impl Iterator<Item = &LoginCheck> {
-        let is_active = |look: &&LoginCheck| {
-            let version = self.versions.get(&(look.credential.clone(), look.version));
+        let is_active = |result: &&LoginCheck| {
+            let version = self.versions.get(&(result.credential.clone(), result.version));
             version.is_some_and(|row| row.state == VersionState::Active)
         };
-        let refused = |look: &&LoginCheck| matches!(look.found, Liveness::Refused | Liveness::Absent);
+        let refused = |result: &&LoginCheck| matches!(result.found, Liveness::Refused | Liveness::Absent);
         self.login_checks.values().filter(refused).filter(is_active).filter(|_| !self.is_observing())
     }
 
-    /// Active versions that consumers do not find in every store, or whose stores do not let us write.
+    /// The checks of active versions that are missing from a store, or whose stores are not writable.
     pub fn wrong_stores(&self) -> impl Iterator<Item = &LoginCheck> {
-        let is_active = |look: &&LoginCheck| {
-            let version = self.versions.get(&(look.credential.clone(), look.version));
+        let is_active = |result: &&LoginCheck| {
+            let version = self.versions.get(&(result.credential.clone(), result.version));
             version.is_some_and(|row| row.state == VersionState::Active)
         };
-        self.login_checks.values().filter(|look| !look.stores.is_empty()).filter(is_active)
+        self.login_checks.values().filter(|result| !result.stores.is_empty()).filter(is_active)
     }
 
     fn forget_looks_of_former(&mut self) {
         let is_active = |key: &(CredentialName, u32)| {
             self.versions.get(key).is_some_and(|row| row.state == VersionState::Active)
         };
-        let former: Vec<_> =
+        let inactive: Vec<_> =
             self.login_checks.iter().map(|(key, _)| key).filter(|key| !is_active(key)).cloned().collect();
-        for key in former {
+        for key in inactive {
             self.login_checks.remove(&key);
         }
     }
@@ -229,7 +229,9 @@ impl State {
         is_looked_at(row)
             && match self.login_checks.get(&(row.credential.clone(), row.number)) {
                 None => true,
-                Some(look) => look.found == Liveness::Unknown && look.at.plus(caps::LOOK_AGAIN_AFTER) <= now,
+                Some(result) => {
+                    result.found == Liveness::Unknown && result.at.plus(caps::LOOK_AGAIN_AFTER) <= now
+                }
             }
     }
 
@@ -247,7 +249,7 @@ impl State {
     }
 }
 
-/// A candidate that no target was made to honour is left alone.
+/// Whether a restored cluster checks this version. A candidate that no target accepts yet is skipped.
 fn is_looked_at(row: &Version) -> bool {
     let state = matches!(row.state, VersionState::Active | VersionState::Tainted | VersionState::Revoked);
     state && row.sealed.is_some()

@@ -1,5 +1,5 @@
-//! Restores a state from a backup and replays the ledger on it, so that nothing revoked comes back. Nothing fires
-//! until an operator confirms the restore.
+//! Restores a state from a backup and replays the ledger on it, so that nothing revoked comes back. The cluster only
+//! observes until an operator confirms the restore.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ mod login_check;
 
 pub use login_check::{BackupTaken, CheckedLogin, CheckedStores, RecordBackup, RecordLoginChecks};
 
-/// Numbers that are left out, so that none that was given out after the backup is given out again.
+/// How many numbers a restore skips, so that those issued after the backup are not reused.
 const NUMBERS_LEFT_OUT: u64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,26 +53,26 @@ pub struct Restore {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Entries of the ledger that were carried out.
+    /// The number of ledger entries that were replayed.
     pub entries: u64,
     /// Events after the ledger's end that were applied from consumers' records.
     pub from_consumers: u64,
-    /// Credentials whose current version has a secret that the backup does not hold.
+    /// Credentials whose current secret is missing from the backup.
     pub lost: Vec<(CredentialName, u32)>,
     /// Versions that must be removed at their target, once the restore is confirmed.
     pub to_retire: Vec<(CredentialName, u32)>,
-    /// Versions whose secret is not in the backup and whose end was not proven: the target may still honour them.
+    /// Versions whose secret is not in the backup and whose retirement is unproven. The target may still accept them.
     pub unproven: Vec<(CredentialName, u32)>,
-    /// Temporary users of grants whose secret is not in the backup: they end by themselves at their target.
+    /// Temporary users of grants whose secret is not in the backup. They expire by themselves at their target.
     pub temporary_users: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordRestore {
     pub backup_at: Time,
-    /// The ledger's head in it.
+    /// The ledger's head in the backup.
     pub backup: LedgerHead,
-    /// The ledger's head that was applied on top of it.
+    /// The head of the ledger that was replayed on top of the backup.
     pub ledger: LedgerHead,
     /// The operator's reason for accepting the loss of later changes.
     pub accepted_loss: Option<String>,
@@ -114,7 +114,7 @@ impl Apply for RecordRestore {
             confirmed: None,
         };
         state.restoration.put(0, restoration);
-        // They may have been used since the backup.
+        // Approvals may have been used since the backup.
         state.close_approvals(None);
         state.forget_looks();
         state.derive_again();
@@ -131,7 +131,7 @@ impl Apply for ConfirmRestore {
         self.reason.clone()
     }
 
-    /// Everything may fire from now on. Instants that have passed meanwhile are not owed.
+    /// Resumes normal operation. Scheduled runs that were missed in the meantime are skipped.
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         check::text("reason", &self.reason, Code::TextRequired)?;
         if !state.is_observing() {
@@ -141,13 +141,13 @@ impl Apply for ConfirmRestore {
         let confirmed = Some((now, actor.to_owned(), self.reason.clone()));
         state.restoration.update(&0, |row| row.confirmed = confirmed);
         state.forget_looks();
-        let passed: Vec<_> = state
+        let missed: Vec<_> = state
             .schedules
             .values()
             .filter(|row| row.fires_at().is_some_and(|at| at <= now))
             .cloned()
             .collect();
-        for mut schedule in passed {
+        for mut schedule in missed {
             schedule.next = schedule.next_by(state.clock(), now);
             state.schedules.put(schedule.name.clone(), schedule);
         }
@@ -158,8 +158,8 @@ impl Apply for ConfirmRestore {
 }
 
 impl State {
-    /// Replays `entries`, which follow the backup's ledger head, and then consumers' records. Nothing fires until
-    /// [`ConfirmRestore`].
+    /// Replays `entries`, which follow the backup's ledger head, and then consumers' records. The cluster only observes
+    /// until [`ConfirmRestore`].
     ///
     /// # Errors
     ///
@@ -167,13 +167,13 @@ impl State {
     pub fn restore<E: From<BrokenLedger>>(
         &mut self,
         entries: impl IntoIterator<Item = Result<LedgerEntry, E>>,
-        how: &Restore,
+        options: &Restore,
     ) -> Result<Summary, E> {
         let backup = self.ledger_head();
         let mut head = backup;
-        let mut touched = AffectedRows::default();
+        let mut affected = AffectedRows::default();
         let mut summary = Summary::default();
-        let mut now = self.counters.now.max(how.at);
+        let mut now = self.counters.now.max(options.at);
         let mut tail = Tail::default();
         for entry in entries {
             let entry = entry?;
@@ -183,55 +183,56 @@ impl State {
             now = now.max(statement.at);
             summary.entries += 1;
             tail.follow(&statement);
-            self.carry_out(statement.what, &mut touched);
+            self.carry_out(statement.what, &mut affected);
         }
         self.counters.now = now;
         self.ledger.put(0, head);
         self.derive_again();
-        // All of this is in the ledger; what follows is not.
+        // The changes so far are already in the ledger. Those that follow are not.
         self.forget_displaced();
-        // What the last command has led to may be missing behind the events that tell of it.
-        self.take_in_events(&tail.events, &mut touched);
-        summary.from_consumers = self.take_in(&how.seen, &mut touched);
-        self.leave_out(how.gap, summary.entries.saturating_add(summary.from_consumers));
+        // The ledger may contain the last command's events but not the effects that follow them.
+        self.take_in_events(&tail.events, &mut affected);
+        summary.from_consumers = self.take_in(&options.seen, &mut affected);
+        self.leave_out(options.gap, summary.entries.saturating_add(summary.from_consumers));
         self.derive_again();
-        for credential in &touched.credentials {
+        for credential in &affected.credentials {
             self.settle(credential, &mut summary);
         }
-        for id in touched.grants {
+        for id in affected.grants {
             self.settle_grant(id, &mut summary);
         }
         self.derive_again();
         let command = RecordRestore {
-            backup_at: how.backup_at,
+            backup_at: options.backup_at,
             backup,
             ledger: head,
-            accepted_loss: how.accepted_loss.clone(),
+            accepted_loss: options.accepted_loss.clone(),
         };
-        let marked = self.apply(&StampedCommand { at: now, actor: how.by.clone(), command: command.into() });
+        let marked =
+            self.apply(&StampedCommand { at: now, actor: options.by.clone(), command: command.into() });
         debug_assert!(marked.is_ok(), "a mark is never refused: {marked:?}");
         Ok(summary)
     }
 
-    /// Whether this state was restored and nobody has confirmed it yet: probes run, and nothing fires.
+    /// Whether this state is from an unconfirmed restore. Probes run, but nothing is changed at targets or stores.
     #[must_use]
     pub fn is_observing(&self) -> bool {
         self.restoration.get(&0).is_some_and(|row| row.confirmed.is_none())
     }
 
-    fn carry_out(&mut self, what: LedgerFact, touched: &mut AffectedRows) {
-        match what {
+    fn carry_out(&mut self, fact: LedgerFact, affected: &mut AffectedRows) {
+        match fact {
             LedgerFact::Event(event) => self.tell_again(event),
             LedgerFact::Version(version) => {
-                touched.credentials.insert(version.credential.clone());
+                affected.credentials.insert(version.credential.clone());
                 let key = (version.credential.clone(), version.number);
-                let held = self.versions.get(&key).and_then(|old| old.sealed.clone());
-                let sealed = held.filter(|_| version.state != VersionState::Destroyed);
+                let existing_secret = self.versions.get(&key).and_then(|old| old.sealed.clone());
+                let sealed = existing_secret.filter(|_| version.state != VersionState::Destroyed);
                 self.versions.put(key, Version { sealed, ..version });
             }
             LedgerFact::Current { credential, version } => {
                 self.credentials.update(&credential, |row| row.current = version);
-                touched.credentials.insert(credential);
+                affected.credentials.insert(credential);
             }
             LedgerFact::Revocation(revocation) => {
                 self.counters.revocations = self.counters.revocations.max(revocation.id.0);
@@ -239,16 +240,16 @@ impl State {
             }
             LedgerFact::Grant(grant) => {
                 self.counters.know_grant(grant.id);
-                let held = self.grants.get(&grant.id).and_then(|old| old.sealed.clone());
-                touched.grants.insert(grant.id);
-                let sealed = held.filter(|_| grant.refused.is_none());
+                let existing_secret = self.grants.get(&grant.id).and_then(|old| old.sealed.clone());
+                affected.grants.insert(grant.id);
+                let sealed = existing_secret.filter(|_| grant.refused.is_none());
                 self.grants.put(grant.id, Grant { sealed, ..*grant });
             }
             LedgerFact::TokenRevoked(name) => {
                 let now = self.counters.now;
                 self.tokens.update(&name, |token| token.revoked.get_or_insert(now).to_owned());
             }
-            LedgerFact::Removed { kind, name } => self.remove_again(kind, &name, touched),
+            LedgerFact::Removed { kind, name } => self.remove_again(kind, &name, affected),
             LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.move_cursor(cursor)),
             LedgerFact::Restored { next_revision, .. } => self.go_on_from(next_revision),
             LedgerFact::Departure(row) => self.departures.put(row.owner.to_lowercase(), row),
@@ -266,11 +267,11 @@ impl State {
         self.events.put(event.revision, event);
     }
 
-    /// The next event has this revision. When some are left out, the history begins behind them.
+    /// Makes `revision` the next event's revision. If that skips revisions, the older events are dropped.
     pub(crate) fn go_on_from(&mut self, revision: u64) {
         if revision > self.counters.revision + 1 {
-            let kept: Vec<u64> = self.events.iter().map(|(revision, _)| *revision).collect();
-            for old in kept {
+            let revisions: Vec<u64> = self.events.iter().map(|(revision, _)| *revision).collect();
+            for old in revisions {
                 self.events.remove(&old);
             }
             self.counters.revision = revision - 1;
@@ -284,9 +285,9 @@ impl State {
         self.go_on_from(self.counters.revision.saturating_add(revisions).saturating_add(1));
     }
 
-    fn remove_again(&mut self, kind: ResourceKind, name: &str, touched: &mut AffectedRows) {
+    fn remove_again(&mut self, kind: ResourceKind, name: &str, affected: &mut AffectedRows) {
         if kind == ResourceKind::Credential {
-            touched.credentials.extend(name.parse::<CredentialName>().ok());
+            affected.credentials.extend(name.parse::<CredentialName>().ok());
         }
         self.remove_row(kind, name);
     }
@@ -296,9 +297,9 @@ impl State {
             row.delivered = row.delivered.max(cursor.delivered);
             row.received.cover(1, cursor.received);
             row.enforced.cover(1, cursor.enforced);
-            let settled = row.enforced.cursor();
-            row.waived.retain(|revision| *revision > settled);
-            row.failed.retain(|revision, _| *revision > settled);
+            let enforced = row.enforced.cursor();
+            row.waived.retain(|revision| *revision > enforced);
+            row.failed.retain(|revision, _| *revision > enforced);
         });
     }
 
@@ -347,7 +348,7 @@ impl State {
         self.retire_again(credential, retiring);
     }
 
-    /// Rotations that were under way in the backup have gone on, or have been turned around, since then.
+    /// Aborts the rotations that were in progress in the backup. They have since advanced or been reversed.
     fn end_open_rotations(&mut self, credential: &CredentialName) {
         let open: Vec<_> = self
             .rotations
@@ -367,8 +368,9 @@ impl State {
 
     fn retire_again(&mut self, credential: &CredentialName, retiring: Vec<u32>) {
         let Some(row) = self.credentials.get(credential).filter(|_| !retiring.is_empty()) else { return };
-        let wanted = |number: &u32| self.reason_of(credential, *number).asks_for_repair();
-        let repair = row.current.is_none() && (self.lost.contains(credential) || retiring.iter().any(wanted));
+        let needs_repair = |number: &u32| self.reason_of(credential, *number).asks_for_repair();
+        let repair =
+            row.current.is_none() && (self.lost.contains(credential) || retiring.iter().any(needs_repair));
         let order = if repair { Order::RevokeFirst } else { Order::RevokeOnly };
         let policy = self.policy_of(credential);
         let id = self.start_rotation(credential, Cause::Revoked, order, policy);
@@ -384,11 +386,11 @@ impl State {
             .map_or(ReasonCode::Superseded, |event| event.reason)
     }
 
-    /// A grant named in the ledger: one whose secret is not in the backup is over.
+    /// Ends a grant named in the ledger if its secret is not in the backup.
     fn settle_grant(&mut self, id: crate::name::GrantId, summary: &mut Summary) {
         let now = self.now();
         let Some(grant) = self.grants.get(&id).filter(|row| row.refused.is_none()).cloned() else { return };
-        let may_be_out = match grant.stage {
+        let may_have_login = match grant.stage {
             GrantStage::Install
             | GrantStage::Uncertain
             | GrantStage::Active
@@ -403,7 +405,7 @@ impl State {
             | GrantStage::Denied
             | GrantStage::Lapsed => false,
         };
-        if !may_be_out {
+        if !may_have_login {
             return;
         }
         summary.temporary_users.extend(grant.principal.clone());
@@ -413,13 +415,13 @@ impl State {
         });
     }
 
-    /// What is derived from the tables, also from the row that is written back once per command.
+    /// Writes the counters back to their row, which otherwise happens once per command, and rebuilds the derived state.
     fn derive_again(&mut self) {
         self.write_counters();
         self.derive();
     }
 
-    /// Refuses what would fire while nobody has confirmed that it may.
+    /// Refuses the action `what` while a restore is unconfirmed.
     pub(crate) fn check_confirmed(&self, what: &str) -> Outcome {
         if self.is_observing() {
             return refuse(
@@ -431,7 +433,7 @@ impl State {
     }
 }
 
-/// The events of the last command that a ledger holds: a ledger may end in the midst of what one command has stated.
+/// The events of the last command in a ledger. A ledger may end in the middle of one command's entries.
 #[derive(Default)]
 struct Tail {
     command: Option<(Time, String, String)>,

@@ -1,4 +1,4 @@
-//! What a gate saw of a lease. It is a second source beside the target's counters, which miss some statements.
+//! A lease's requests as seen by its gate. This supplements the target's counters, which miss some statements.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,11 +24,12 @@ pub struct GateEvidence {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardedRequest {
     pub protocol: String,
-    /// Where its SQL ran; empty if the gate did not say.
+    /// The database in which the SQL ran. Empty if the gate did not report it.
     pub database: String,
-    /// Without literals; `None` if the gate did not read it, or its summary has only a part of it.
+    /// The text without literals. `None` if the gate did not parse it, or if the summary has only part of it.
     pub text: Option<String>,
-    /// How often it certainly ran with this login. With 0 it may have: it failed, or another login of the task may have sent it.
+    /// How often the request certainly ran with this login. 0 means that it may have run: it failed, or another login
+    /// of the task may have sent it.
     pub runs: u64,
 }
 
@@ -81,7 +82,7 @@ impl State {
         })
     }
 
-    /// The run that has all calls of the lease, and when it started.
+    /// The run that contains all calls of the lease, and when it started.
     fn committed_calls(&self, grant: &Grant) -> Option<(Time, &TaskCalls)> {
         let lease = grant.lease.as_ref()?;
         let key = |started| (lease.identity.clone(), lease.task.clone(), started);
@@ -99,7 +100,7 @@ impl ForwardedRequest {
         let runs = match group.outcome {
             _ if is_shared => 0,
             CallOutcome::Done => group.count,
-            // Of several that were stopped, only one may have returned the rows.
+            // If several requests failed or were interrupted, the rows may all have come from one of them.
             CallOutcome::Failed | CallOutcome::Cut => u64::from(group.rows > 0),
             CallOutcome::Refused | CallOutcome::Passed => 0,
         };

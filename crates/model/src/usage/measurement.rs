@@ -1,4 +1,4 @@
-//! One answer of a target about one login, and its bounds.
+//! One measurement of a login's usage at a target, and its size limits.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Coverage, Right, Usage, counted};
 use crate::{apply::clip, caps};
 
-/// Release 0.3 claims whole coverage on this source alone, although it misses statements that do not end normally.
+/// Release 0.3 claims full coverage from this source alone, although it misses statements that do not end normally.
 const UNCONFIRMED_SOURCE: &str = "pg_stat_statements";
 pub(super) const UNCONFIRMED_GAP: &str =
     "it was measured by Revolve 0.3, which overlooks statements that fail, are cut or are never committed";
@@ -15,18 +15,19 @@ pub(super) const UNCONFIRMED_GAP: &str =
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measurement {
     pub granted: BTreeSet<Right>,
-    /// How many more rights it has than are listed.
+    /// The number of granted rights that `granted` omits.
     pub unlisted: u64,
     pub usage: Usage,
 }
 
 impl Measurement {
-    /// Cuts it to what is recorded. The granted rights that were used stay, and use that is cut makes the coverage partial.
+    /// Truncates the measurement to the size that is stored. Granted rights that were used are kept, and truncating the
+    /// used rights makes the coverage partial.
     #[must_use]
     pub fn bounded(self) -> Self {
         let Self { granted, unlisted, usage } = self;
         let fits = |right: &Right| right.object.len() <= caps::PLACE_BYTES;
-        let cut = |counts: Vec<(Right, u64)>| -> Vec<_> {
+        let truncate = |counts: Vec<(Right, u64)>| -> Vec<_> {
             counts.into_iter().filter(|(right, _)| fits(right)).take(caps::RIGHTS_MEASURED).collect()
         };
         let all_used = counted(usage.used);
@@ -35,23 +36,23 @@ impl Measurement {
             coverage: usage.coverage,
             source: clip(&usage.source, caps::PLACE_BYTES).to_owned(),
             gap: clip(&usage.gap, caps::TEXT_BYTES).to_owned(),
-            used: cut(all_used),
-            refused: cut(counted(usage.refused)),
+            used: truncate(all_used),
+            refused: truncate(counted(usage.refused)),
         };
         if usage.used.len() < used_in_all {
             usage.note_gap(&format!("only {} of the {used_in_all} rights used are listed", usage.used.len()));
         }
-        let granted_in_all = granted.len();
+        let granted_total = granted.len();
         let mut listed: Vec<Right> = granted.into_iter().filter(fits).collect();
         if listed.len() > caps::RIGHTS_MEASURED {
             listed.sort_by_cached_key(|right| !usage.used.iter().any(|(used, _)| right.covers(used)));
             listed.truncate(caps::RIGHTS_MEASURED);
         }
-        let unlisted = unlisted.saturating_add((granted_in_all - listed.len()) as u64);
+        let unlisted = unlisted.saturating_add((granted_total - listed.len()) as u64);
         Self { granted: listed.into_iter().collect(), unlisted, usage }
     }
 
-    /// Both users of one credential together.
+    /// Merges the measurements of a credential's two users.
     #[must_use]
     pub fn joined(self, other: Self) -> Self {
         let (worse, better) =
@@ -67,7 +68,7 @@ impl Measurement {
 }
 
 impl Usage {
-    /// Withdraws the claim of whole coverage from what a node or worker of release 0.3 has measured.
+    /// Downgrades the full coverage that a node or worker of release 0.3 has claimed.
     #[must_use]
     pub fn corrected(mut self) -> Self {
         if self.source == UNCONFIRMED_SOURCE {
@@ -76,7 +77,7 @@ impl Usage {
         self
     }
 
-    /// More may have happened than is listed. A gap that is known already stays the one that is named.
+    /// Marks the coverage as partial. If a gap is already recorded, it is kept.
     pub fn note_gap(&mut self, gap: &str) {
         if self.coverage == Coverage::Whole {
             (self.coverage, self.gap) = (Coverage::Partial, gap.to_owned());

@@ -1,4 +1,4 @@
-//! What a login was granted, and what its target saw it do.
+//! The rights that a login was granted, and the usage that its target observed.
 
 mod gate;
 mod measurement;
@@ -21,7 +21,7 @@ pub use sum::{Access, RightUsage, UsageSum, Verdict};
 pub enum Action {
     Read,
     Write,
-    /// Neither, or the target does not tell which: a command, a service, a function.
+    /// Neither a read nor a write, or the target does not distinguish them: a command, a service or a function.
     Other,
 }
 
@@ -48,7 +48,7 @@ impl Right {
         Self { action, object: object.into() }
     }
 
-    /// Whether it includes `other`. A pattern counts as far as its first wildcard, so it errs towards including.
+    /// Whether this right includes `other`. A pattern is compared up to its first wildcard, so it may match too much.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         let fits = match self.object.split_once(['*', '?', '[', '%']) {
@@ -65,17 +65,17 @@ impl std::fmt::Display for Right {
     }
 }
 
-/// What a target has counted for one login, since the login was made or the counters were reset. It holds no literal of a statement.
+/// The target's counts for one login since its creation or the last counter reset. Contains no statement literals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub coverage: Coverage,
-    /// What counted, such as `pg_stat_statements`; empty if nothing did.
+    /// The source of the counts, such as `pg_stat_statements`. Empty if there is none.
     pub source: String,
-    /// What could not be seen, and what would show it; empty if the coverage is whole.
+    /// What could not be observed, and how to make it observable. Empty if the coverage is complete.
     pub gap: String,
     /// How often each right was used.
     pub used: Vec<(Right, u64)>,
-    /// How often the target refused what the login may not do.
+    /// How often the target refused an action that the login is not allowed to perform.
     pub refused: Vec<(Right, u64)>,
 }
 
@@ -83,7 +83,7 @@ pub struct Usage {
 pub enum Coverage {
     #[default]
     Unmeasured,
-    /// What is listed has happened, and more may have: no right can be called unused.
+    /// The listed uses happened, but there may be others, so no right can be considered unused.
     Partial,
     /// A right that is not listed was not used: a second source shows that the counters have missed nothing.
     Whole,
@@ -95,7 +95,7 @@ impl Usage {
     }
 }
 
-/// Adds up the counts of equal rights, in their order.
+/// Sums the counts per right, sorted by right.
 pub fn counted(counts: impl IntoIterator<Item = (Right, u64)>) -> Vec<(Right, u64)> {
     let mut sums: BTreeMap<Right, u64> = BTreeMap::new();
     for (right, count) in counts {

@@ -1,4 +1,4 @@
-//! Records what leases and standing logins did, and notices what is out of the ordinary.
+//! Records the usage of leases and long-lived logins, and detects anomalies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +22,13 @@ use crate::{
     time::Time,
 };
 
-/// What the login of one lease did. It is kept as long as its grant.
+/// The usage of one lease's login. It is kept for as long as its grant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginUsage {
     pub granted: BTreeSet<Right>,
     pub usage: Usage,
     pub at: Time,
-    /// How many more rights it had than are listed.
+    /// The number of granted rights that `granted` omits.
     pub unlisted: u64,
 }
 
@@ -37,7 +37,7 @@ impl Row for LoginUsage {
     const TAG: u8 = 135;
 }
 
-/// The target's counters for a standing login at the last look.
+/// The target's counters for a long-lived login at the last measurement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageCounters {
     pub used: BTreeMap<Right, u64>,
@@ -49,7 +49,7 @@ impl Row for UsageCounters {
     const TAG: u8 = 137;
 }
 
-/// A look at the users of a credential.
+/// Records a measurement of a credential's users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordUsage {
     pub credential: CredentialName,
@@ -63,7 +63,7 @@ impl Apply for RecordUsage {
         format!("credential/{}", self.credential)
     }
 
-    /// What is found is audited.
+    /// Only the resulting findings are audited.
     fn is_audited(&self) -> bool {
         false
     }
@@ -87,17 +87,17 @@ impl Apply for RecordUsage {
 }
 
 impl UsageCounters {
-    /// Leaves in `usage` what has happened since these counters, and returns the new ones.
+    /// Reduces `usage` to the increase since these counters, and returns the new counters.
     fn subtract_from(&self, usage: &mut Usage) -> Self {
         let new = Self { used: usage.used.drain(..).collect(), refused: usage.refused.drain(..).collect() };
-        let grown = |now: &BTreeMap<Right, u64>, before: &BTreeMap<Right, u64>| -> Vec<(Right, u64)> {
-            let more = |(right, count): (&Right, &u64)| {
+        let increases = |now: &BTreeMap<Right, u64>, before: &BTreeMap<Right, u64>| -> Vec<(Right, u64)> {
+            let increase = |(right, count): (&Right, &u64)| {
                 (right.clone(), count.saturating_sub(before.get(right).copied().unwrap_or_default()))
             };
-            now.iter().map(more).filter(|(_, count)| *count > 0).collect()
+            now.iter().map(increase).filter(|(_, count)| *count > 0).collect()
         };
-        usage.refused = grown(&new.refused, &self.refused);
-        usage.used = grown(&new.used, &self.used);
+        usage.refused = increases(&new.refused, &self.refused);
+        usage.used = increases(&new.used, &self.used);
         if self.used.iter().any(|(right, count)| new.used.get(right) < Some(count)) {
             usage.note_gap("the target has reset its counters");
         }
@@ -111,7 +111,7 @@ impl State {
         self.login_usages.get(&id)
     }
 
-    /// The lease of `job`, if its login is about to be removed and its use is not recorded yet.
+    /// The lease of `job`, if its login is about to be removed and its usage is not recorded yet.
     #[must_use]
     pub fn lease_to_measure(&self, job: Job) -> Option<&Grant> {
         let Job::Grant(id) = job else { return None };
@@ -124,12 +124,12 @@ impl State {
     #[must_use]
     pub fn accesses_of(&self, identity: &IdentityName) -> Vec<(Access, &TargetName)> {
         let leased = self.templates.values().filter(|row| row.identities.contains(identity));
-        let standing = self.credentials.values().filter(|row| row.identity == *identity);
+        let long_lived = self.credentials.values().filter(|row| row.identity == *identity);
         let leased = leased.map(|row| (Access::Template(row.name.clone()), &row.target));
-        leased.chain(standing.map(|row| (Access::Credential(row.name.clone()), &row.target))).collect()
+        leased.chain(long_lived.map(|row| (Access::Credential(row.name.clone()), &row.target))).collect()
     }
 
-    /// None if nothing was measured by the template or credential as it is now.
+    /// `None` if nothing was measured for the current target and role of the template or credential.
     #[must_use]
     pub fn usage_sum(&self, identity: &IdentityName, access: &Access) -> Option<&UsageSum> {
         let (target, role) = self.basis(identity, access)?;
@@ -144,7 +144,7 @@ impl State {
             run.granted = may.rights();
         }
         let run = run.bounded();
-        // A login that nobody was shown says nothing about what its task needs.
+        // A login that was never revealed says nothing about what its task needs.
         if let Some(lease) = grant.lease.filter(|_| grant.revealed.is_some()) {
             self.add_run(&lease.identity, Access::Template(lease.template), (grant.target, grant.role), &run);
         }
@@ -152,7 +152,7 @@ impl State {
         self.login_usages.put(id, LoginUsage { granted, usage, at: self.now(), unlisted });
     }
 
-    /// Sums from before level 4 include runs that were called whole without a second source.
+    /// Sums from before level 4 include runs that were counted as fully measured without a second source.
     pub(crate) fn discard_unconfirmed_streaks(&mut self) {
         let claimed = self.usage_sums.iter().filter(|(_, sum)| sum.whole_runs > 0);
         for key in claimed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -163,9 +163,10 @@ impl State {
         }
     }
 
-    /// Forgets the sums of templates and credentials that the identity no longer has.
+    /// Removes the sums of templates and credentials that the identity no longer has.
     pub(crate) fn forget_usage(&mut self, identity: &IdentityName) {
-        let own = self.usage_sums.range((identity.clone(), None)..).take_while(|((of, _), _)| of == identity);
+        let own =
+            self.usage_sums.range((identity.clone(), None)..).take_while(|((owner, _), _)| owner == identity);
         let accesses = own.filter_map(|((_, access), _)| access.clone());
         let gone: Vec<Access> = accesses.filter(|access| self.basis(identity, access).is_none()).collect();
         for access in gone {
@@ -178,7 +179,7 @@ impl State {
         }
     }
 
-    /// The target and role that the identity has by `access` now.
+    /// The target and role that `access` currently gives the identity.
     fn basis(&self, identity: &IdentityName, access: &Access) -> Option<(&TargetName, &str)> {
         match access {
             Access::Template(name) => {
@@ -202,8 +203,8 @@ impl State {
     ) {
         let now = self.now();
         let is_current = self.basis(identity, &access) == Some((&target, role.as_str()));
-        let known = self.usage_sum(identity, &access).filter(|_| is_current).cloned();
-        let mut sum = known.unwrap_or_else(|| UsageSum::new(target.clone(), role, now));
+        let existing = self.usage_sum(identity, &access).filter(|_| is_current).cloned();
+        let mut sum = existing.unwrap_or_else(|| UsageSum::new(target.clone(), role, now));
         let volume = sum.volume(&access, &run.usage, now);
         let (noun, name) = access.parts();
         for (kind, what) in sum.judge(&access, &run.usage, volume) {
@@ -222,37 +223,38 @@ impl State {
 }
 
 impl UsageSum {
-    /// What is out of the ordinary in a run that is not added yet.
+    /// Returns the anomalies in a run that has not been added to the sum yet.
     fn judge(&self, access: &Access, usage: &Usage, volume: u64) -> Vec<(Kind, String)> {
-        let mut found = Vec::new();
+        let mut anomalies = Vec::new();
         if !usage.refused.is_empty() {
             let refused = usage.refused.iter().map(|(right, count)| format!("{right} ({count}×)"));
-            found.push((Kind::UseRefused, format!("was refused by `{}`: {}", self.target, listed(refused))));
+            anomalies
+                .push((Kind::UseRefused, format!("was refused by `{}`: {}", self.target, listed(refused))));
         }
-        let is_well_known = self.whole_runs >= caps::BASELINE_RUNS;
+        let has_full_baseline = self.whole_runs >= caps::BASELINE_RUNS;
         let (runs, unit) = match access {
             Access::Template(_) => (format!("{} tasks", self.runs), "in one task"),
             Access::Credential(_) => (format!("{} looks", self.runs), "an hour"),
         };
         let is_known = |right: &&Right| self.rights.get(*right).is_some_and(|it| it.last_used.is_some());
         let new: Vec<&Right> = usage.used.iter().map(|(right, _)| right).filter(|it| !is_known(it)).collect();
-        if is_well_known && !new.is_empty() {
+        if has_full_baseline && !new.is_empty() {
             let (new, usual) = (listed(new), listed(self.rights.keys().filter(is_known)));
-            found.push((Kind::UseNew, format!("did something new: {new}; baseline of {runs}: {usual}")));
+            anomalies.push((Kind::UseNew, format!("did something new: {new}; baseline of {runs}: {usual}")));
         }
         let usual = self.peak.0;
-        let has_baseline = is_well_known || self.runs >= caps::BASELINE_RUNS && usual > 0;
+        let has_baseline = has_full_baseline || self.runs >= caps::BASELINE_RUNS && usual > 0;
         if has_baseline
             && volume >= usual.saturating_mul(caps::UNUSUAL_FACTOR.into()).max(caps::UNUSUAL_FROM.into())
         {
             let text = format!("had {volume} uses {unit}; baseline of {runs}: at most {usual}");
-            found.push((Kind::UseBurst, text));
+            anomalies.push((Kind::UseBurst, text));
         }
-        found
+        anomalies
     }
 }
 
-/// The first few, for a line of text.
+/// Joins the first few items for use in a message.
 pub(crate) fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
     const NAMED: usize = 3;
     let mut items = items.into_iter();

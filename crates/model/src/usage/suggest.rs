@@ -13,7 +13,7 @@ use crate::{
     time::{Span, Time},
 };
 
-/// How much must be wholly measured, without a gap, before a right counts as needless.
+/// How many runs over how much time must be fully measured, without a gap, before a right counts as unneeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Threshold {
     pub runs: u64,
@@ -30,15 +30,15 @@ impl Default for Threshold {
 pub struct Suggestion {
     pub template: LeaseTemplate,
     pub dropped: BTreeSet<Right>,
-    /// The wholly measured tasks that it rests on.
+    /// The number of fully measured tasks that the suggestion is based on.
     pub runs: u64,
-    /// What to look at before it is applied.
+    /// Points to review before applying the suggestion.
     pub notes: Vec<String>,
 }
 
 impl State {
     /// # Errors
-    /// Too little was measured for one of its identities, or `may` cannot say what was used.
+    /// There is too little data for one of the template's identities, or `may` cannot express the rights used.
     pub fn suggest(
         &self,
         name: &TemplateName,
@@ -50,15 +50,15 @@ impl State {
         };
         let sums = row.identities.iter().map(|identity| self.enough_of(identity, name, threshold, now));
         let sums: Vec<&UsageSum> = sums.collect::<Result<_, _>>()?;
-        let is_needless = |right: &Right| sums.iter().all(|sum| sum.is_needless(right, threshold, now));
+        let is_unneeded = |right: &Right| sums.iter().all(|sum| sum.is_needless(right, threshold, now));
         let gaps =
             sums.iter().filter_map(|sum| sum.gap.as_ref().filter(|(_, at)| *at >= sum.remembers_from()));
         let mut notes = Vec::from_iter(gaps.max_by_key(|(_, at)| *at).map(|(gap, at)| {
             format!("tasks up to {at} are left out, and may have needed more, because one was not wholly measured: {gap}")
         }));
-        let (had, kept) = match &row.may {
-            Some(may) => (may.rights(), may.rights().into_iter().filter(|it| !is_needless(it)).collect()),
-            None => narrow_role(row, &sums, is_needless, &mut notes)?,
+        let (granted, kept) = match &row.may {
+            Some(may) => (may.rights(), may.rights().into_iter().filter(|it| !is_unneeded(it)).collect()),
+            None => narrow_role(row, &sums, is_unneeded, &mut notes)?,
         };
         if kept.is_empty() {
             let message = format!("the leases of `{name}` use none of its rights: remove the template");
@@ -70,10 +70,10 @@ impl State {
         }
         let runs =
             sums.iter().filter_map(|sum| sum.streak).map(|(runs, _)| runs).fold(0, u64::saturating_add);
-        Ok(Suggestion { template, dropped: &had - &kept, runs, notes })
+        Ok(Suggestion { template, dropped: &granted - &kept, runs, notes })
     }
 
-    /// Each identity counts by itself: one that seldom runs may need what the others do not.
+    /// Checks each identity separately, because one that rarely runs may need rights that the others do not.
     fn enough_of(
         &self,
         identity: &IdentityName,
@@ -103,11 +103,11 @@ impl State {
     }
 }
 
-/// The rights of a role, and those of them to keep. A pattern gives way to the objects that were used by it.
+/// Returns the rights of a role and the subset to keep. A pattern is replaced by the objects that were used through it.
 fn narrow_role(
     row: &LeaseTemplate,
     sums: &[&UsageSum],
-    is_needless: impl Fn(&Right) -> bool,
+    is_unneeded: impl Fn(&Right) -> bool,
     notes: &mut Vec<String>,
 ) -> Result<(BTreeSet<Right>, BTreeSet<Right>), Refusal> {
     let (mut granted, mut used) = (BTreeSet::new(), BTreeSet::new());
@@ -124,9 +124,9 @@ fn narrow_role(
             format!("`{target}` does not tell what `{role}` may do: write `may` by hand"),
         );
     }
-    let (mut kept, beside): (BTreeSet<Right>, BTreeSet<Right>) =
+    let (mut kept, ungranted): (BTreeSet<Right>, BTreeSet<Right>) =
         used.into_iter().partition(|right| granted.iter().any(|it| it.covers(right)));
-    kept.extend(granted.iter().filter(|it| !is_needless(it)).cloned());
+    kept.extend(granted.iter().filter(|it| !is_unneeded(it)).cloned());
     let is_replaced = |pattern: &Right| kept.iter().any(|it| it != pattern && pattern.covers(it));
     let kept: BTreeSet<Right> = kept.iter().filter(|it| !is_replaced(it)).cloned().collect();
     let other: Vec<&Right> = kept.iter().filter(|it| it.action == Action::Other).collect();
@@ -135,14 +135,16 @@ fn narrow_role(
         return refuse(Code::NoSuggestion, message);
     }
     notes.push(format!("if `{role}` is limited to some columns or rows, add `columns` and `rows`"));
-    if !beside.is_empty() {
-        notes
-            .push(format!("used, but not among the rights of `{role}`, and so left out: {}", listed(beside)));
+    if !ungranted.is_empty() {
+        notes.push(format!(
+            "used, but not among the rights of `{role}`, and so left out: {}",
+            listed(ungranted)
+        ));
     }
     Ok((granted, kept))
 }
 
-/// The limits to columns and rows stay with their tables.
+/// Builds the permissions for `rights`, keeping the column and row restrictions of the remaining tables.
 fn permissions(rights: &BTreeSet<Right>, before: Option<&Permissions>) -> Permissions {
     let objects =
         |action| rights.iter().filter(|it| it.action == action).map(|it| it.object.clone()).collect();

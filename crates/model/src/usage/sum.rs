@@ -1,4 +1,4 @@
-//! What an identity has used by one template or credential, added up over all measurements.
+//! An identity's usage through one template or credential, summed over all measurements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::{
     time::{Span, Time},
 };
 
-/// The way by which an identity has logins.
+/// The template or credential through which an identity gets logins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Access {
     Template(TemplateName),
@@ -20,7 +20,7 @@ pub enum Access {
 }
 
 impl Access {
-    /// Such as `("template", "read-orders")`.
+    /// The kind and the name, such as `("template", "read-orders")`.
     #[must_use]
     pub fn parts(&self) -> (&'static str, &str) {
         match self {
@@ -30,45 +30,45 @@ impl Access {
     }
 }
 
-/// A run is one lease, or the time between two looks at a standing login.
+/// Usage summed over runs. A run is one lease, or the time between two measurements of a long-lived login.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageSum {
     pub target: TargetName,
-    /// Empty for a credential. With another role or target the sum begins anew.
+    /// Empty for a credential. The sum restarts when the role or target changes.
     pub role: String,
     pub since: Time,
-    /// When it was measured last.
+    /// The time of the last measurement.
     pub at: Time,
     pub runs: u64,
     pub whole_runs: u64,
-    /// The wholly measured runs since the last gap, and when the first of them was measured.
+    /// The number of fully measured runs since the last gap, and when the first of them was measured.
     pub streak: Option<(u64, Time)>,
-    /// What counted last.
+    /// The source of the most recent counts.
     pub source: String,
-    /// The last thing that could not be seen, and when.
+    /// The most recent gap in the coverage, and when it occurred.
     pub gap: Option<(String, Time)>,
-    /// The most uses in a recent run, by the hour for a standing login, and when that was.
+    /// The highest number of uses in a recent run (per hour for a long-lived login), and when it occurred.
     pub peak: (u64, Time),
-    /// How many more rights are granted than are listed.
+    /// The number of granted rights that `rights` omits.
     pub unlisted: u64,
     pub rights: BTreeMap<Right, RightUsage>,
 }
 
 impl Row for UsageSum {
-    /// No sum is under `None`, which is where those of an identity begin.
+    /// No sum is stored under `None`. It is the lower bound for a range scan over an identity's sums.
     type Key = (IdentityName, Option<Access>);
     const TAG: u8 = 136;
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RightUsage {
-    /// Since when it is seen to be granted.
+    /// When the right was first seen to be granted.
     pub granted: Option<Time>,
     pub used: u64,
     pub last_used: Option<Time>,
     pub refused: u64,
     pub last_refused: Option<Time>,
-    /// The wholly measured runs in a row that had it and did not use it.
+    /// The number of consecutive fully measured runs in which the right was granted but not used.
     pub idle_runs: u64,
 }
 
@@ -76,9 +76,9 @@ pub struct RightUsage {
 pub enum Verdict {
     Used,
     Unused,
-    /// Its use could not be seen.
+    /// Its use could not be observed.
     Unknown,
-    /// It was tried and is not granted.
+    /// It was attempted but is not granted.
     Refused,
 }
 
@@ -95,7 +95,7 @@ impl Verdict {
 }
 
 impl UsageSum {
-    /// What is known of each right from `from` on. Those that were neither granted nor tried then are left out.
+    /// The verdict for each right since `from`. Rights that are neither granted nor attempted in that time are omitted.
     pub fn verdicts(&self, from: Time) -> impl Iterator<Item = (&Right, &RightUsage, Verdict)> {
         let is_whole = self.at >= from && self.gap.as_ref().is_none_or(|(_, at)| *at < from);
         self.rights.iter().filter_map(move |(right, it)| {
@@ -112,13 +112,13 @@ impl UsageSum {
         })
     }
 
-    /// Whether a wider right, such as `read shop.*`, includes it.
+    /// Whether a granted pattern, such as `read shop.*`, includes `right`.
     #[must_use]
     pub fn is_granted_by_pattern(&self, right: &Right) -> bool {
         self.rights.iter().any(|(pattern, it)| it.granted.is_some() && pattern.covers(right))
     }
 
-    /// Whether the right is granted, and was seen long enough and often enough to go unused.
+    /// Whether the right is granted and has gone unused for long enough and in enough runs.
     pub(crate) fn is_needless(&self, right: &Right, threshold: Threshold, now: Time) -> bool {
         let (Some((_, whole_since)), Some(it)) = (self.streak, self.rights.get(right)) else { return false };
         it.granted.is_some_and(|since| now.since(since.max(whole_since)) >= threshold.age)
@@ -126,7 +126,7 @@ impl UsageSum {
             && it.last_used < Some(self.remembers_from())
     }
 
-    /// A right that was used from then on is needed.
+    /// A right that was used at or after this time counts as needed.
     pub(super) const fn remembers_from(&self) -> Time {
         Time(self.at.0.saturating_sub(caps::UNUSED_AFTER.0))
     }
@@ -172,13 +172,13 @@ impl UsageSum {
         }
     }
 
-    /// Nothing that was measured until `now` counts towards calling a right unused.
+    /// Records a gap. Measurements up to `now` no longer count towards considering a right unused.
     pub(super) fn end_streak(&mut self, gap: String, now: Time) {
         (self.streak, self.gap) = (None, Some((gap, now)));
         self.rights.values_mut().for_each(|it| it.idle_runs = 0);
     }
 
-    /// An empty list says that the target did not tell, and a list that was cut does not say what is gone.
+    /// An empty list means that the target did not report rights. A truncated list does not show which were removed.
     fn take_granted(&mut self, run: &Measurement, now: Time) {
         if run.granted.is_empty() {
             return;
@@ -215,7 +215,7 @@ impl UsageSum {
         }
     }
 
-    /// Forgets what is old or too much, the used rights last. Says whether all those that are needed had room.
+    /// Evicts old and excess rights, the used ones last. Returns whether all needed rights were kept.
     fn make_room(&mut self) -> bool {
         let from = Some(self.remembers_from());
         self.rights.retain(|_, it| it.granted.is_some() || it.last_used.max(it.last_refused) >= from);
@@ -233,12 +233,12 @@ impl UsageSum {
         had_room
     }
 
-    /// The uses of a run. Those of a standing login are by the hour, because looks come at uneven times.
+    /// The number of uses in a run. For a long-lived login it is per hour, because measurements are unevenly spaced.
     pub(super) fn volume(&self, access: &Access, usage: &Usage, now: Time) -> u64 {
         let uses = usage.used.iter().map(|(_, count)| *count).fold(0, u64::saturating_add);
         match access {
             Access::Template(_) => uses,
-            // The first look has all that was ever counted.
+            // The first measurement includes everything that the target has ever counted.
             Access::Credential(_) if self.runs == 0 => 0,
             Access::Credential(_) => uses.div_ceil((now.since(self.at).0 / Span::hours(1).0).max(1)),
         }

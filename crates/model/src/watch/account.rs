@@ -1,4 +1,4 @@
-//! Accounts at targets as they were last seen, and what a change of one means.
+//! The last observed state of accounts at targets, and the findings that changes to them raise.
 
 use std::collections::BTreeSet;
 
@@ -18,16 +18,16 @@ use crate::{
     table::Row,
 };
 
-/// The name of the row that says that all logins of a target were listed once: the ones found later are new.
+/// The name of the marker row which shows that a target's logins were listed once. Logins found later are new.
 pub(super) const LISTED: &str = "";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
-    /// How many rights it has, and a fingerprint of each unless they are too many. None where they are not watched.
+    /// The number of rights, and a fingerprint of each unless there are too many. `None` if rights are not watched.
     pub rights: Option<(u32, BTreeSet<u32>)>,
-    /// Some addresses that it had sessions from, the last time that it had any.
+    /// Some of the client addresses from the last time that the account had sessions.
     pub clients: BTreeSet<String>,
-    /// Most addresses that it had sessions from at the same time.
+    /// The highest number of client addresses with concurrent sessions.
     pub most_clients: u32,
 }
 
@@ -39,11 +39,11 @@ impl Row for Account {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountReport {
     pub name: String,
-    /// None when it is gone.
+    /// `None` if the account no longer exists.
     pub now: Option<Account>,
-    /// The rights that it has gained, for people; may be empty.
+    /// Describes the rights that the account has gained. May be empty.
     pub gained: String,
-    /// Whether it was active outside the hours of its identity.
+    /// Whether the account was active outside the hours of its identity.
     pub is_off_hours: bool,
 }
 
@@ -61,7 +61,7 @@ impl Apply for RecordAccounts {
         format!("target/{}", self.target)
     }
 
-    /// What is found is audited; that an application has another address is not.
+    /// Only the resulting findings are audited. A change of an application's address is not.
     fn is_audited(&self) -> bool {
         false
     }
@@ -124,15 +124,15 @@ impl State {
     ) -> Vec<(Kind, String, String)> {
         let name = &report.name;
         let old = self.accounts.get(&(target.clone(), name.clone()));
-        let holder = self.holder(target, name);
+        let owner = self.holder(target, name);
         let from = now.clients.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-        let mut found = Vec::new();
+        let mut findings = Vec::new();
         let mut note = |kind, what: String| {
-            found.push((kind, object(target, name), format!("`{name}` at `{target}` {what}")))
+            findings.push((kind, object(target, name), format!("`{name}` at `{target}` {what}")))
         };
-        // Roles and temporary logins come with rights or sessions; a login that was merely listed has neither.
-        let is_stranger = old.is_none() && holder.is_none() && *now == Account::default();
-        if is_stranger && self.has_listed(target) && !self.is_managed_beside(target, name) {
+        // Roles and temporary logins are reported with rights or sessions. A login that was only listed has neither.
+        let is_unknown_login = old.is_none() && owner.is_none() && *now == Account::default();
+        if is_unknown_login && self.has_listed(target) && !self.is_managed_beside(target, name) {
             note(
                 Kind::LoginUnmanaged,
                 format!(
@@ -146,9 +146,9 @@ impl State {
         if report.is_off_hours {
             note(Kind::UseOffHours, format!("was used outside the hours of its identity, from {from}"));
         }
-        let most = old.map_or(0, |old| old.most_clients);
-        if let Some(holder) = holder.filter(|_| now.most_clients > most) {
-            let expected = self.clients_expected(holder);
+        let previous_max = old.map_or(0, |old| old.most_clients);
+        if let Some(owner) = owner.filter(|_| now.most_clients > previous_max) {
+            let expected = self.clients_expected(owner);
             if now.most_clients > expected {
                 note(
                     Kind::CredentialReused,
@@ -158,19 +158,20 @@ impl State {
                     ),
                 );
             }
-            if let LoginOwner::Grant(Grant { id, requester, lease: None, .. }) = holder
-                && most == 0
+            if let LoginOwner::Grant(Grant { id, requester, lease: None, .. }) = owner
+                && previous_max == 0
             {
                 let text = format!("{requester} uses the login of {id} at `{target}` from {from}");
-                found.push((Kind::BreakglassUsed, use_of(*id), text));
+                findings.push((Kind::BreakglassUsed, use_of(*id), text));
             }
         }
-        found
+        findings
     }
 
-    /// From how many addresses a login may be used: its consumers have so many instances, or one of its users was seen with so many.
-    fn clients_expected(&self, holder: LoginOwner<'_>) -> u32 {
-        let LoginOwner::Credential(row) = holder else { return 1 };
+    /// The number of addresses that a login may be used from: the instance count of its consumers, or the most that one
+    /// of its users was seen with.
+    fn clients_expected(&self, owner: LoginOwner<'_>) -> u32 {
+        let LoginOwner::Credential(row) = owner else { return 1 };
         let readers =
             self.consumers.values().filter(|it| it.subscription.covers_credential(&row.name, &row.target));
         let declared = readers.map(|it| self.instance_count(it)).fold(0, u32::saturating_add);
@@ -200,7 +201,7 @@ impl State {
         })
     }
 
-    /// Whether a credential has the user under another name of the same server.
+    /// Whether a credential manages the user through another target for the same server.
     fn is_managed_beside(&self, target: &TargetName, user: &str) -> bool {
         self.targets
             .get(target)

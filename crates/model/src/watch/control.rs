@@ -1,4 +1,4 @@
-//! Checks the compensating controls of legacy keys against the sessions and rights that a target shows.
+//! Checks the compensating controls of legacy keys against the sessions and rights that a target reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +16,15 @@ use crate::{
     time::Time,
 };
 
-/// What was seen of a credential's controls since they were last changed.
+/// The observations of a credential's controls since they were last changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlWatch {
     pub since: Time,
-    /// When the target last showed sessions and rights, to within [`caps::CONTROL_SEEN_EVERY`].
+    /// When the target last reported sessions and rights, to within [`caps::CONTROL_SEEN_EVERY`].
     pub seen: Option<Time>,
-    /// The clients that were reported already.
+    /// The clients that were already reported.
     pub clients: BTreeSet<String>,
-    /// The rights beyond its `privileges`, for people, and since when it has had any.
+    /// Describes the rights beyond the credential's `privileges`, and since when it has had any.
     pub excess: Option<(String, Time)>,
 }
 
@@ -36,14 +36,15 @@ impl Row for ControlWatch {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlReport {
     pub credential: CredentialName,
-    /// The clients that are to be reported.
+    /// The clients to report.
     pub clients: Vec<String>,
-    /// The rights beyond its `privileges`, often none. `None` unless the target has shown all that the controls need.
+    /// The rights beyond the credential's `privileges`, often empty. `None` unless the target has reported everything
+    /// that the controls need.
     pub excess: Option<String>,
 }
 
 impl State {
-    /// What is new about the controls of the target's credentials.
+    /// Reports the changes that concern the controls of the target's credentials.
     pub(super) fn control_reports(
         &self,
         target: &TargetName,
@@ -51,7 +52,7 @@ impl State {
         accounts: Option<&Accounts>,
         now: Time,
     ) -> Vec<ControlReport> {
-        let there = self.index.credentials_at(target).collect::<BTreeSet<_>>();
+        let credentials = self.index.credentials_at(target).collect::<BTreeSet<_>>();
         let report = |name: &CredentialName| {
             let row = self.credentials.get(name)?;
             let controls = row.watched_controls()?;
@@ -66,16 +67,16 @@ impl State {
             let needs_sessions = !controls.networks.is_empty() || controls.report_use;
             let accounts = accounts.filter(|it| !(needs_sessions && it.are_sessions_hidden));
             let excess = accounts.map(|accounts| excess(controls, &users, accounts));
-            let known = watch.excess.as_ref().map_or("", |(rights, _)| rights);
+            let recorded = watch.excess.as_ref().map_or("", |(rights, _)| rights);
             let is_stale = watch.seen.is_none_or(|seen| now.since(seen) >= caps::CONTROL_SEEN_EVERY);
-            let is_new = !clients.is_empty() || excess.as_ref().is_some_and(|it| is_stale || it != known);
+            let is_new = !clients.is_empty() || excess.as_ref().is_some_and(|it| is_stale || it != recorded);
             is_new.then(|| ControlReport { credential: name.clone(), clients, excess })
         };
-        there.into_iter().filter_map(report).collect()
+        credentials.into_iter().filter_map(report).collect()
     }
 
-    /// A client is reported once; one from outside again after its finding was closed. Those that there is no room to
-    /// remember wait for the finding to be closed, or each sample would write to the log.
+    /// A client is reported once. A client outside the allowed networks is reported again after its finding is closed.
+    /// Clients that cannot be stored wait until the finding is closed, or else every sample would write to the log.
     fn clients_to_report(
         &self,
         name: &CredentialName,
@@ -138,7 +139,7 @@ impl State {
         self.record_effect(before, "target.watch", object, text);
     }
 
-    /// What was seen of other controls proves nothing about the present ones.
+    /// Discards the observations, because those of earlier controls prove nothing about the current ones.
     pub(crate) fn restart_control_watch(&mut self, name: &CredentialName) {
         if self.credentials.get(name).and_then(Credential::watched_controls).is_some() {
             let since = self.now();

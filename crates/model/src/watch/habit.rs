@@ -11,12 +11,12 @@ use crate::{
     time::{Span, Time},
 };
 
-/// Leases of one identity by the minute.
+/// The number of leases per minute of one identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRate {
-    /// When the present minute began, and its leases so far.
+    /// The start of the current minute, and its number of leases so far.
     present: (Time, u32),
-    /// The same of the busiest minute before.
+    /// The start of the busiest earlier minute, and its number of leases.
     busiest: (Time, u32),
 }
 
@@ -26,7 +26,7 @@ impl Row for LeaseRate {
 }
 
 impl State {
-    /// Counts a lease, and notices one at an unusual time or rate.
+    /// Counts a lease, and raises a finding if its time or the rate is unusual.
     pub(crate) fn note_lease(&mut self, identity: &IdentityName, target: &TargetName) {
         if self.level() < Level::THIRD {
             return;

@@ -1,4 +1,4 @@
-//! Compares what a target shows with what is recorded, so that only changes reach the log.
+//! Compares a target's sessions and accounts with the recorded state, so that only changes reach the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,62 +18,63 @@ use crate::{
     time::{Span, Time},
 };
 
-/// A session that has been idle for longer says nothing new.
+/// A session that has been idle for longer than this does not count as activity.
 const ACTIVE_WITHIN: Span = Span::minutes(2);
 
-/// What a target shows at one moment.
+/// A snapshot of a target's sessions and accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Survey {
     pub sessions: Vec<Session>,
-    /// None when only sessions were asked for.
+    /// `None` if only sessions were requested.
     pub accounts: Option<Accounts>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Session {
     pub user: String,
-    /// The address that it comes from, without the port.
+    /// The client's address, without the port.
     pub client: String,
-    /// Since its last statement, or since it was opened where the target does not tell.
+    /// The time since the last statement, or since the session was opened if the target does not report that.
     pub idle: Span,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Accounts {
-    /// Who may log in, without temporary users.
+    /// The users that may log in, excluding temporary users.
     pub logins: BTreeSet<String>,
-    /// What the watched users and roles may do, one right in each text.
+    /// The rights of each watched user and role, one right per string.
     pub rights: BTreeMap<String, BTreeSet<String>>,
     /// The target refused to list its sessions, so their absence means nothing.
     pub are_sessions_hidden: bool,
 }
 
 impl State {
-    /// The users and roles of a target whose rights are watched: those of its credentials, templates and break-glass. A lease with
-    /// `may` has no role, so its own login is watched.
+    /// The users and roles of a target whose rights are watched: those of its credentials, templates and break-glass
+    /// grants. A lease with `may` has no role, so its own login is watched.
     #[must_use]
     pub fn watched_at(&self, target: &TargetName) -> BTreeSet<String> {
         let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
         let users = credentials.flat_map(|row| row.strategy.usernames()).map(str::to_owned);
         let templates = self.templates.values().filter(|row| row.target == *target && row.may.is_none());
-        let made =
+        let active_leases =
             self.open_grants_at(target).filter(|row| row.may.is_some() && row.stage == GrantStage::Active);
-        let leased = templates.map(|row| &row.role).chain(made.filter_map(|row| row.principal.as_ref()));
-        let lent = self.targets.get(target).into_iter().flat_map(|row| &row.break_glass_roles);
-        users.chain(leased.chain(lent).cloned()).collect()
+        let leased =
+            templates.map(|row| &row.role).chain(active_leases.filter_map(|row| row.principal.as_ref()));
+        let break_glass = self.targets.get(target).into_iter().flat_map(|row| &row.break_glass_roles);
+        users.chain(leased.chain(break_glass).cloned()).collect()
     }
 
-    /// Whether somebody has a break-glass login at the target, and was not seen to use it yet.
+    /// Whether a break-glass login at the target was revealed and has not been seen in use yet.
     #[must_use]
     pub fn awaits_use_at(&self, target: &TargetName) -> bool {
-        let shown = self.open_grants_at(target).take_while(|row| row.lease.is_none());
-        let mut users = shown
+        let non_leases = self.open_grants_at(target).take_while(|row| row.lease.is_none());
+        let mut users = non_leases
             .filter(|row| row.stage == GrantStage::Active && row.revealed.is_some())
             .filter_map(|row| row.principal.clone());
         users.any(|user| !self.accounts.contains(&(target.clone(), user)))
     }
 
-    /// The commands that record what is new in `survey`, in order. None when nothing has changed.
+    /// The commands that record the changes in `survey`, in order. Empty if nothing has changed.
     #[must_use]
     pub fn account_changes(&self, target: &TargetName, survey: &Survey, now: Time) -> Vec<RecordAccounts> {
         let mut sessions: BTreeMap<&String, Vec<&Session>> = BTreeMap::new();
@@ -112,14 +113,14 @@ impl State {
         of_accounts.chain(controls.chunks(caps::ACCOUNTS_REPORTED).map(|part| record(&[], part))).collect()
     }
 
-    /// Whether a worker may be logging in with it: that is no use by anybody.
-    pub(super) fn is_being_tried(&self, holder: LoginOwner<'_>) -> bool {
-        match holder {
+    /// Whether a worker may be testing the login. Such a login does not count as use.
+    pub(super) fn is_being_tried(&self, owner: LoginOwner<'_>) -> bool {
+        match owner {
             LoginOwner::Credential(row) => row
                 .rotation
                 .and_then(|id| self.rotations.get(&id))
                 .is_some_and(|it| it.stage.step().is_some()),
-            // Envelopes have a watch of their own, which knows of drills.
+            // Envelopes are monitored separately, by a check that accounts for drills.
             LoginOwner::Grant(row) => row.stage != GrantStage::Active || row.is_sealed(),
         }
     }
@@ -158,16 +159,17 @@ impl State {
 }
 
 impl Account {
-    /// Replaces its rights, and says which are new. Those of the first look are not.
+    /// Replaces the account's rights and describes the new ones. Rights in the first observation do not count as new.
     fn take_rights(&mut self, rights: &BTreeSet<String>) -> String {
-        let kept = rights.iter().filter(|_| rights.len() <= caps::ACCOUNT_RIGHTS).map(|it| fingerprint(it));
+        let fingerprints =
+            rights.iter().filter(|_| rights.len() <= caps::ACCOUNT_RIGHTS).map(|it| fingerprint(it));
         let has = count(rights.len());
-        match self.rights.replace((has, kept.collect())) {
-            Some((had, known)) if had <= count(caps::ACCOUNT_RIGHTS) => {
+        match self.rights.replace((has, fingerprints.collect())) {
+            Some((had, previous)) if had <= count(caps::ACCOUNT_RIGHTS) => {
                 let new: Vec<&str> = rights
                     .iter()
                     .map(String::as_str)
-                    .filter(|it| !known.contains(&fingerprint(it)))
+                    .filter(|it| !previous.contains(&fingerprint(it)))
                     .collect();
                 clip(&new.join("; "), caps::TEXT_BYTES).to_owned()
             }
