@@ -22,17 +22,17 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdentityActivity {
-    /// Since when it is known.
+    /// When tracking of the identity began.
     pub since: Time,
-    /// When it had a lease or read a secret last, to the day.
+    /// When it last had a lease or read a secret. Updated at most once a day.
     pub used: Option<Time>,
     pub risk: Risk,
-    /// Who said so, and why.
+    /// Who set the risk level, and why.
     pub risk_reason: String,
     pub review: Option<Review>,
     /// The consumer that reads each of its credentials.
     pub readers: BTreeMap<CredentialName, ConsumerName>,
-    /// The people who have read each of its credentials, in lower case, and the newest version that they saw.
+    /// For each credential, the people who have read it (in lower case) and the newest version that they saw.
     pub read_by: BTreeMap<CredentialName, BTreeMap<String, u32>>,
 }
 
@@ -75,14 +75,14 @@ pub struct Review {
     pub answers: Answers,
 }
 
-/// The five questions of a review. A review of people asks others.
+/// The answers to the five questions of an identity review. A review of people asks different questions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answers {
     /// What may it do?
     pub may: String,
     /// When does it do that?
     pub when: String,
-    /// How soon does what it may do end by itself?
+    /// How soon does its access expire?
     pub ends: String,
     /// Who owns it?
     pub owner: String,
@@ -170,11 +170,11 @@ impl State {
         self.standings.get(identity).cloned().unwrap_or_default()
     }
 
-    /// Until when an identity is needed, as far as anybody has said. Nobody answers for it once its owner has left.
+    /// Returns until when an identity is confirmed as needed: its next review date, or earlier if its owner has left.
     #[must_use]
     pub fn needed_until(&self, identity: &Identity) -> Time {
-        let left = self.departures.get(&identity.owner.to_lowercase());
-        let orphaned = left.map_or(Time::MAX, |row| row.at.plus(caps::ORPHANED_FOR));
+        let departure = self.departures.get(&identity.owner.to_lowercase());
+        let orphaned = departure.map_or(Time::MAX, |row| row.at.plus(caps::ORPHANED_FOR));
         identity.review_by.min(orphaned)
     }
 
@@ -191,16 +191,16 @@ impl State {
         self.standings.put(name.clone(), row);
     }
 
-    /// Notes that an identity is at work: once a day.
+    /// Records that an identity was used, at most once a day.
     pub(crate) fn note_use(&mut self, name: &IdentityName) {
         let now = self.now();
-        let is_news = self.standing_of(name).used.is_none_or(|used| now.since(used) >= Span::days(1));
-        if self.level() >= Level::SECOND && is_news {
+        let is_stale = self.standing_of(name).used.is_none_or(|used| now.since(used) >= Span::days(1));
+        if self.level() >= Level::SECOND && is_stale {
             self.change_standing(name, |row| row.used = Some(now));
         }
     }
 
-    /// Notes that a person has seen a version, for the day on which they leave.
+    /// Records that a person has read a version, so that this is known when they leave.
     pub(crate) fn note_read_by(&mut self, credential: &CredentialName, version: u32, person: &str) {
         let Some(row) = self.credentials.get(credential).filter(|_| self.level() >= Level::THIRD) else {
             return;
@@ -214,7 +214,7 @@ impl State {
         });
     }
 
-    /// Notes who reads a credential, and notices when it is another than before.
+    /// Records which consumer reads a credential. Raises a finding if a different consumer has read it before.
     pub(crate) fn note_reader(&mut self, credential: &CredentialName, reader: &ConsumerName) {
         let Some(row) = self.credentials.get(credential) else { return };
         let (identity, is_shared) = (row.identity.clone(), row.shared.is_some());

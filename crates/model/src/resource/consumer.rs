@@ -1,4 +1,4 @@
-//! Consumers: registered parties that must act on events. Memory is consumers + events, never their product.
+//! Consumers: registered parties that must act on events. Memory use is O(consumers + events), never their product.
 
 mod channel;
 mod outage;
@@ -41,21 +41,21 @@ pub struct Consumer {
     pub subscription: Subscription,
     /// Whether rotations wait for it and its silence is escalated.
     pub required: bool,
-    /// The revision after which it was registered; earlier events are not owed to it.
+    /// The revision at which it was registered. It does not have to act on earlier events.
     pub since: u64,
     /// The highest revision delivered to it.
     pub delivered: u64,
     pub received: Receipts,
-    /// What it says it has enforced: a claim, not evidence.
+    /// The events that it reports as enforced. This is a claim, not evidence.
     pub enforced: Receipts,
-    /// What it says it failed to enforce, with its words; bounded.
+    /// The events that it failed to enforce, with its error messages. Bounded.
     pub failed: BTreeMap<u64, String>,
-    /// What it was excused from.
+    /// The events that were waived for it.
     pub waived: BTreeSet<u64>,
     pub last_answer: Option<Time>,
-    /// How many instances of it must have acted before it counts as having acted; 0 and 1 mean one.
+    /// How many instances must acknowledge an event before the consumer counts as having done so. 0 means 1.
     pub instances: u32,
-    /// What each of several instances says it has enforced beyond what all have; bounded.
+    /// For each instance, the events that it has enforced beyond `enforced`. Bounded.
     pub instance_enforced: BTreeMap<String, Receipts>,
     pub channel: Channel,
     /// Whether the cluster must send a snapshot before more events, because events were lost or the subscription
@@ -66,21 +66,21 @@ pub struct Consumer {
     /// The label selector. Matching credentials are added to `subscription`.
     pub by_label: ByLabel,
     pub silence: Silence,
-    /// Until when it is excused from events, where that ends.
+    /// The expiry of each temporary waiver.
     pub waived_until: BTreeMap<u64, Time>,
-    /// How long the newest event took that it has received, and that it has enforced.
+    /// How long it took to receive, and to enforce, the newest event that it has acknowledged.
     pub received_after: Span,
     pub enforced_after: Span,
-    /// The instances that move to a new version at present.
+    /// The instances that are currently switching to a new version.
     pub turns: BTreeMap<String, Turn>,
     pub undelivered_since: Option<Time>,
     /// Whether the cluster has stopped posting to it.
     pub is_gone: bool,
-    /// Where it runs; empty if that is not declared.
+    /// The environment that it runs in; empty if not declared.
     pub environment: String,
-    /// Whether it gets events and no secret.
+    /// Whether it receives only events and may not read secrets.
     pub listen_only: bool,
-    /// Whether it is a gate, which lets workloads in and holds their leases.
+    /// Whether it is a gate, which admits workloads and holds their leases.
     pub gate: bool,
     /// How many of the declared instances have shut down cleanly and were not replaced.
     pub departed: u32,
@@ -98,25 +98,24 @@ impl Row for Consumer {
     }
 
     fn added_fields(&self) -> AddedFields {
-        let instances = AddedFields::default().with(2, &self.instances).with(2, &self.instance_enforced);
-        let delivery =
-            instances.with(2, &self.channel).with(2, &self.needs_snapshot).with(2, &self.undelivered);
-        let judged = delivery.with(2, &self.by_label).with(2, &self.silence).with(2, &self.waived_until);
-        let measured = judged.with(2, &self.received_after).with(2, &self.enforced_after);
-        let third = measured.with(3, &self.turns).with(3, &self.undelivered_since).with(3, &self.is_gone);
-        let third = third.with(3, &self.environment).with(3, &self.listen_only).with(3, &self.gate);
-        third.with(4, &self.departed).with(4, &self.instance_failures)
+        let fields = AddedFields::default().with(2, &self.instances).with(2, &self.instance_enforced);
+        let fields = fields.with(2, &self.channel).with(2, &self.needs_snapshot).with(2, &self.undelivered);
+        let fields = fields.with(2, &self.by_label).with(2, &self.silence).with(2, &self.waived_until);
+        let fields = fields.with(2, &self.received_after).with(2, &self.enforced_after);
+        let fields = fields.with(3, &self.turns).with(3, &self.undelivered_since).with(3, &self.is_gone);
+        let fields = fields.with(3, &self.environment).with(3, &self.listen_only).with(3, &self.gate);
+        fields.with(4, &self.departed).with(4, &self.instance_failures)
     }
 }
 
 impl Consumer {
-    /// Whether `event` is for this consumer.
+    /// Whether this consumer must act on `event`.
     #[must_use]
     pub fn is_owed(&self, event: &Event) -> bool {
         event.revision > self.since && self.subscription.covers(event)
     }
 
-    /// Whether nothing about `revision` is outstanding: enforced or waived.
+    /// Whether `revision` was enforced or waived.
     #[must_use]
     pub fn has_settled(&self, revision: u64) -> bool {
         self.enforced.contains(revision) || self.waived.contains(&revision)
@@ -124,26 +123,27 @@ impl Consumer {
 
     /// Records that one of several instances has enforced a range.
     pub(crate) fn enforce_by(&mut self, instance: &str, first: u64, last: u64) {
-        let all = self.enforced.cursor();
-        let one = self.instance_enforced.entry(instance.to_owned());
-        one.or_insert_with(|| Receipts::up_to(all)).cover(first, last);
+        let shared_cursor = self.enforced.cursor();
+        let entry = self.instance_enforced.entry(instance.to_owned());
+        entry.or_insert_with(|| Receipts::up_to(shared_cursor)).cover(first, last);
     }
 
-    /// Forgets the instances that have nothing beyond what all have, and those furthest behind when there are too many: they ended.
+    /// Drops the instances that are not ahead of `enforced`. If too many remain, also drops those furthest behind,
+    /// which are assumed to have stopped.
     pub(crate) fn forget_instances(&mut self) {
-        let all = self.enforced.cursor();
-        self.instance_enforced.retain(|_, one| {
-            one.cover(1, all);
-            one.cursor() > all || !one.ranges().is_empty()
+        let shared_cursor = self.enforced.cursor();
+        self.instance_enforced.retain(|_, receipts| {
+            receipts.cover(1, shared_cursor);
+            receipts.cursor() > shared_cursor || !receipts.ranges().is_empty()
         });
         while self.instance_enforced.len() > caps::INSTANCES {
-            let behind = self.instance_enforced.iter().min_by_key(|(_, one)| one.cursor());
+            let behind = self.instance_enforced.iter().min_by_key(|(_, receipts)| receipts.cursor());
             let Some(name) = behind.map(|(name, _)| name.clone()) else { return };
             self.instance_enforced.remove(&name);
         }
     }
 
-    /// Notes a failed receipt, forgetting the oldest beyond the limit.
+    /// Records a failed receipt, and drops the oldest ones over the limit.
     pub(crate) fn note_failure(&mut self, revision: u64, detail: String) {
         self.failed.insert(revision, detail);
         while self.failed.len() > caps::FAILED_RECEIPTS {
@@ -189,10 +189,10 @@ pub struct PutConsumer {
     pub subscription: Subscription,
     /// Whether rotations wait for it.
     pub required: bool,
-    /// How many instances of it must have acted; 0 and 1 mean one.
+    /// How many instances must acknowledge an event. 0 means 1.
     pub instances: u32,
     pub channel: Channel,
-    /// Also events about credentials that have all of these labels.
+    /// Also subscribes to the credentials that have all of these labels.
     pub labels: Labels,
     pub silence: Silence,
     pub environment: String,
@@ -205,7 +205,7 @@ pub struct RemoveConsumer {
     pub name: ConsumerName,
 }
 
-/// Sends again what comes after a revision, where the cluster keeps the consumer's place.
+/// Redelivers the events after a revision. Applies only where the cluster keeps the consumer's cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplayConsumer {
     pub name: ConsumerName,
@@ -213,7 +213,7 @@ pub struct ReplayConsumer {
 }
 
 impl PutConsumer {
-    /// A consumer to which nothing before this revision is owed.
+    /// Builds a consumer that only has to act on events after `revision`.
     fn registered(&self, revision: u64) -> Consumer {
         Consumer {
             name: self.name.clone(),
@@ -251,7 +251,7 @@ impl PutConsumer {
     fn check(&self, state: &State) -> Result<(), Refusal> {
         check::text("owner", &self.owner, Code::OwnerRequired)?;
         let subscription = &self.subscription;
-        // A gate may have leases alone.
+        // A gate may hold only leases, so it needs no subscription.
         if subscription.is_empty() && self.labels.is_empty() && !self.gate {
             return refuse(
                 Code::EmptySubscription,
@@ -278,8 +278,9 @@ impl PutConsumer {
 
 impl Apply for PutConsumer {
     fn added_fields(&self) -> AddedFields {
-        let reached = AddedFields::default().with(2, &self.instances).with(2, &self.channel);
-        reached
+        AddedFields::default()
+            .with(2, &self.instances)
+            .with(2, &self.channel)
             .with(2, &self.labels)
             .with(2, &self.silence)
             .with(3, &self.environment)
@@ -315,7 +316,7 @@ impl Apply for PutConsumer {
         self.check(state)?;
         let (subscription, by_label) = state.selection(&self.subscription, &self.labels);
         let old = state.consumers.get(&self.name);
-        // A stream belongs to its receiver: to declare the consumer again leaves it.
+        // The receiver owns its stream, so declaring the consumer again keeps the stream.
         let kept = old.filter(|old| self.channel == Channel::Feed && old.channel.stream().is_some());
         let channel = kept.map_or(&self.channel, |old| &old.channel).clone();
         let unchanged = old.is_some_and(|old| {
@@ -334,10 +335,10 @@ impl Apply for PutConsumer {
             return Ok(CommandEffect::Unchanged);
         }
         let mut consumer = old.cloned().unwrap_or_else(|| self.registered(state.revision()));
-        let keeps_place = channel.keeps_place();
-        let begins = keeps_place && consumer.channel == Channel::Feed;
+        let has_server_cursor = channel.keeps_place();
+        let gains_server_cursor = has_server_cursor && consumer.channel == Channel::Feed;
         consumer.needs_snapshot =
-            keeps_place && consumer.needs_snapshot || begins && state.has_lost(&consumer);
+            has_server_cursor && consumer.needs_snapshot || gains_server_cursor && state.has_lost(&consumer);
         if consumer.channel != channel {
             consumer.channel = channel;
             consumer.end_outage();
@@ -377,10 +378,10 @@ impl Apply for RemoveConsumer {
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         let is_gate = state.known_consumer(&self.name)?.gate;
         state.check_unleased(|row| row.gates.contains(&self.name))?;
-        let speaks = |token: &&crate::access::token::Token| {
+        let is_consumer_token = |token: &&crate::access::token::Token| {
             token.consumer.as_ref() == Some(&self.name) && token.is_live(state.now())
         };
-        if let Some(token) = state.tokens.values().find(speaks) {
+        if let Some(token) = state.tokens.values().find(is_consumer_token) {
             let mut message = format!("token `{}` still speaks for consumer `{}`", token.name, self.name);
             if state.level() >= Level::THIRD {
                 message.push_str(&format!("; run `revolve token revoke {} --reason REASON`", token.name));
@@ -413,7 +414,7 @@ impl Apply for ReplayConsumer {
         state.scopes_of_consumer(&self.name)
     }
 
-    /// What was received counts as not received any more, so that it is sent again. What was enforced stays so.
+    /// Rewinds the `received` cursor so that the events are sent again. Enforced events stay enforced.
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         let mut consumer = state.known_consumer(&self.name)?.clone();
         let (name, after) = (&self.name, self.after);
@@ -439,7 +440,7 @@ impl Apply for ReplayConsumer {
 }
 
 impl State {
-    /// The subscription with the credentials that have the labels, and what it was made from.
+    /// Returns the subscription extended by the credentials that have `labels`, and the selector that produced it.
     fn selection(&self, declared: &Subscription, labels: &Labels) -> (Subscription, ByLabel) {
         let mut subscription = declared.clone();
         if labels.is_empty() {
@@ -457,12 +458,12 @@ impl State {
         consumer.subscription = subscription;
     }
 
-    /// Whether the history may have lost events that the consumer has not received.
+    /// Whether events that the consumer has not received may have been pruned from the history.
     pub(crate) fn has_lost(&self, consumer: &Consumer) -> bool {
         consumer.received.cursor() < self.history_starts_after()
     }
 
-    /// Consumers that have not been sent a pruned event need a snapshot.
+    /// Marks the consumers that have not received the pruned `event` as needing a snapshot.
     pub(crate) fn note_lost(&mut self, event: &Event) {
         let misses = |row: &&Consumer| {
             row.channel.keeps_place()
@@ -477,16 +478,17 @@ impl State {
         }
     }
 
-    /// Before a subscription changes: what was not for the consumer until now is not owed to it afterwards either.
+    /// Marks the events outside the current subscription as acknowledged, so that a changed subscription does not make
+    /// them outstanding.
     fn settle_unowed(&self, consumer: &mut Consumer) {
-        let foreign: Vec<u64> = self
+        let unsubscribed: Vec<u64> = self
             .events
             .range(consumer.since + 1..)
             .map(|(_, event)| event)
             .filter(|event| !consumer.is_owed(event))
             .map(|event| event.revision)
             .collect();
-        for revision in foreign {
+        for revision in unsubscribed {
             consumer.received.cover(revision, revision);
             consumer.enforced.cover(revision, revision);
         }

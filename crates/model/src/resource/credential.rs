@@ -30,7 +30,7 @@ pub use address::ConsumerAddress;
 pub use controls::Controls;
 pub use strategy::Strategy;
 
-/// What `apply` says of a credential with neither a schedule nor an exception.
+/// The warning that `apply` prints for a credential with neither a schedule nor an exception.
 pub const NO_SCHEDULE_WARNING: &str =
     "no schedule rotates it: declare one, or `rotationException` and `compensatingControls`";
 
@@ -40,22 +40,22 @@ pub struct Credential {
     pub identity: IdentityName,
     pub target: TargetName,
     pub strategy: Strategy,
-    /// Stores beside `builtin` that are flipped when a version becomes active, with the name used there.
+    /// The stores, other than `builtin`, that are updated when a version becomes active.
     pub stores: Vec<Placement>,
-    /// The workloads that use it; one, unless `shared` excuses more.
+    /// The workloads that use the credential. More than one requires `shared`.
     pub workloads: Vec<String>,
-    /// Why more than one workload uses it, who owns the exception and until when. Boxed because it is rare.
+    /// The exception that allows more than one workload. Boxed because it is rare.
     pub shared: Option<Box<Exception>>,
     /// The active version; `None` before the first one and after its revocation.
     pub current: Option<u32>,
     pub rotation: Option<RotationId>,
-    /// Why no schedule rotates it, who owns the exception and until when.
+    /// The exception that allows the credential to have no schedule.
     pub unrotated: Option<Box<Exception>>,
-    /// The rotation beside the ordinary one that ends old versions at places that did not answer.
+    /// A separate cleanup rotation that retires old versions at places that were unreachable.
     pub owed: Option<RotationId>,
-    /// The target or store at which Revolve itself logs in with it.
+    /// The target or store that Revolve itself logs in to with this credential.
     pub access_for: Option<Box<AccessFor>>,
-    /// What compensates for `unrotated`.
+    /// The compensating controls for `unrotated`.
     pub controls: Option<Box<Controls>>,
     /// Where its consumers connect, if that differs from the target's address.
     pub address: Option<Box<ConsumerAddress>>,
@@ -67,12 +67,12 @@ impl Row for Credential {
     const IN_LEDGER: bool = true;
 
     fn added_fields(&self) -> AddedFields {
-        let second = AddedFields::default().with(2, &self.unrotated);
-        second.with(3, &self.owed).with(3, &self.access_for).with(3, &self.controls).with(4, &self.address)
+        let level_2 = AddedFields::default().with(2, &self.unrotated);
+        level_2.with(3, &self.owed).with(3, &self.access_for).with(3, &self.controls).with(4, &self.address)
     }
 }
 
-/// One store that holds a credential, and under which name.
+/// A store that holds a credential, and the secret's name in that store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     pub store: StoreName,
@@ -88,17 +88,17 @@ impl Placement {
         Self { store, path: std::iter::once(secret.to_owned()).chain(lines).collect() }
     }
 
-    /// The name of the secret alone.
+    /// Returns the secret's name, without the extra keys.
     #[must_use]
     pub fn secret(&self) -> &str {
         self.path.split('\n').next().unwrap_or_default()
     }
 
-    /// Further keys, and what each holds.
+    /// Returns the extra keys and their content.
     #[must_use]
     pub fn keys(&self) -> BTreeMap<String, String> {
         let lines = self.path.split('\n').skip(1).filter_map(|line| line.split_once('='));
-        lines.map(|(key, holds)| (key.to_owned(), holds.to_owned())).collect()
+        lines.map(|(key, content)| (key.to_owned(), content.to_owned())).collect()
     }
 }
 
@@ -108,30 +108,30 @@ pub struct PutCredential {
     pub identity: IdentityName,
     pub target: TargetName,
     pub strategy: Strategy,
-    /// Stores beside `builtin`.
+    /// The stores other than `builtin`.
     pub stores: Vec<Placement>,
-    /// The workloads that use it; empty means the identity's own.
+    /// The workloads that use the credential. Empty means the identity's own workload.
     pub workloads: Vec<String>,
     /// Allows more than one workload.
     pub shared: Option<Exception>,
-    /// The secret in use today, adopted as the first version; only when the credential is new.
+    /// An existing secret to adopt as the first version. Allowed only for a new credential.
     pub adopt: Option<Adopt>,
     /// Allows having no schedule.
     pub unrotated: Option<Exception>,
-    /// The target or store at which Revolve itself logs in with it.
+    /// The target or store that Revolve itself logs in to with this credential.
     pub access_for: Option<Box<AccessFor>>,
-    /// What compensates for `unrotated`.
+    /// The compensating controls for `unrotated`.
     pub controls: Option<Box<Controls>>,
     /// Where its consumers connect, if that differs from the target's address.
     pub address: Option<Box<ConsumerAddress>>,
 }
 
-/// A secret that is in use already.
+/// An existing secret that becomes the first version of a credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adopt {
-    /// The user it logs in as, or its id where the target issues the values.
+    /// The user it logs in as, or its id if the target issues the values.
     pub username: String,
-    /// The version it was sealed for: what [`crate::State::next_version`] says, else it is refused.
+    /// The version it was sealed for. The command is refused unless this equals [`crate::State::next_version`].
     pub version: u32,
     /// The secret, bound to that version.
     pub sealed: Ciphertext,
@@ -150,9 +150,9 @@ pub struct ReleaseCredential {
 
 impl Apply for PutCredential {
     fn level(&self) -> Level {
-        let has_keys = self.stores.iter().any(|place| place.path.contains('\n'));
-        let of_keys = if has_keys { Level::THIRD } else { Level::FIRST };
-        Self::SINCE.max(self.added_fields().level()).max(of_keys)
+        let has_keys = self.stores.iter().any(|placement| placement.path.contains('\n'));
+        let keys_level = if has_keys { Level::THIRD } else { Level::FIRST };
+        Self::SINCE.max(self.added_fields().level()).max(keys_level)
     }
 
     fn added_fields(&self) -> AddedFields {
@@ -200,7 +200,7 @@ impl Apply for PutCredential {
             controls: self.controls.clone(),
             address: self.address.clone(),
         };
-        let has_other_controls = old.and_then(|old| old.controls.as_ref()) != self.controls.as_ref();
+        let controls_changed = old.and_then(|old| old.controls.as_ref()) != self.controls.as_ref();
         if let Some(adopt) = &self.adopt {
             state.versions.put((self.name.clone(), adopt.version), adopted(self, adopt, state.counters.now));
         }
@@ -211,7 +211,7 @@ impl Apply for PutCredential {
         let applied = put(&mut state.credentials, self.name.clone(), credential);
         state.select_again(&self.name);
         state.note_managed(&self.target, &self.strategy);
-        if has_other_controls {
+        if controls_changed {
             state.restart_control_watch(&self.name);
         }
         Ok(applied)
@@ -319,18 +319,18 @@ impl Apply for ReleaseCredential {
 }
 
 impl State {
-    /// Checks everything but the relation to what is declared already; answers with the workloads that count.
+    /// Validates a declaration, apart from comparing it with the stored credential. Returns the effective workloads.
     fn check_credential(&self, command: &PutCredential) -> Result<Vec<String>, Refusal> {
         let identity = self.known_identity(&command.identity)?;
         self.known_target(&command.target)?;
         check::count("stores", command.stores.len(), caps::LIST)?;
-        for place in &command.stores {
-            self.known_store(&place.store)?;
-            check::text("path", &place.path, Code::TextRequired)?;
+        for placement in &command.stores {
+            self.known_store(&placement.store)?;
+            check::text("path", &placement.path, Code::TextRequired)?;
         }
         command.strategy.check()?;
-        let kept = self.credentials.get(&command.name).and_then(|row| row.unrotated.as_deref());
-        if let Some(exception) = command.unrotated.as_ref().filter(|it| Some(*it) != kept) {
+        let stored = self.credentials.get(&command.name).and_then(|row| row.unrotated.as_deref());
+        if let Some(exception) = command.unrotated.as_ref().filter(|it| Some(*it) != stored) {
             exception.check("unrotated", Code::ExceptionRequired, self.now())?;
         }
         if let Some(controls) = &command.controls {
@@ -342,14 +342,14 @@ impl State {
         self.check_unshared(command)?;
         self.check_own_login(command)?;
 
-        let own = std::slice::from_ref(&identity.workload);
-        let workloads = if command.workloads.is_empty() { own } else { &command.workloads };
+        let own_workload = std::slice::from_ref(&identity.workload);
+        let workloads = if command.workloads.is_empty() { own_workload } else { &command.workloads };
         check::count("workloads", workloads.len(), caps::LIST)?;
         for workload in workloads {
             check::text("workloads", workload, Code::WorkloadRequired)?;
         }
         match &command.shared {
-            None if workloads == own => {}
+            None if workloads == own_workload => {}
             None => {
                 let message = format!(
                     "credential `{}` is used by {}, but identity `{}` belongs to `{}` alone",
@@ -365,34 +365,35 @@ impl State {
         Ok(workloads.to_vec())
     }
 
-    /// No other credential may use the same user at the same target, or the same place in a store.
+    /// No other credential may use the same user at the same target, or the same secret name in a store.
     fn check_unshared(&self, command: &PutCredential) -> Result<(), Refusal> {
-        let foreign = |holder: &&CredentialName| **holder != command.name;
+        let is_other = |holder: &&CredentialName| **holder != command.name;
         for user in command.strategy.usernames() {
-            if let Some(other) = self.index.user_of(&command.target, user).filter(foreign) {
+            if let Some(other) = self.index.user_of(&command.target, user).filter(is_other) {
                 let message =
                     format!("user `{user}` at target `{}` belongs to credential `{other}`", command.target);
                 return refuse(Code::TakenByAnother, message);
             }
             self.check_server(command, user)?;
         }
-        let mut places = std::collections::BTreeSet::new();
-        for place in &command.stores {
-            let secret = place.secret();
-            if !places.insert((&place.store, secret)) {
-                let message = format!("`{secret}` in store `{}` is named twice", place.store);
+        let mut seen = std::collections::BTreeSet::new();
+        for placement in &command.stores {
+            let secret = placement.secret();
+            if !seen.insert((&placement.store, secret)) {
+                let message = format!("`{secret}` in store `{}` is named twice", placement.store);
                 return refuse(Code::TakenByAnother, message);
             }
-            if let Some(other) = self.index.holder_of(&place.store, secret).filter(foreign) {
+            if let Some(other) = self.index.holder_of(&placement.store, secret).filter(is_other) {
                 let message =
-                    format!("`{secret}` in store `{}` belongs to credential `{other}`", place.store);
+                    format!("`{secret}` in store `{}` belongs to credential `{other}`", placement.store);
                 return refuse(Code::TakenByAnother, message);
             }
         }
         Ok(())
     }
 
-    /// Several targets may name one server. Rotating a login under one would lock out its users under another.
+    /// Several targets may point to one server. Rotating a login through one target would lock out the same user of
+    /// another.
     fn check_server(&self, command: &PutCredential, user: &str) -> Result<(), Refusal> {
         if self.level() < Level::SECOND {
             return Ok(());
@@ -413,15 +414,15 @@ impl State {
         }
     }
 
-    /// The identity is immutable, and the strategy can only gain a second user. The target may change only to another name
-    /// for the same server.
+    /// The identity is immutable, and the strategy can only gain a second user. The target may change only to another
+    /// target for the same server.
     fn unchanged_binding(&self, old: &Credential, command: &PutCredential) -> Result<(), Refusal> {
         let server = |name| self.targets.get(name).map(Target::server);
-        let renamed = self.level() >= Level::SECOND && server(&old.target) == server(&command.target);
+        let same_server = self.level() >= Level::SECOND && server(&old.target) == server(&command.target);
         let gains_user = self.level() >= Level::FOURTH && old.strategy.gains_second_user(&command.strategy);
         let changed = [
             ("identity", old.identity != command.identity),
-            ("target", old.target != command.target && !renamed),
+            ("target", old.target != command.target && !same_server),
             ("strategy", old.strategy != command.strategy && !gains_user),
         ];
         let name = &old.name;

@@ -1,4 +1,4 @@
-//! Exceptions from a rule of least privilege.
+//! Exceptions to least-privilege rules.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,12 +17,12 @@ pub struct Exception {
 }
 
 impl Exception {
-    /// Refuses an exception that has no owner or has expired.
-    pub(crate) fn check(&self, field: &str, missing: Code, now: Time) -> Result<(), Refusal> {
-        check::text(&format!("{field}.owner"), &self.owner, missing)?;
-        check::text(&format!("{field}.reason"), &self.reason, missing)?;
+    /// Refuses, with `code`, an exception that has no owner, has no reason or has expired.
+    pub(crate) fn check(&self, field: &str, code: Code, now: Time) -> Result<(), Refusal> {
+        check::text(&format!("{field}.owner"), &self.owner, code)?;
+        check::text(&format!("{field}.reason"), &self.reason, code)?;
         if self.ends <= now {
-            return refuse(missing, format!("`{field}.expires` is missing or lies in the past"));
+            return refuse(code, format!("`{field}.expires` is missing or lies in the past"));
         }
         Ok(())
     }

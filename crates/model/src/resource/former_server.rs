@@ -1,5 +1,5 @@
-//! Servers that a target named before its address changed. They may still accept the logins of that time, so those logins
-//! are ended and proven refused there too.
+//! Servers that a target pointed to before its address changed. They may still accept the logins of that time, so
+//! those logins are also retired and probed there.
 
 use std::collections::BTreeMap;
 
@@ -30,12 +30,12 @@ impl Row for FormerServers {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerServer {
-    /// As `host:port`, or the host of a URL.
+    /// `host:port`, or the host of a URL.
     pub address: String,
     /// The target's parameters at that time.
     pub params: BTreeMap<String, String>,
     pub network: Option<NetworkName>,
-    /// When the target was declared at another address. Later logins never existed on this server.
+    /// When the target's address changed. Logins created later never existed on this server.
     pub until: Time,
     /// False once the target was given another administrative secret, which must not be sent to this server.
     pub has_same_access: bool,
@@ -72,7 +72,7 @@ impl Apply for ForgetOldServers {
 }
 
 impl Target {
-    /// The address of its server, regardless of the network through which it is reached.
+    /// Returns the server's address, regardless of the network through which it is reached.
     fn address(&self) -> String {
         if let Some(url) = self.params.get("url") {
             return url.split('/').nth(2).unwrap_or(url).to_lowercase();
@@ -83,7 +83,7 @@ impl Target {
 }
 
 impl State {
-    /// The former servers of a target that may know a login which was made at `created`.
+    /// Returns the former servers of a target that may still accept a login created at `created`.
     pub fn former_servers_of<'a>(
         &'a self,
         target: &TargetName,
@@ -93,7 +93,7 @@ impl State {
         servers.filter(move |server| created <= server.until)
     }
 
-    /// When the oldest login of a target was made that has not been ended.
+    /// Returns the creation time of the oldest version or grant at a target whose secret has not been destroyed.
     #[must_use]
     pub fn oldest_login_at(&self, target: &TargetName) -> Option<Time> {
         let versions = self.index.credentials_at(target).flat_map(|name| self.versions_of(name));
@@ -102,7 +102,7 @@ impl State {
         versions.chain(grants.map(|it| it.requested)).min()
     }
 
-    /// Keeps the server of `old` when the target is declared as `new`.
+    /// Records the server of `old` as a former server if `new` has a different address.
     pub(super) fn record_target_move(&mut self, old: &Target, new: &Target) -> Result<(), Refusal> {
         let (from, to) = (old.address(), new.address());
         let has_moved = from != to && old.provider != super::target::BY_HAND;

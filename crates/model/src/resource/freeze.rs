@@ -28,9 +28,9 @@ pub struct Freeze {
     pub dates: Vec<Dates>,
     pub zone: String,
     pub selector: Selector,
-    /// What a credential, or its identity, must be labelled with.
+    /// The labels that a credential or its identity must have.
     pub labels: Labels,
-    /// The dates as instants, by their start.
+    /// `dates` resolved to instants, sorted by start.
     pub periods: Vec<Period>,
 }
 
@@ -41,7 +41,7 @@ impl Row for Freeze {
 }
 
 impl Freeze {
-    /// The periods that have not ended at `now`, by their start.
+    /// Returns the periods that have not ended at `now`, sorted by start.
     pub fn periods_from(&self, now: Time) -> impl Iterator<Item = &Period> {
         self.periods.iter().filter(move |period| period.end > now)
     }
@@ -158,16 +158,16 @@ impl State {
             && (freeze.labels.is_empty() || self.has_labels(credential, &freeze.labels))
     }
 
-    /// The freezes of a credential that are not over at `now`.
+    /// Returns the freezes that select a credential and have not ended at `now`.
     pub(crate) fn freezes_of(&self, credential: &CredentialName, now: Time) -> Vec<&Freeze> {
-        let coming = self.freezes.values().filter(|row| row.periods_from(now).next().is_some());
-        coming.filter(|row| self.is_selected_by(row, credential)).collect()
+        let unexpired = self.freezes.values().filter(|row| row.periods_from(now).next().is_some());
+        unexpired.filter(|row| self.is_selected_by(row, credential)).collect()
     }
 
-    /// Reads the dates again, by newer rules of their time zones.
+    /// Resolves the dates of all freezes again after the time zone rules have changed.
     pub(crate) fn review_freezes(&mut self) {
         for mut row in self.freezes.values().cloned().collect::<Vec<_>>() {
-            // Dates that newer rules would empty keep their instants.
+            // Keep the old periods if the new rules would make one empty.
             row.periods = periods(&row.dates, &row.zone, self).unwrap_or(row.periods);
             put(&mut self.freezes, row.name.clone(), row);
         }

@@ -32,30 +32,30 @@ pub struct Identity {
     pub review_by: Time,
     /// The proof that the workload exchanges for a cluster token.
     pub authentication: Option<Authentication>,
-    /// How much it decides by itself, which limits its leases.
+    /// How independently it acts, which limits the ttl of its leases.
     pub autonomy: Autonomy,
     /// Working hours; use outside them is a finding. Boxed because it is rare.
     pub hours: Option<Box<Timing>>,
-    /// A part of `authentication`, which cannot grow.
+    /// Belongs to `authentication`, but is stored here because a nested struct cannot gain fields.
     pub keys_from: Option<Box<KeySource>>,
-    /// Set if it works only in tasks that others have declared.
+    /// Set if the identity may work only in tasks that others have declared.
     pub declared_tasks: Option<Box<DeclaredTasks>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeclaredTasks {
-    /// The identities that may declare them, beside people.
+    /// The identities that may declare the tasks, in addition to people.
     pub from: BTreeSet<IdentityName>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Autonomy {
-    /// It does what is written, such as a job.
+    /// It follows a fixed script, as a batch job does.
     #[default]
     Scripted,
-    /// It chooses among steps, and a person confirms what matters.
+    /// It chooses among steps, and a person confirms the important ones.
     SemiAutonomous,
-    /// It chooses its steps itself.
+    /// It chooses its own steps.
     Autonomous,
 }
 
@@ -71,7 +71,7 @@ impl Autonomy {
         }
     }
 
-    /// The longest lease of such an identity, unless a template is excepted.
+    /// The maximum ttl of a lease at this level, unless the template has an exception.
     #[must_use]
     pub const fn longest_lease(self) -> Span {
         match self {
@@ -82,29 +82,30 @@ impl Autonomy {
     }
 }
 
-/// What the workload already has and shows: tokens of an issuer, such as those of Kubernetes for its service accounts, or a certificate.
+/// How a workload proves its identity: with a token from an issuer, such as a Kubernetes service account token, or
+/// with a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authentication {
     /// The `iss` claim.
     pub issuer: String,
-    /// What the claim `aud` must name.
+    /// The required `aud` claim.
     pub audience: String,
-    /// Claims with the one value that each must have; a path such as `/kubernetes.io/namespace` leads into an object.
+    /// Required claims and their values. A path such as `/kubernetes.io/namespace` selects a nested claim.
     pub claims: BTreeMap<String, String>,
-    /// The keys of the issuer (JWKS); read from the issuer when this is empty.
+    /// The issuer's keys (JWKS). If empty, they are fetched from the issuer.
     pub keys: String,
-    /// In place of an issuer: the SPIFFE ID of its certificate, or the name of one that this cluster has issued.
+    /// Instead of an issuer: the SPIFFE ID of the certificate, or the name of a certificate that this cluster issued.
     pub certificate: String,
-    /// Who issues such certificates (PEM); this cluster when it is empty.
+    /// The authorities that issue such certificates (PEM). Empty means this cluster.
     pub authorities: String,
 }
 
 /// Where nodes read the keys of an issuer, or the bundle of a SPIFFE trust domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeySource {
-    /// A JWKS or a bundle endpoint; found by OpenID discovery when this is empty.
+    /// A JWKS or bundle endpoint. If empty, it is found by OpenID discovery.
     pub url: String,
-    /// A file on every node with the authorities of that server; the system's when this is empty.
+    /// A file on every node with the CA certificates for that server. Empty means the system's.
     pub ca_file: String,
     /// A file on every node with a JWT that is sent to `url`.
     pub token_file: String,
@@ -113,7 +114,7 @@ pub struct KeySource {
 }
 
 impl Identity {
-    /// Whether somebody may write its tasks who could not with `old`.
+    /// Whether this declaration allows a task author that `old` did not.
     #[must_use]
     pub fn has_more_task_authors_than(&self, old: &Self) -> bool {
         match (&self.declared_tasks, &old.declared_tasks) {
@@ -123,7 +124,7 @@ impl Identity {
         }
     }
 
-    /// How it widens access compared with `old`.
+    /// Describes how this declaration widens access compared with `old`, if it does.
     fn grows_from(&self, old: &Self, state: &State) -> Option<&'static str> {
         let proof = |it: &Self| it.authentication.clone().map(|it| (it.issuer, it.claims, it.certificate));
         let changes = [
@@ -133,11 +134,12 @@ impl Identity {
             (old.hours.is_some() && self.hours != old.hours, "other `hours`"),
             (old.declared_tasks.is_some() && self.has_more_task_authors_than(old), "tasks from more authors"),
         ];
-        let found = changes.into_iter().find_map(|(is_so, what)| is_so.then_some(what));
+        let found = changes.into_iter().find_map(|(applies, description)| applies.then_some(description));
         found.or_else(|| self.trust_grows_from(old, state).filter(|_| state.level() >= Level::FOURTH))
     }
 
-    /// Which proofs it accepts that `old` did not, apart from those with another issuer, claims or certificate.
+    /// Describes which proofs are accepted that `old` did not accept. Changes of the issuer, claims or certificate are
+    /// left to `grows_from`.
     fn trust_grows_from(&self, old: &Self, state: &State) -> Option<&'static str> {
         let new = self.authentication.as_ref()?;
         let Some(old) = &old.authentication else {
@@ -148,7 +150,7 @@ impl Identity {
             (new.keys != old.keys, "other `keys`"),
             (new.authorities != old.authorities, "other `authorities`"),
         ];
-        changes.into_iter().find_map(|(is_so, what)| is_so.then_some(what))
+        changes.into_iter().find_map(|(applies, description)| applies.then_some(description))
     }
 
     fn has_other_keys_than(&self, old: &Self) -> bool {
@@ -156,8 +158,8 @@ impl Identity {
     }
 
     fn later(&self) -> AddedFields {
-        let second = AddedFields::default().with(2, &self.authentication).with(2, &self.autonomy);
-        second.with(3, &self.hours).with(3, &self.keys_from).with(3, &self.declared_tasks)
+        let level_2 = AddedFields::default().with(2, &self.authentication).with(2, &self.autonomy);
+        level_2.with(3, &self.hours).with(3, &self.keys_from).with(3, &self.declared_tasks)
     }
 }
 
@@ -296,9 +298,9 @@ impl Apply for RemoveIdentity {
             return refuse(Code::InUse, format!("identity `{}` has {lease}", self.name));
         }
         // A later identity of this name would inherit the right.
-        let names_it =
+        let lists_as_author =
             |row: &&Identity| row.declared_tasks.as_ref().is_some_and(|it| it.from.contains(&self.name));
-        if let Some(other) = state.identities.values().find(names_it) {
+        if let Some(other) = state.identities.values().find(lists_as_author) {
             return refuse(
                 Code::InUse,
                 format!("identity `{}` is in `tasksFrom` of `{}`", self.name, other.name),

@@ -33,11 +33,11 @@ impl Row for ResourceLabels {
     const TAG: u8 = 70;
 }
 
-/// A subscription by what credentials are labelled with.
+/// The label selector of a subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ByLabel {
     pub labels: Labels,
-    /// The credentials that the subscription names itself.
+    /// The credentials that the subscription lists by name.
     pub named: BTreeSet<CredentialName>,
 }
 
@@ -78,7 +78,7 @@ impl Apply for SetLabels {
     }
 }
 
-/// Keys are made to be typed after `--selector`, so `,` and `=` are not part of them.
+/// Labels are typed after `--selector`, so they must not contain `,` or `=`.
 pub(crate) fn check_labels(labels: &Labels) -> Result<(), Refusal> {
     check::count("labels", labels.len(), caps::LABELS)?;
     for (key, value) in labels {
@@ -121,36 +121,36 @@ impl State {
     }
 
     fn select_all_of(&mut self, identity: &IdentityName) {
-        let theirs: Vec<CredentialName> = self.index.credentials_of(identity).cloned().collect();
-        theirs.iter().for_each(|name| self.select_again(name));
+        let credentials: Vec<CredentialName> = self.index.credentials_of(identity).cloned().collect();
+        credentials.iter().for_each(|name| self.select_again(name));
     }
 
-    /// The credentials that have all of these labels, of their own or of their identity.
+    /// Returns the credentials that have all of these labels, either directly or through their identity.
     pub(crate) fn labelled(&self, labels: &Labels) -> BTreeSet<CredentialName> {
-        let fit = self.credentials.keys().filter(|name| self.has_labels(name, labels));
-        fit.cloned().collect()
+        let matching = self.credentials.keys().filter(|name| self.has_labels(name, labels));
+        matching.cloned().collect()
     }
 
     pub(crate) fn has_labels(&self, credential: &CredentialName, labels: &Labels) -> bool {
         let Some(row) = self.credentials.get(credential) else { return false };
         let own = self.labels_of(&format!("credential/{credential}"));
-        let shared = self.labels_of(&format!("identity/{}", row.identity));
-        labels.iter().all(|(key, value)| own.get(key).or_else(|| shared.get(key)) == Some(value))
+        let inherited = self.labels_of(&format!("identity/{}", row.identity));
+        labels.iter().all(|(key, value)| own.get(key).or_else(|| inherited.get(key)) == Some(value))
     }
 
-    /// Moves a credential into the subscriptions that its labels fall under, and out of the others. Freezes
-    /// select it anew too.
+    /// Adds a credential to the subscriptions whose labels it matches, and removes it from the others. Also
+    /// re-evaluates which freezes apply to it.
     pub(crate) fn select_again(&mut self, credential: &CredentialName) {
         self.review_deferral(credential);
-        let wrong = |row: &&Consumer| {
+        let is_outdated = |row: &&Consumer| {
             let ByLabel { labels, named } = &row.by_label;
             !labels.is_empty()
                 && !named.contains(credential)
                 && row.subscription.credentials.contains(credential) != self.has_labels(credential, labels)
         };
-        let wrong: Vec<ConsumerName> =
-            self.consumers.values().filter(wrong).map(|row| row.name.clone()).collect();
-        for name in &wrong {
+        let outdated: Vec<ConsumerName> =
+            self.consumers.values().filter(is_outdated).map(|row| row.name.clone()).collect();
+        for name in &outdated {
             let Some(mut row) = self.consumers.get(name).cloned() else { continue };
             let mut subscription = row.subscription.clone();
             if !subscription.credentials.remove(credential) {
@@ -159,7 +159,7 @@ impl State {
             self.resubscribe(&mut row, subscription);
             self.consumers.put(name.clone(), row);
         }
-        if !wrong.is_empty() {
+        if !outdated.is_empty() {
             self.check_drains();
         }
     }

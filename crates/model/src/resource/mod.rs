@@ -1,4 +1,4 @@
-//! The kinds of resources. Each has a file with its row, commands and checks, and a line in the list here.
+//! Resource kinds. Each kind has a file with its row type, commands and validation, and a line in `kinds!` below.
 
 pub mod activity;
 pub mod consumer;
@@ -24,11 +24,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{State, access::scope::Scope, apply::Apply, table::Row};
 
-/// `$d` is a dollar sign, for the inner macros. These add the kinds to the lists of names, tables and commands.
+/// Defines `ResourceKind` and the macros that add each kind to the lists of names, tables and commands.
+/// `$d` is a literal dollar sign, which the inner macros need.
 macro_rules! kinds {
     ($d:tt $($kind:ident $noun:literal, $name:ident, $table:ident: $module:ident::$row:ident,
         $put_tag:literal $put:ident, $remove_tag:literal $remove:ident;)*) => {
-        /// The positions are persisted.
+        /// Variants are stored by position, so their order must not change.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub enum ResourceKind { $($kind,)* }
 
@@ -48,7 +49,7 @@ macro_rules! kinds {
         $(const _: () = assert!($module::$row::IN_LEDGER, "a restore would bring removed resources back");)*
 
         impl State {
-            /// The names that the last command removed.
+            /// Returns the names of the resources of this kind that the last command removed.
             pub(crate) fn take_removals(&mut self, kind: ResourceKind) -> Vec<String> {
                 match kind {$(ResourceKind::$kind => {
                     let written = self.$table.take_displaced().into_iter();
@@ -80,7 +81,8 @@ macro_rules! kinds {
     };
 }
 
-// Kind and noun, name type, table and row, then the persisted numbers and types of its two commands.
+// Columns: kind and noun, name type, table and row type, then the persisted tags and types of the put and remove
+// commands.
 kinds! { $
     Identity "identity", IdentityName, identities: identity::Identity, 2 PutIdentity, 3 RemoveIdentity;
     Target "target", TargetName, targets: target::Target, 4 PutTarget, 5 RemoveTarget;
@@ -96,7 +98,7 @@ kinds! { $
 }
 
 impl State {
-    /// What the resource of a kind and name, such as `credential/orders-db`, belongs to; nothing where there is none.
+    /// Returns the access scopes of a resource such as `credential/orders-db`, or `None` if it does not exist.
     pub(crate) fn scopes_of_resource(&self, resource: &str) -> Option<Vec<Scope<'_>>> {
         let (kind, name) = resource.split_once('/')?;
         match ResourceKind::named(kind)? {

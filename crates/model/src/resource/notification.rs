@@ -32,11 +32,11 @@ pub struct Notification {
     /// The kinds to send; empty selects the defaults.
     pub events: BTreeSet<finding::Kind>,
     pub selector: Selector,
-    /// Which kind it is, such as `smtp`.
+    /// The kind of channel, such as `smtp`.
     pub kind: String,
-    /// What the kind needs to know, such as `host`; never a secret.
+    /// Settings for that kind, such as `host`. Never contains a secret.
     pub params: BTreeMap<String, String>,
-    /// The secrets that open it, bound with [`crate::sealed::associated::notification`].
+    /// The secrets for the destination, bound with [`crate::sealed::associated::notification`].
     pub access: Option<Ciphertext>,
     /// Open findings are sent again at this interval.
     pub repeat_every: Option<Span>,
@@ -46,16 +46,16 @@ pub struct Notification {
     pub told: BTreeMap<String, Time>,
     /// When the last message was sent.
     pub last_told: Option<Time>,
-    /// Set while messages do not arrive.
+    /// Set while delivery fails.
     pub failure: Option<DeliveryFailure>,
-    /// The findings that may come and go, by [`Finding::key`].
+    /// The state of findings that may flap, by [`Finding::key`].
     pub recurrences: BTreeMap<String, Recurrence>,
 }
 
 /// Filters findings. An empty list matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selector {
-    /// Of identities in these environments.
+    /// Matches the findings of identities in these environments.
     pub environments: Vec<String>,
     pub owners: Vec<String>,
     pub targets: BTreeSet<TargetName>,
@@ -63,13 +63,13 @@ pub struct Selector {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveryFailure {
-    /// Attempts since the last message that arrived.
+    /// Failed attempts since the last successful delivery.
     pub attempts: u32,
-    /// When the last one failed.
+    /// When the last attempt failed.
     pub at: Time,
-    /// Why, for people; bounded, and without a secret.
+    /// The error message. Bounded, and never contains a secret.
     pub why: String,
-    /// Not to be tried before this instant.
+    /// The earliest time for the next attempt.
     pub not_before: Time,
 }
 
@@ -106,14 +106,14 @@ impl Selector {
     }
 }
 
-/// What a notification has to say now.
+/// The changes that a notification has yet to report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FindingChanges {
     /// Findings that are new or due for a repeat.
     pub told: Vec<Finding>,
     /// Sent or counted findings that have cleared, by [`Finding::key`].
     pub over: Vec<String>,
-    /// Findings that are back again and are only counted.
+    /// Findings that have recurred and are counted instead of sent.
     pub counted: Vec<String>,
 }
 
@@ -125,31 +125,33 @@ impl FindingChanges {
 }
 
 impl Notification {
-    /// What to send, given all findings that are open at `now`.
+    /// Returns the changes to report, given all findings that are open at `now`.
     #[must_use]
-    pub fn news(&self, conditions: Vec<Finding>, now: Time) -> FindingChanges {
-        let holding: BTreeSet<String> = conditions.iter().map(Finding::key).collect();
-        let is_due = |condition: &Finding| match self.told.get(&condition.key()) {
-            None => condition.since.plus(condition.kind.patience()) <= now,
+    pub fn news(&self, findings: Vec<Finding>, now: Time) -> FindingChanges {
+        let current_keys: BTreeSet<String> = findings.iter().map(Finding::key).collect();
+        let is_due = |finding: &Finding| match self.told.get(&finding.key()) {
+            None => finding.since.plus(finding.kind.patience()) <= now,
             Some(at) => self.repeat_every.is_some_and(|every| at.plus(every) <= now),
         };
         let counted = self.recurrences.iter().filter(|(_, it)| it.is_open).map(|(key, _)| key);
-        let open: BTreeSet<&String> = self.told.keys().chain(counted).collect();
-        let over = open.into_iter().filter(|key| !holding.contains(*key)).cloned().collect();
-        let mut news = FindingChanges { over, ..FindingChanges::default() };
-        for finding in conditions.into_iter().filter(is_due) {
+        let reported: BTreeSet<&String> = self.told.keys().chain(counted).collect();
+        let over = reported.into_iter().filter(|key| !current_keys.contains(*key)).cloned().collect();
+        let mut changes = FindingChanges { over, ..FindingChanges::default() };
+        for finding in findings.into_iter().filter(is_due) {
             let key = finding.key();
-            match self.recurrences.get(&key).filter(|it| it.is_remembered(now)) {
-                None => news.told.push(finding),
-                Some(it)
-                    if finding.is_about_revocation || self.told.contains_key(&key) || !it.is_quiet(now) =>
+            match self.recurrences.get(&key).filter(|recurrence| recurrence.is_remembered(now)) {
+                None => changes.told.push(finding),
+                Some(recurrence)
+                    if finding.is_about_revocation
+                        || self.told.contains_key(&key)
+                        || !recurrence.is_quiet(now) =>
                 {
-                    news.told.push(it.describe(finding));
+                    changes.told.push(recurrence.describe(finding));
                 }
-                Some(it) => news.counted.extend((!it.is_open).then_some(key)),
+                Some(recurrence) => changes.counted.extend((!recurrence.is_open).then_some(key)),
             }
         }
-        news
+        changes
     }
 
     #[must_use]
@@ -181,20 +183,20 @@ pub struct RemoveNotification {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordNews {
     pub name: NotificationName,
-    /// [`Notification::since`] when the message was made.
+    /// The value of [`Notification::since`] when the message was built.
     pub since: Time,
     /// The sent findings, by [`Finding::key`].
     pub told: Vec<String>,
     /// The cleared findings.
     pub over: Vec<String>,
-    /// Why the message did not arrive, and how long to wait before the next attempt.
+    /// Why delivery failed, and how long to wait before the next attempt.
     pub failure: Option<(String, Span)>,
-    /// The findings that are back again and were not sent.
+    /// The findings that recurred and were counted instead of sent.
     pub counted: Vec<String>,
 }
 
 impl RecordNews {
-    /// Says only that nothing has failed.
+    /// Returns a successful result without findings.
     #[must_use]
     pub const fn empty(name: NotificationName, since: Time) -> Self {
         Self { name, since, told: Vec::new(), over: Vec::new(), failure: None, counted: Vec::new() }
@@ -313,10 +315,10 @@ impl Apply for RecordNews {
             row.last_told = Some(now);
         }
         let attempts = row.failure.map_or(0, |failure| failure.attempts);
-        row.failure = self.failure.as_ref().map(|(why, wait)| DeliveryFailure {
+        row.failure = self.failure.as_ref().map(|(error, wait)| DeliveryFailure {
             attempts: attempts.saturating_add(1),
             at: now,
-            why: clip(why, caps::TEXT_BYTES).to_owned(),
+            why: clip(error, caps::TEXT_BYTES).to_owned(),
             not_before: now.plus((*wait).min(caps::RETRY_MAX)),
         });
         state.notifications.put(self.name.clone(), row);

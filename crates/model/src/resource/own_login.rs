@@ -1,4 +1,4 @@
-//! Credentials with which Revolve itself logs in at a target or a store.
+//! Credentials that Revolve itself uses to log in to a target or a store.
 
 use std::{fmt, str::FromStr};
 
@@ -17,11 +17,11 @@ use crate::{
 
 const PASSWORD: &str = "password";
 
-/// Written as `target/NAME` or `store/NAME#FIELD`.
+/// The system that Revolve logs in to with a credential, written as `target/NAME` or `store/NAME#FIELD`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessFor {
     pub system: System,
-    /// The field of the system's access that the credential's value replaces.
+    /// The field of the system's access secret that the credential's value replaces.
     pub field: String,
 }
 
@@ -66,7 +66,7 @@ impl AccessFor {
 }
 
 impl Credential {
-    /// Whether it is the administrative login of its own target.
+    /// Whether this credential is the administrative login of its own target.
     #[must_use]
     pub fn rotates_itself(&self) -> bool {
         self.access_for.as_ref().is_some_and(|it| it.is_target(&self.target))
@@ -79,7 +79,7 @@ impl State {
         self.credentials.get(self.index.own_login(system)?)
     }
 
-    /// The other targets that name the same server and the same administrative user.
+    /// Returns the other targets with the same server and the same administrative user.
     pub fn targets_with_same_admin<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = &'a Target> {
         let admin = |it: &'a Target| it.params.get("admin_user").map(|user| user.trim());
         let others = self.index.beside(target).filter(move |name| **name != target.name);
@@ -106,14 +106,16 @@ impl State {
         Ok(())
     }
 
-    /// Without the credential, Revolve would fall back to the outdated declared secret.
+    /// Refuses to remove a credential that Revolve logs in with: Revolve would fall back to the outdated declared
+    /// secret.
     pub(super) fn check_no_own_login(&self, name: &CredentialName) -> Result<(), Refusal> {
         let Some(access) = &self.known_credential(name)?.access_for else { return Ok(()) };
         let next = "declare its value there, and remove `accessFor`";
         refuse(Code::InUse, format!("Revolve logs in at `{access}` with credential `{name}`: {next}"))
     }
 
-    /// A new system of the same name would be sent the secret.
+    /// Refuses to remove a system that a credential names in `accessFor`: a new system with the same name would be
+    /// sent the secret.
     pub(super) fn check_has_no_own_login(&self, system: &System) -> Result<(), Refusal> {
         let Some(row) = self.own_login(system) else { return Ok(()) };
         refuse(Code::InUse, format!("credential `{}` names it in `accessFor`", row.name))

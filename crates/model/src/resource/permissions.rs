@@ -1,4 +1,4 @@
-//! What the login of a lease may do, when its template names data instead of a role.
+//! The permissions of a lease whose template lists objects instead of a role.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use crate::{
     usage::{Action, Right},
 };
 
-/// What makes a pattern of a name.
+/// The characters that make a name a pattern.
 const WILDCARDS: [char; 4] = ['*', '?', '[', '\\'];
 
 /// Objects are `schema.table` at PostgreSQL, `database.table` at MySQL and MariaDB, and key patterns at Redis.
@@ -24,13 +24,13 @@ pub struct Permissions {
     pub read: BTreeSet<String>,
     /// Insert, update and delete. It does not include reading.
     pub write: BTreeSet<String>,
-    /// The only columns of these tables that the login has.
+    /// Restricts these tables to the listed columns.
     pub columns: BTreeMap<String, BTreeSet<String>>,
-    /// The only rows of these tables that the login has: those in which each named column has its value.
+    /// Restricts these tables to the rows in which each listed column has the given value.
     pub rows: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-/// How a target names its data.
+/// How a target names its objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Naming {
     /// The data set is the schema or database.
@@ -58,17 +58,17 @@ impl Permissions {
         read.chain(self.write.iter().map(|object| Right::new(Action::Write, object))).collect()
     }
 
-    /// Why it is more than one action on one data set, if it is.
+    /// Returns why these permissions exceed one action on one data set, if they do.
     #[must_use]
     pub fn why_wide(&self, naming: Naming) -> Option<String> {
         if !self.read.is_empty() && !self.write.is_empty() {
             return Some("both reads and writes".to_owned());
         }
-        let is_open = |object: &&String| match naming {
+        let has_wildcard = |object: &&String| match naming {
             Naming::Tables => object.contains(WILDCARDS),
             Naming::KeyPatterns => naming.data_set(object).contains(WILDCARDS),
         };
-        if let Some(object) = self.objects().find(is_open) {
+        if let Some(object) = self.objects().find(has_wildcard) {
             let place = if naming == Naming::Tables { "" } else { " before its first `:`" };
             return Some(format!("has a wildcard in `{object}`{place}"));
         }
@@ -77,31 +77,32 @@ impl Permissions {
         sets.find(|set| *set != first).map(|other| format!("spans the data sets `{first}` and `{other}`"))
     }
 
-    /// What it allows and `other` may not, in words. A pattern is within another only if that is the same, or its prefix and `*`.
+    /// Describes what these permissions allow that `other` may not. A pattern counts as covered only by an identical
+    /// pattern, or by a prefix of it followed by `*`.
     #[must_use]
     pub fn beyond(&self, other: &Self) -> Vec<String> {
-        let mut more = Vec::new();
+        let mut excess = Vec::new();
         for (action, own, others) in [("read", &self.read, &other.read), ("write", &self.write, &other.write)]
         {
             let new = own.iter().filter(|object| !others.iter().any(|pattern| covers(pattern, object)));
-            more.extend(new.map(|object| format!("{action} {object}")));
+            excess.extend(new.map(|object| format!("{action} {object}")));
         }
         let has = |table: &str| self.objects().any(|object| object == table);
         for (table, allowed) in other.columns.iter().filter(|(table, _)| has(table)) {
             if !self.columns.get(table).is_some_and(|own| own.is_subset(allowed)) {
-                more.push(format!("more columns of {table}"));
+                excess.push(format!("more columns of {table}"));
             }
         }
         for (table, needed) in other.rows.iter().filter(|(table, _)| has(table)) {
             let own = self.rows.get(table);
             if !needed.iter().all(|(column, value)| own.and_then(|own| own.get(column)) == Some(value)) {
-                more.push(format!("other rows of {table}"));
+                excess.push(format!("other rows of {table}"));
             }
         }
-        more
+        excess
     }
 
-    /// Checks its form. Whether the objects exist, and may be handed out, only the target can tell.
+    /// Validates the syntax. Only the target can tell whether the objects exist and may be granted.
     pub(crate) fn check(&self, naming: Naming) -> Result<(), Refusal> {
         if self.objects().next().is_none() {
             return refuse(Code::TextRequired, "`may` names nothing to `read` or `write`");

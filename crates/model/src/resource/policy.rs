@@ -21,7 +21,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     pub name: PolicyName,
-    /// One or several statements of Cedar.
+    /// One or more Cedar statements.
     pub text: String,
 }
 
@@ -92,7 +92,8 @@ impl Apply for RemovePolicy {
 }
 
 impl Policy {
-    /// The model does not read Cedar. Only these surely allow no more: an added `forbid`, and the first `permit` of all.
+    /// Whether this change may allow more than before. The model does not parse Cedar, so only two changes count as
+    /// safe: appending a `forbid`, and adding the cluster's first `permit`.
     fn may_widen(&self, state: &State) -> bool {
         let permits = |text: &str| text.contains("permit");
         let before = state.policies.get(&self.name).map_or("", |old| old.text.trim());
@@ -106,15 +107,15 @@ impl State {
         if self.level() < Level::THIRD {
             return;
         }
-        let lacked_by = |text: &str, other: &str| {
+        let lines_only_in = |text: &str, other: &str| {
             let others: BTreeSet<&str> = other.lines().map(str::trim).collect();
             let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !others.contains(line));
             format!("`{}`", clip(&lines.collect::<Vec<_>>().join(" "), caps::TEXT_BYTES / 3))
         };
         let text = format!(
             "{actor} changes policy `{name}`, which may allow more (lines before: {}; after: {})",
-            lacked_by(before, after),
-            lacked_by(after, before)
+            lines_only_in(before, after),
+            lines_only_in(after, before)
         );
         self.note_finding(Kind::PrivilegeGrown, format!("policy/{name}"), text, Vec::new());
     }

@@ -31,26 +31,26 @@ pub struct Schedule {
     /// The credential; at most one schedule each.
     pub credential: CredentialName,
     pub timing: Timing,
-    /// Most that a due instant is moved later; how much follows from the schedule's name.
+    /// The maximum delay added to each run. The actual delay is derived from the schedule's name.
     pub jitter: Span,
     pub misfire: Misfire,
     pub policy: RotationPolicy,
-    /// Whether it is paused, with the reason given.
+    /// The reason for the pause, if the schedule is paused.
     pub paused: Option<String>,
-    /// The nominal instant that comes next; `None` when there is none.
+    /// The nominal time (without jitter) of the next run, if there is one.
     pub next: Option<Time>,
-    /// The nominal instant that was last acted on.
+    /// The nominal time of the last run that was handled.
     pub last: Option<Time>,
     /// Minimum overlap, even if all consumers have switched.
     pub overlap_min: Span,
-    /// The minutes in which a due rotation may start; all of them when there is none.
+    /// The minutes in which a due rotation may start. `None` means any time.
     pub window: Option<Timing>,
     pub stagger: Option<Stagger>,
-    /// A rotation that is deferred for longer is a finding; zero for [`caps::MAX_DELAY`].
+    /// A rotation that is deferred for longer raises a finding. Zero means [`caps::MAX_DELAY`].
     pub max_delay: Span,
-    /// When the pause ends by itself.
+    /// When the pause ends automatically.
     pub paused_until: Option<Time>,
-    /// Read it by [`Schedule::deferred`].
+    /// May be stale; read it through [`Schedule::deferred`].
     pub deferral: Option<Deferral>,
     /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
     pub job_wait: Span,
@@ -58,11 +58,11 @@ pub struct Schedule {
     pub overlap_quiet: Span,
 }
 
-/// A due instant whose rotation may not start yet.
+/// A run that is due but may not start yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deferral {
     pub nominal: Time,
-    /// When it is looked at again.
+    /// When the run is checked again.
     pub until: Time,
     pub by: DeferredBy,
 }
@@ -92,7 +92,7 @@ impl Schedule {
         self.due_at().map(|due| self.deferred().map_or(due, |it| it.until.max(due)))
     }
 
-    /// Set while the next rotation is due and waits.
+    /// Returns the deferral, if the next rotation is due and waiting.
     #[must_use]
     pub fn deferred(&self) -> Option<&Deferral> {
         self.deferral.as_ref().filter(|it| Some(it.nominal) == self.next)
@@ -104,12 +104,12 @@ impl Schedule {
         if self.max_delay == Span(0) { caps::MAX_DELAY } else { self.max_delay }
     }
 
-    /// When its timer goes off.
+    /// When the schedule's timer fires.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
         self.fires_at().or(self.paused_until)
     }
 
-    /// The nominal instant and this schedule's jitter. `None` while paused.
+    /// The nominal time of the next run plus this schedule's jitter. `None` while paused.
     fn due_at(&self) -> Option<Time> {
         if self.paused.is_some() {
             return None;
@@ -117,37 +117,37 @@ impl Schedule {
         self.next.map(|next| next.plus(crate::timing::jitter(self.name.as_str(), self.jitter)))
     }
 
-    /// The nominal instant whose rotation starts next after `now`; never one that was acted on already.
+    /// Returns the nominal time of the first run that starts after `now`. Never returns a run that was already handled.
     pub(crate) fn next_by(&self, clock: Clock<'_>, now: Time) -> Option<Time> {
-        let moved = crate::timing::jitter(self.name.as_str(), self.jitter);
-        let nominal = Time(now.0.saturating_sub(moved.0));
+        let jitter = crate::timing::jitter(self.name.as_str(), self.jitter);
+        let nominal = Time(now.0.saturating_sub(jitter.0));
         self.timing.next_by(clock, self.last.map_or(nominal, |last| nominal.max(last)))
     }
 
-    /// Instants that passed during a pause are not owed; one that was deferred before it still is.
+    /// Runs missed during a pause are dropped. A run that was deferred before the pause is still due.
     fn next_after_pause(&self, clock: Clock<'_>, end: Time) -> Option<Time> {
         self.deferred().map(|it| it.nominal).or_else(|| self.next_by(clock, Time(end.0.saturating_sub(1))))
     }
 }
 
-/// What to do with due instants that passed while nobody could act on them.
+/// What to do with runs that were missed while the cluster could not start them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Misfire {
     /// Rotate once, now, however many were missed.
     RunOnce,
-    /// Leave them out and wait for the next one.
+    /// Skip them and wait for the next run.
     Skip,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotationPolicy {
-    /// Longest time the old version lives beside the new one.
+    /// The maximum time that the old version coexists with the new one.
     pub overlap_max: Span,
-    /// What to do when it passes without all required receipts.
+    /// What to do if `overlap_max` passes without all required receipts.
     pub on_overlap_end: OverlapEnd,
     /// Time consumers have to enforce an event of this rotation.
     pub ack_within: Span,
-    /// Attempts of one step before it is quarantined; an unreachable target is tried forever.
+    /// Attempts per step before the rotation is quarantined. An unreachable target is retried forever.
     pub max_attempts: u32,
     /// Longest time one attempt may take.
     pub step_timeout: Span,
@@ -181,11 +181,11 @@ pub struct PutSchedule {
     pub name: ScheduleName,
     pub credential: CredentialName,
     pub timing: Timing,
-    /// Most that a due instant is moved later.
+    /// The maximum delay added to each run.
     pub jitter: Span,
     pub misfire: Misfire,
     pub policy: RotationPolicy,
-    /// Shortest time the old version lives beside the new one.
+    /// The minimum time that the old version coexists with the new one.
     pub overlap_min: Span,
     /// The minutes in which a due rotation may start.
     pub window: Option<Timing>,
@@ -207,7 +207,7 @@ pub struct RemoveSchedule {
 pub struct PauseSchedule {
     pub name: ScheduleName,
     pub reason: String,
-    /// When it resumes by itself.
+    /// When the schedule resumes automatically.
     pub until: Option<Time>,
 }
 

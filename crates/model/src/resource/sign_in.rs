@@ -1,4 +1,4 @@
-//! How people sign in: at which OpenID provider, and which of its groups has which role here.
+//! Single sign-on for people: the OpenID provider, and the mapping from its groups to roles.
 
 use std::collections::BTreeMap;
 
@@ -24,9 +24,9 @@ pub struct SignIn {
     pub name: SignInName,
     /// The `iss` claim.
     pub issuer: String,
-    /// What the provider knows Revolve as.
+    /// Revolve's client id at the provider.
     pub client_id: String,
-    /// What is asked for, such as `openid email groups`.
+    /// The requested scopes, such as `openid email groups`.
     pub scope: String,
     /// The claim that names the person, such as `email`.
     pub name_claim: String,
@@ -35,11 +35,12 @@ pub struct SignIn {
     /// The role of each group. A member of several gets the first of admin, operator, approver and auditor.
     pub roles: BTreeMap<String, Role>,
     pub lasts: Span,
-    /// The keys of the provider (JWKS); read from it when this is empty.
+    /// The provider's keys (JWKS). If empty, they are fetched from the provider.
     pub keys: String,
-    /// Bound to [`crate::sealed::Place::SignIn`]. A declaration without one keeps that of the same issuer and client.
+    /// Bound to [`crate::sealed::Place::SignIn`]. A declaration without a secret keeps the stored one if the issuer
+    /// and client id are unchanged.
     pub client_secret: Option<Ciphertext>,
-    /// The only flow that the client may use; both if there is none.
+    /// The only flow that the client may use. `None` allows both.
     pub flow: Option<Flow>,
 }
 
@@ -81,14 +82,14 @@ impl SignIn {
         self.flow.is_none_or(|only| only == flow)
     }
 
-    /// The stored secret of this client. It never goes to another issuer.
+    /// Returns the stored secret, unless the issuer or client id has changed. It is never sent to another issuer.
     #[must_use]
     pub fn kept_secret<'a>(&self, state: &'a State) -> Option<&'a Ciphertext> {
         let old = state.sign_ins.get(&self.name)?;
         old.client_secret.as_ref().filter(|_| old.issuer == self.issuer && old.client_id == self.client_id)
     }
 
-    /// The role of somebody in these groups, if any of them has one.
+    /// Returns the role for a member of these groups, if any of them is mapped to one.
     #[must_use]
     pub fn role_of<'a>(&self, groups: impl IntoIterator<Item = &'a str>) -> Option<Role> {
         groups.into_iter().filter_map(|group| self.roles.get(group)).min().copied()

@@ -20,24 +20,24 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stream {
-    /// Never used twice.
+    /// Never reused.
     pub id: String,
     pub settings: StreamSettings,
     pub status: StreamStatus,
     /// Why it has this status; may be empty.
     pub reason: String,
-    /// Verifications that were asked for and not yet answered, by number.
+    /// Verifications that the receiver has requested and not yet acknowledged, by number.
     pub verifications: BTreeMap<u64, Verification>,
     /// The number of the last verification.
     pub verified: u64,
 }
 
-/// What the receiver decides.
+/// The settings that the receiver chooses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSettings {
-    /// The address under which the receiver knows the cluster: it stands in everything that it is sent.
+    /// The address at which the receiver reaches the cluster. It is the issuer of every message on the stream.
     pub issuer: String,
-    /// The types of events that it has asked for, as it wrote them; empty means all.
+    /// The event types that the receiver requested, verbatim. Empty means all.
     pub events: Vec<String>,
     pub description: String,
     pub delivery: Delivery,
@@ -45,9 +45,9 @@ pub struct StreamSettings {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Delivery {
-    /// The receiver asks (RFC 8936).
+    /// The receiver polls (RFC 8936).
     Poll,
-    /// Each event is posted to it (RFC 8935).
+    /// The cluster posts each event to the receiver (RFC 8935).
     Push {
         url: String,
         /// The `Authorization` header of these requests.
@@ -58,17 +58,17 @@ pub enum Delivery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamStatus {
     Enabled,
-    /// Nothing is sent, and everything is kept for later.
+    /// Nothing is sent, and events are kept until the stream resumes.
     Paused,
     /// Nothing is sent. The receiver gets a snapshot when the stream resumes.
     Disabled,
 }
 
-/// An event by which a receiver sees that its stream works.
+/// An event that lets a receiver verify that its stream works.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verification {
     pub at: Time,
-    /// What the receiver wants to find in it.
+    /// A value from the receiver that the event echoes back.
     pub state: Option<String>,
 }
 
@@ -103,7 +103,7 @@ pub struct ChangeStream {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamChange {
-    /// Begins the stream, or gives it other settings.
+    /// Creates the stream or replaces its settings.
     Put(StreamSettings),
     Remove,
     Status {
@@ -113,7 +113,7 @@ pub enum StreamChange {
     Verify {
         state: Option<String>,
     },
-    /// The receiver has answered for these verifications.
+    /// The receiver has acknowledged these verifications.
     Verified {
         numbers: Vec<u64>,
     },
@@ -163,22 +163,23 @@ impl Apply for ChangeStream {
             StreamChange::Status { status, reason } => {
                 check::optional_text("reason", reason)?;
                 let stream = known_stream(&mut consumer, &self.stream)?;
-                let returns = stream.status == StreamStatus::Disabled && *status != StreamStatus::Disabled;
+                let is_reenabled =
+                    stream.status == StreamStatus::Disabled && *status != StreamStatus::Disabled;
                 (stream.status, stream.reason) = (*status, reason.clone());
-                consumer.needs_snapshot |= returns;
+                consumer.needs_snapshot |= is_reenabled;
                 if state.level() >= Level::THIRD {
                     consumer.end_outage();
                 }
             }
-            StreamChange::Verify { state: wanted } => {
-                check::optional_text("state", wanted.as_deref().unwrap_or_default())?;
+            StreamChange::Verify { state: echo } => {
+                check::optional_text("state", echo.as_deref().unwrap_or_default())?;
                 let at = state.now();
-                known_stream(&mut consumer, &self.stream)?.verify(at, wanted.clone())?;
+                known_stream(&mut consumer, &self.stream)?.verify(at, echo.clone())?;
             }
             StreamChange::Verified { numbers } => {
                 let stream = known_stream(&mut consumer, &self.stream)?;
                 stream.verifications.retain(|number, _| !numbers.contains(number));
-                // The receiver answers again.
+                // The receiver is responding again.
                 if state.level() >= Level::THIRD && !consumer.is_gone {
                     consumer.end_outage();
                 }

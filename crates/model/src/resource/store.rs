@@ -16,15 +16,15 @@ use crate::{
     table::Row,
 };
 
-/// A place where consumers read the current value. The store `builtin` always exists and is not declared.
+/// A system from which consumers read the current value. The store `builtin` always exists and is not declared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Store {
     pub name: StoreName,
-    /// Which kind it is, such as `aws-secrets-manager`.
+    /// The kind of store, such as `aws-secrets-manager`.
     pub kind: String,
-    /// What the kind needs to know, such as `region`; never a secret.
+    /// Settings for that kind, such as `region`. Never contains a secret.
     pub params: BTreeMap<String, String>,
-    /// The secret that opens it, bound with [`crate::sealed::associated::store`]; ambient credentials when absent.
+    /// The store's access secret, bound with [`crate::sealed::associated::store`]. `None` uses ambient credentials.
     pub access: Option<Ciphertext>,
 }
 
@@ -91,11 +91,11 @@ impl Apply for RemoveStore {
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         state.known_store(&self.name)?;
         state.check_has_no_own_login(&System::Store(self.name.clone()))?;
-        let holds = |row: &&Credential| row.stores.iter().any(|place| place.store == self.name);
-        if let Some(user) = state.credentials.values().find(holds) {
+        let uses_store = |row: &&Credential| row.stores.iter().any(|placement| placement.store == self.name);
+        if let Some(credential) = state.credentials.values().find(uses_store) {
             return refuse(
                 Code::InUse,
-                format!("store `{}` holds the credential `{}`", self.name, user.name),
+                format!("store `{}` holds the credential `{}`", self.name, credential.name),
             );
         }
         state.stores.remove(&self.name);

@@ -1,4 +1,4 @@
-//! Targets: systems that honour credentials, reached through a provider.
+//! Targets: systems that accept credentials, reached through a provider.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::{
     table::Row,
 };
 
-/// The provider of targets that people change, because no program can.
+/// The provider for targets that cannot be automated, so that a person applies each change.
 pub const BY_HAND: &str = "manual";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,14 +28,14 @@ pub struct Target {
     pub name: TargetName,
     /// Which provider reaches it, such as `postgres`.
     pub provider: String,
-    /// What the provider needs to know, such as `host` and `port`; never a secret.
+    /// Settings for the provider, such as `host` and `port`. Never contains a secret.
     pub params: BTreeMap<String, String>,
     /// The administrative secret, bound with [`crate::sealed::associated::target`].
     pub admin: Option<Ciphertext>,
     pub secrets: SecretPolicy,
-    /// Roles that break-glass may hand out here; any other is refused.
+    /// The roles that break-glass may grant at this target. Any other role is refused.
     pub break_glass_roles: Vec<String>,
-    /// The private network whose workers reach it. Nodes do, where there is none.
+    /// The private network whose remote workers connect to it. If `None`, the nodes connect directly.
     pub network: Option<NetworkName>,
 }
 
@@ -54,7 +54,7 @@ impl Row for Target {
 }
 
 impl Target {
-    /// The server that it names: two targets may name the same.
+    /// Identifies the target's server. Two targets may point to the same one.
     #[must_use]
     pub fn server(&self) -> Server {
         let param = |name: &str| self.params.get(name).map(|value| value.trim().to_lowercase());
@@ -63,8 +63,8 @@ impl Target {
         let host = if is_local { "localhost".to_owned() } else { host };
         // Private networks reuse names and addresses.
         let host = self.network.as_ref().map(|network| format!("{network}/{host}")).unwrap_or(host);
-        let usual = if self.provider == "postgres" { "5432" } else { "" };
-        (self.provider.clone(), host, param("port").unwrap_or_else(|| usual.to_owned()))
+        let default_port = if self.provider == "postgres" { "5432" } else { "" };
+        (self.provider.clone(), host, param("port").unwrap_or_else(|| default_port.to_owned()))
     }
 
     fn later(&self) -> AddedFields {
@@ -94,7 +94,7 @@ pub enum Alphabet {
     Alphanumeric,
     /// Alphanumeric and `-._~`, safe in URLs (RFC 3986, unreserved).
     UrlSafe,
-    /// Alphanumeric and those symbols that mean nothing to shells, files of variables and most configuration.
+    /// Alphanumeric, plus symbols that have no special meaning in shells, env files and most configuration formats.
     Symbols,
 }
 
@@ -169,15 +169,18 @@ impl Apply for PutTarget {
             break_glass_roles: self.break_glass_roles.clone(),
             network: self.network.clone(),
         };
-        let more = self.added_break_glass_roles(state);
+        let added_roles = self.added_break_glass_roles(state);
         if let Some(old) = old {
             state.record_target_move(old, &target)?;
             state.index.remove_target(old);
         }
         state.index.add_target(&target);
-        if !more.is_empty() {
-            let text =
-                format!("{actor} lets break-glass at `{}` hand out {} too", self.name, more.join(", "));
+        if !added_roles.is_empty() {
+            let text = format!(
+                "{actor} lets break-glass at `{}` hand out {} too",
+                self.name,
+                added_roles.join(", ")
+            );
             state.note_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
         }
         let effect = put(&mut state.targets, self.name.clone(), target);
@@ -187,7 +190,8 @@ impl Apply for PutTarget {
 }
 
 impl Target {
-    /// The roles that break-glass did not hand out before. A new target is compared with the others at its server, if there are any.
+    /// Returns the break-glass roles that this declaration adds. A new target is compared with the other targets on
+    /// the same server, if there are any.
     fn added_break_glass_roles(&self, state: &State) -> Vec<&str> {
         let is_comparable = state.level() >= Level::FOURTH && self.params.contains_key("host");
         let before: Vec<&Self> = match state.targets.get(&self.name) {
@@ -218,10 +222,10 @@ impl Apply for RemoveTarget {
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         state.known_target(&self.name)?;
         state.check_has_no_own_login(&System::Target(self.name.clone()))?;
-        if let Some(user) = state.credentials.values().find(|row| row.target == self.name) {
+        if let Some(credential) = state.credentials.values().find(|row| row.target == self.name) {
             return refuse(
                 Code::InUse,
-                format!("credential `{}` is honoured at target `{}`", user.name, self.name),
+                format!("credential `{}` is honoured at target `{}`", credential.name, self.name),
             );
         }
         state.check_unleased(|row| row.target == self.name)?;

@@ -1,4 +1,4 @@
-//! Lease templates. Each lets named identities lease one role, or some data, at one target for a limited time.
+//! Lease templates. Each lets the listed identities lease one role, or a set of permissions, at one target.
 
 mod breadth;
 mod gates;
@@ -33,25 +33,25 @@ use crate::{
 pub struct LeaseTemplate {
     pub name: TemplateName,
     pub target: TargetName,
-    /// The role at the target whose rights a lease has. With `may`, only the name by which leases are asked for.
+    /// The role at the target whose privileges a lease gets. With `may`, it is only the name used to request a lease.
     pub role: String,
-    /// Longest time until a lease ends or is renewed.
+    /// The maximum time until a lease expires or is renewed.
     pub max_ttl: Span,
-    /// Who may have one.
+    /// The identities that may request a lease.
     pub identities: BTreeSet<IdentityName>,
-    /// Most leases of this template at the same time; any number when 0.
+    /// The maximum number of concurrent leases; 0 means unlimited.
     pub at_once: u32,
-    /// Most leases per minute; 0 means unlimited. An identity that exceeds it is locked.
+    /// The maximum number of leases per minute; 0 means unlimited. An identity that exceeds it is locked.
     pub per_minute: u32,
-    /// The minutes in which leases are issued and renewed; all of them when there is none.
+    /// The minutes in which leases are issued and renewed. `None` means any time.
     pub window: Option<Timing>,
-    /// The most autonomous identities that it is for.
+    /// The highest autonomy level that an identity may have.
     pub autonomy: Autonomy,
-    /// Allows longer leases than the identity's autonomy permits, and wider ones than one action on one data set.
+    /// Allows a longer ttl than the identity's autonomy permits, and more than one action on one data set.
     pub exception: Option<Exception>,
-    /// Exactly what a lease may do, in place of a role.
+    /// The exact permissions of a lease, instead of a role.
     pub may: Option<Permissions>,
-    /// If there are any, it lends only through them, so that the workload never has the password.
+    /// If not empty, leases are issued only through these gates, so that the workload never has the password.
     pub gates: BTreeSet<ConsumerName>,
 }
 
@@ -73,7 +73,7 @@ pub struct RemoveLeaseTemplate {
 }
 
 impl LeaseTemplate {
-    /// The longest lease that `identity` may have by it at `now`.
+    /// Returns the maximum ttl of a lease for `identity` at `now`.
     #[must_use]
     pub fn longest_for(&self, identity: &Identity, now: Time) -> Span {
         if self.is_excused(now) { self.max_ttl } else { self.max_ttl.min(identity.autonomy.longest_lease()) }
@@ -92,7 +92,7 @@ impl LeaseTemplate {
         AddedFields::default().with(3, &self.may).with(3, &self.gates)
     }
 
-    /// What a lease gets, in words.
+    /// Describes the role or the permissions that a lease gets.
     fn access(&self) -> String {
         self.may.as_ref().map_or_else(|| format!("role `{}`", self.role), ToString::to_string)
     }
@@ -106,14 +106,14 @@ impl LeaseTemplate {
         Ok(())
     }
 
-    /// Tasks and policies know a login by target and role, so these must mean the same for every identity.
+    /// Tasks and policies identify a login by target and role, so that pair must mean the same for every identity.
     fn check_unambiguous(&self, state: &State) -> Result<(), Refusal> {
-        let is_rival = |row: &&Self| {
+        let conflicts = |row: &&Self| {
             (&row.target, &row.role) == (&self.target, &self.role)
                 && row.name != self.name
                 && (row.may.is_some() || self.may.is_some())
         };
-        state.templates.values().find(is_rival).map_or(Ok(()), |row| {
+        state.templates.values().find(conflicts).map_or(Ok(()), |row| {
             let message = format!(
                 "template `{}` is leased as `{}/{}` already: with `may`, each template needs a `role` name of its own",
                 row.name, row.target, row.role
@@ -122,19 +122,19 @@ impl LeaseTemplate {
         })
     }
 
-    /// Ends the open leases by its name that have more than it allows now.
+    /// Revokes the open leases for this target and role that have more access than the template now allows.
     fn end_wider_leases(&self, state: &mut State, actor: &str) {
-        let has_more = |may: Option<&Permissions>| match (may, &self.may) {
+        let exceeds_template = |may: Option<&Permissions>| match (may, &self.may) {
             (Some(had), Some(allowed)) => !had.beyond(allowed).is_empty(),
             (had, allowed) => had.is_some() != allowed.is_some(),
         };
-        let was_excused = state.level() >= Level::THIRD
+        let had_exception = state.level() >= Level::THIRD
             && state.templates.get(&self.name).is_some_and(|old| old.is_excused(state.now()));
         let is_wider = |(id, lease): &(GrantId, &Lease)| {
             let row = state.grants.get(id).filter(|row| row.target == self.target && row.role == self.role);
             let loses_exception =
-                was_excused && lease.template == self.name && state.is_confined(self, &lease.identity);
-            row.is_some_and(|row| loses_exception || has_more(row.may.as_deref()))
+                had_exception && lease.template == self.name && state.is_confined(self, &lease.identity);
+            row.is_some_and(|row| loses_exception || exceeds_template(row.may.as_deref()))
         };
         let wider = state.open_leases().filter(is_wider).map(|(id, _)| id).collect();
         state.end_leases(wider, &GrantEnd::Ended { by: actor.to_owned() });
@@ -155,53 +155,53 @@ impl LeaseTemplate {
         Ok(())
     }
 
-    /// What a new template adds for identities that are set up already: they were at work, are older than an hour, or have a
-    /// template.
+    /// Describes the access that a new template gives to established identities: those that have been used, are older
+    /// than an hour, or already have a template.
     fn adds_to(&self, state: &State) -> Option<String> {
-        let is_set_up = |name: &&IdentityName| {
-            let standing = state.standing_of(name);
-            standing.used.is_some()
-                || state.now().since(standing.since) > Span::hours(1)
+        let is_established = |name: &&IdentityName| {
+            let activity = state.standing_of(name);
+            activity.used.is_some()
+                || state.now().since(activity.since) > Span::hours(1)
                 || state.level() >= Level::FOURTH && state.may_lease(name)
         };
-        let names: Vec<_> = self.identities.iter().filter(is_set_up).map(IdentityName::as_str).collect();
+        let names: Vec<_> = self.identities.iter().filter(is_established).map(IdentityName::as_str).collect();
         (state.level() >= Level::THIRD && !names.is_empty())
             .then(|| format!("{} for {}", self.access(), names.join(", ")))
     }
 
-    /// How it widens access compared with `old`.
+    /// Describes how this template widens access compared with `old`, if it does.
     fn grows_from(&self, old: &Self, level: Level) -> Option<String> {
-        let mut more = Vec::new();
+        let mut widenings = Vec::new();
         if (&self.target, &self.role) != (&old.target, &old.role) {
-            more.push(format!(
+            widenings.push(format!(
                 "role `{}` at `{}` instead of `{}` at `{}`",
                 self.role, self.target, old.role, old.target
             ));
         }
-        more.extend(self.may_grows_from(old));
-        more.extend(self.ways_grow_from(old));
+        widenings.extend(self.may_grows_from(old));
+        widenings.extend(self.ways_grow_from(old));
         if self.max_ttl > old.max_ttl {
-            more.push(format!("{} instead of {}", self.max_ttl, old.max_ttl));
+            widenings.push(format!("{} instead of {}", self.max_ttl, old.max_ttl));
         }
         let others: Vec<_> = self.identities.difference(&old.identities).map(IdentityName::as_str).collect();
         if !others.is_empty() {
-            more.push(format!("also for {}", others.join(", ")));
+            widenings.push(format!("also for {}", others.join(", ")));
         }
         let is_raised = |new: u32, old: u32| old > 0 && (new == 0 || new > old);
-        let excepted = |it: &Self| it.exception.as_ref().map(|it| it.ends);
+        let exception_expiry = |it: &Self| it.exception.as_ref().map(|it| it.ends);
         let limits = [
             (is_raised(self.at_once, old.at_once), "more at once"),
             (is_raised(self.per_minute, old.per_minute), "more in a minute"),
             (old.window.is_some() && self.window != old.window, "at other times"),
             (self.autonomy > old.autonomy, "for more autonomous identities"),
-            (excepted(self) > excepted(old), "by an exception that ends later"),
+            (exception_expiry(self) > exception_expiry(old), "by an exception that ends later"),
         ];
-        let lifted = limits.into_iter().filter(|(is_so, _)| *is_so && level >= Level::THIRD);
-        more.extend(lifted.map(|(_, what)| what.to_owned()));
-        (!more.is_empty()).then(|| more.join("; "))
+        let lifted = limits.into_iter().filter(|(applies, _)| *applies && level >= Level::THIRD);
+        widenings.extend(lifted.map(|(_, description)| description.to_owned()));
+        (!widenings.is_empty()).then(|| widenings.join("; "))
     }
 
-    /// What a role allows is not known here, so a change between a role and `may` counts in either direction.
+    /// The model does not know what a role allows, so a switch between a role and `may` always counts as widening.
     fn may_grows_from(&self, old: &Self) -> Option<String> {
         let gained = match (&old.may, &self.may) {
             (None, None) => return None,
@@ -259,8 +259,8 @@ impl Apply for PutLeaseTemplate {
         if old.is_none() {
             check::count("templates", state.templates.len() + 1, caps::TEMPLATES)?;
         }
-        let more = old.map_or_else(|| self.adds_to(state), |old| self.grows_from(old, state.level()));
-        if let Some(more) = more {
+        let widening = old.map_or_else(|| self.adds_to(state), |old| self.grows_from(old, state.level()));
+        if let Some(more) = widening {
             let text =
                 format!("{actor} lets template `{}` lease more at `{}`: {more}", self.name, self.target);
             state.note_finding(Kind::PrivilegeGrown, self.object(), text, state.owners_of(&self.identities));
@@ -283,7 +283,7 @@ impl Apply for RemoveLeaseTemplate {
         state.templates.get(&self.name).map_or_else(Vec::new, |row| row.scopes(state))
     }
 
-    /// The leader ends its leases when it evaluates them again.
+    /// The template's leases are revoked when the leader next evaluates them.
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         match state.templates.remove(&self.name) {
             Some(_) => Ok(CommandEffect::Changed),
@@ -293,9 +293,9 @@ impl Apply for RemoveLeaseTemplate {
 }
 
 impl State {
-    /// Refuses to remove what a template refers to.
-    pub(crate) fn check_unleased(&self, speaks_of: impl Fn(&LeaseTemplate) -> bool) -> Result<(), Refusal> {
-        match self.templates.values().find(|row| speaks_of(row)) {
+    /// Refuses to remove a resource that a template refers to.
+    pub(crate) fn check_unleased(&self, refers_to: impl Fn(&LeaseTemplate) -> bool) -> Result<(), Refusal> {
+        match self.templates.values().find(|row| refers_to(row)) {
             Some(row) => refuse(Code::InUse, format!("template `{}` speaks of it", row.name)),
             None => Ok(()),
         }

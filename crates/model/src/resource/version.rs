@@ -1,4 +1,4 @@
-//! Versions: the values of a credential, one after the other.
+//! Versions: the successive values of a credential.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,19 +19,19 @@ pub struct Version {
     pub state: VersionState,
     /// The user it logs in as.
     pub principal: String,
-    /// The secret, bound with [`crate::sealed::associated::version`]; gone once destroyed.
+    /// The secret, bound with [`crate::sealed::associated::version`]. `None` once the version is destroyed.
     pub sealed: Option<Ciphertext>,
     /// When it was prepared or adopted.
     pub created: Time,
-    /// When a login with it was last seen to succeed.
+    /// When a login with this version last succeeded.
     pub verified: Option<Time>,
-    /// When it was stated or made invalid.
+    /// When it was declared or made invalid.
     pub revoked: Option<Time>,
-    /// When a login with it was seen to be refused: the only evidence that it is dead.
+    /// When a login with this version was refused. This is the only evidence that it no longer works.
     pub refused: Option<Time>,
     /// The event that announced its revocation.
     pub revoked_revision: Option<u64>,
-    /// Its status at each place of the target, where there are several.
+    /// Its status at each place of the target, if the target has several.
     pub places: Vec<AtPlace>,
 }
 
@@ -50,12 +50,12 @@ impl Row for Version {
 }
 
 impl Version {
-    /// The places that have not been made to refuse it yet, because they did not answer.
+    /// Returns the places that may still accept this version because they were unreachable.
     pub fn unreached(&self) -> impl Iterator<Item = &AtPlace> {
         self.places.iter().filter(|at| at.found == PlaceStatus::NotReached)
     }
 
-    /// Whether its end is owed at a place that did not answer.
+    /// Whether this version is revoked but still has to be retired at an unreachable place.
     #[must_use]
     pub fn is_owed_an_end(&self) -> bool {
         self.state == VersionState::Revoked && self.unreached().next().is_some()
@@ -89,14 +89,14 @@ impl State {
     }
 }
 
-/// The life of a version. It only moves forward, but for `Tainted` back to `Active` when a rotation is rolled back,
-/// or goes on after all because the version it went back to was revoked.
+/// The lifecycle state of a version. It only moves forward, except from `Tainted` back to `Active`. That happens when
+/// a rotation is rolled back, or resumes because the version it was rolled back to has been revoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum VersionState {
-    /// Sealed and committed, perhaps already known to the target.
+    /// Sealed and committed. It may already be installed at the target.
     Prepared,
     Active,
-    /// Still honoured; holders must move.
+    /// Still accepted, but consumers must switch to another version.
     Tainted,
     Revoked,
     /// No longer valid, and its secret is erased.
@@ -104,7 +104,7 @@ pub enum VersionState {
 }
 
 impl VersionState {
-    /// Whether the target may still honour it by our own account.
+    /// Whether the target may still accept the version, according to the cluster's records.
     #[must_use]
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Prepared | Self::Active | Self::Tainted)

@@ -1,14 +1,15 @@
-//! Timings and windows that are asked many times: each expression is parsed once, and each answer is found once.
+//! Caches for timings and windows that are evaluated many times. Each expression is parsed once, and each result is
+//! computed once.
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Bound, rc::Rc};
 
 use super::{Calendar, Clock, Timing, next_multiple, zone::Zone};
 use crate::time::Time;
 
-/// More clock changes than can skip a window one after the other.
+/// An upper bound on the number of consecutive clock changes that can skip a window.
 const SKIPPED_MAX: usize = 256;
 
-/// Shows many instants to people, and reads the rules of each zone once.
+/// Formats instants as local times, and loads the rules of each zone only once.
 pub struct WallClocks<'a> {
     pub clock: Clock<'a>,
     zones: RefCell<BTreeMap<String, Zone>>,
@@ -20,7 +21,7 @@ impl<'a> WallClocks<'a> {
         Self { clock, zones: RefCell::default() }
     }
 
-    /// Such as `2026-12-01 09:00:00 CET`; in UTC where the zone is unknown.
+    /// Returns a time such as `2026-12-01 09:00:00 CET`. Uses UTC if the zone is unknown.
     #[must_use]
     pub fn show(&self, zone: &str, at: Time) -> String {
         let read = || Zone::parse(zone, self.clock.zones).unwrap_or(Zone::UTC);
@@ -45,7 +46,7 @@ struct Parsed {
     openings: Answers,
 }
 
-/// Each instant that was found, with the earliest instant for which it is known to be the next one.
+/// Maps each computed instant to the earliest instant for which it is known to be the next one.
 #[derive(Default)]
 struct Answers(RefCell<BTreeMap<Time, Time>>);
 
@@ -66,7 +67,7 @@ impl<'a> TimingCache<'a> {
 }
 
 impl CachedTiming<'_> {
-    /// The same as [`Timing::next_by`].
+    /// A cached version of [`Timing::next_by`].
     pub(crate) fn next_after(&self, after: Time) -> Option<Time> {
         if let Timing::Every { period, phase } = self.timing {
             return next_multiple(*period, *phase, after);
@@ -75,8 +76,9 @@ impl CachedTiming<'_> {
         fires.after(after, || Some(calendar.next_after(after)?.0))
     }
 
-    /// Reads it as a window, and finds the first instant from `at` on at which the wall clock shows one of its
-    /// minutes. So it is open in both runs of a repeated hour, and a skipped hour does not open it.
+    /// Treats the timing as a window, and returns the first instant at or after `at` when the wall clock shows one of
+    /// its minutes. The window is therefore open in both passes of a repeated hour, and a skipped hour does not open
+    /// it.
     pub(crate) fn opening(&self, at: Time) -> Option<Time> {
         let Parsed { calendar, openings, .. } = self.parsed.as_deref()?;
         if calendar.is_open(at) {
@@ -91,14 +93,14 @@ impl CachedTiming<'_> {
 
 impl Answers {
     fn after(&self, after: Time, find: impl FnOnce() -> Option<Time>) -> Option<Time> {
-        let mut known = self.0.borrow_mut();
-        if let Some((next, from)) = known.range((Bound::Excluded(after), Bound::Unbounded)).next()
+        let mut cache = self.0.borrow_mut();
+        if let Some((next, from)) = cache.range((Bound::Excluded(after), Bound::Unbounded)).next()
             && *from <= after
         {
             return Some(*next);
         }
         let next = find()?;
-        known.insert(next, after);
+        cache.insert(next, after);
         Some(next)
     }
 }
@@ -108,7 +110,7 @@ impl Calendar {
         self.zone.local(at).is_some_and(|local| self.crontab.has_minute(local))
     }
 
-    /// The next fire, with those of a repeated hour whatever the expression.
+    /// Returns the next run, including the second pass of a repeated hour even if the hour field is not a wildcard.
     fn next_shown(&self, after: Time) -> Option<Time> {
         let first = self.next_after(after).map(|(at, _)| at);
         let again = self.next_again(after, self.zone.local(after)?, first);
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_around_clock_changes_are_those_of_looking_at_every_minute() {
+    fn cached_results_match_a_minute_by_minute_scan_around_clock_changes() {
         let changes = [
             ("America/New_York", "2027-03-13T12:00"),
             ("America/New_York", "2027-11-06T12:00"),

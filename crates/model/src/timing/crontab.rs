@@ -1,8 +1,8 @@
-//! The five fields of crontab(5), read here and evaluated by the `cron` crate over the bare wall clock.
+//! Parses the five fields of crontab(5), and evaluates them with the `cron` crate on naive local time.
 //!
-//! The crate knows other fields (seconds first, Sunday is 1, no wrapping ranges, both day fields must match),
-//! so each field is expanded to the set of its values and handed over as plain numbers; its own zone handling
-//! loses and doubles fires at clock changes, so it is given the wall clock as if that were UTC.
+//! That crate uses a different dialect (seconds first, Sunday is 1, no wrapping ranges, both day fields must match),
+//! so each field is expanded to its set of values and passed as plain numbers. Its time zone handling drops and
+//! duplicates runs at clock changes, so it is given local time as if that were UTC.
 
 use std::collections::BTreeSet;
 use std::iter;
@@ -15,7 +15,7 @@ use thiserror::Error;
 /// The longest cron expression, in bytes.
 pub const CRON_LENGTH_MAX: usize = 256;
 
-/// The most characters of a refused text that an error repeats.
+/// The maximum number of input characters that an error quotes.
 const QUOTE_MAX: usize = 64;
 
 const LAYOUT: &str = "`minute hour day-of-month month day-of-week`, such as `0 9 * * 1`";
@@ -50,7 +50,7 @@ pub enum CronFault {
     #[error("it has {count} fields, and seconds and years are not accepted: write {}", five_fields(.five))]
     Seconds {
         count: usize,
-        /// The five fields without the first one and the year, if they make sense.
+        /// The five fields without the seconds and the year, if they are valid.
         five: Option<String>,
     },
     /// A question mark, as in Quartz.
@@ -62,31 +62,31 @@ pub enum CronFault {
          `1,15` or `28-31`"
     )]
     Extension { field: &'static str, text: String },
-    /// A step that is zero, longer than the field, or no number.
+    /// A step that is zero, larger than the field's range, or not a number.
     #[error("`{text}` in the {field} has no usable step: write a step from 1 to {most}, such as `*/2`")]
     Step {
         field: &'static str,
         text: String,
-        /// The longest step of this field.
+        /// The largest step of this field.
         most: u32,
     },
-    /// A step after a single value, which dialects read in different ways.
+    /// A step after a single value, which cron dialects interpret differently.
     #[error("`{text}` in the {field} steps from a single value: write a range, such as `{instead}`")]
     StepWithoutRange {
         field: &'static str,
         text: String,
-        /// The same from that value to the end of the field.
+        /// The same step over the range from that value to the end of the field.
         instead: String,
     },
-    /// A value that the field does not have.
+    /// A value that is not valid for the field.
     #[error("`{text}` is not a valid {field}: write {choice}")]
     Value {
         field: &'static str,
         text: String,
-        /// The values that the field has.
+        /// The valid values of the field.
         choice: &'static str,
     },
-    /// The evaluator does not take what was read; a defect of this program.
+    /// The `cron` crate rejected the parsed expression. This is a bug in Revolve.
     #[error("it cannot be evaluated ({reason}): write {LAYOUT}")]
     Evaluator { reason: String },
 }
@@ -98,7 +98,7 @@ fn five_fields(five: &Option<String>) -> String {
     )
 }
 
-/// `text` made safe to print on a terminal and cut to a printable length.
+/// Escapes and truncates `text` so that it is safe to print on a terminal.
 pub(super) fn quoted(text: &str) -> String {
     let mut quoted: String = text.chars().take(QUOTE_MAX).flat_map(char::escape_debug).collect();
     if text.chars().nth(QUOTE_MAX).is_some() {
@@ -150,18 +150,18 @@ impl Crontab {
         Ok(Self { schedules: schedules.collect::<Result<_, _>>()?, leaves_the_hour_open })
     }
 
-    /// Whether it is about minutes of any hour, or of every so many.
+    /// Whether the hour field starts with `*`.
     pub(super) const fn leaves_the_hour_open(&self) -> bool {
         self.leaves_the_hour_open
     }
 
-    /// Whether it names the minute that a bare wall clock shows.
+    /// Whether the minute of `local` matches.
     pub(super) fn has_minute(&self, local: NaiveDateTime) -> bool {
         let minute = local.with_second(0).map(|minute| minute.and_utc());
         minute.is_some_and(|minute| self.schedules.iter().any(|schedule| schedule.includes(minute)))
     }
 
-    /// The matching times of a bare wall clock after `local`, ascending, up to the end of the year 2100.
+    /// Returns the matching local times after `local` in ascending order, up to the end of the year 2100.
     pub(super) fn after(&self, local: NaiveDateTime) -> impl Iterator<Item = NaiveDateTime> {
         iter::successors(self.next(local), |previous| self.next(*previous))
     }
@@ -176,7 +176,7 @@ impl Crontab {
     }
 }
 
-/// The five fields that the macro `text` stands for.
+/// Returns the five fields that the macro `text` stands for.
 fn expand(text: &str) -> Result<&'static str, CronFault> {
     if text.eq_ignore_ascii_case("@reboot") {
         return Err(CronFault::Reboot);
@@ -188,7 +188,7 @@ fn expand(text: &str) -> Result<&'static str, CronFault> {
         .ok_or_else(|| CronFault::UnknownMacro { word: quoted(text) })
 }
 
-/// The fault of an expression that does not have five fields.
+/// Returns the error for an expression that does not have five fields.
 fn miscounted(fields: &[&str]) -> CronFault {
     let count = fields.len();
     if !(6..=7).contains(&count) {
@@ -202,9 +202,9 @@ struct Field {
     name: &'static str,
     first: u32,
     last: u32,
-    /// How many values there are before they repeat: Sunday is 0 and 7.
+    /// The number of distinct values. Sunday is both 0 and 7, and counts once.
     size: u32,
-    /// What the `cron` crate adds to a value: its Sunday is 1.
+    /// The offset to the numbering of the `cron` crate, where Sunday is 1.
     shift: u32,
     /// Three-letter names of the values from `first` on.
     names: &'static [&'static str],
@@ -241,7 +241,7 @@ const DAY_OF_WEEK: Field = Field {
 };
 
 impl Field {
-    /// The field in the words of the `cron` crate: `*`, or numbers and ascending ranges.
+    /// Converts a field to the syntax of the `cron` crate: `*`, or numbers and ascending ranges.
     fn plain(&self, text: &str) -> Result<String, CronFault> {
         let mut values = BTreeSet::new();
         for item in text.split(',') {
@@ -263,7 +263,7 @@ impl Field {
         Ok(runs.collect::<Vec<_>>().join(","))
     }
 
-    /// The values of one member of a list: a value, a range or `*`, the latter two perhaps with a step.
+    /// Returns the values of one list item: a value, a range or `*`. A range or `*` may have a step.
     fn item(&self, text: &str) -> Result<impl Iterator<Item = u32>, CronFault> {
         let (base, step) = match text.split_once('/') {
             Some((base, step)) => (base, Some(self.step(step, text)?)),
@@ -298,7 +298,7 @@ impl Field {
         CronFault::StepWithoutRange { field: self.name, text: quoted(text), instead }
     }
 
-    /// A number or a name of this field.
+    /// Parses a number or a name of this field.
     fn value(&self, text: &str) -> Result<u32, CronFault> {
         self.known(text).ok_or_else(|| self.not_a_value(text))
     }
@@ -325,7 +325,7 @@ impl Field {
     }
 }
 
-/// A number of plain digits, without a sign.
+/// Parses a number that consists only of digits, without a sign.
 fn number(text: &str) -> Option<u32> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }

@@ -1,4 +1,4 @@
-//! Dates and times as people write them into a calendar, read by the wall clock of a time zone.
+//! Parses calendar dates and times, and resolves them to instants in a time zone.
 
 use chrono::{DateTime, Datelike as _, FixedOffset, NaiveDate, NaiveDateTime, NaiveTime};
 use serde::{Deserialize, Serialize};
@@ -7,15 +7,15 @@ use thiserror::Error;
 use super::{Clock, TimingError, crontab::quoted, zone::Zone};
 use crate::{level::Level, time::Time};
 
-/// From one date or time to another, such as `2027-11-26`, `2027-11-26 18:00` or `2027-11-26T18:00:00+01:00`.
+/// A range between two dates or times, such as `2027-11-26`, `2027-11-26 18:00` or `2027-11-26T18:00:00+01:00`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dates {
     pub from: String,
-    /// A date alone includes the whole day. Empty for the day of `from`.
+    /// A date without a time includes the whole day. Empty means the end of the day of `from`.
     pub to: String,
 }
 
-/// The instants from `start` up to, but without, `end`.
+/// The instants from `start` (inclusive) to `end` (exclusive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Period {
     pub start: Time,
@@ -33,12 +33,12 @@ pub enum DatesError {
 }
 
 impl Dates {
-    /// A time that the clock skips means the first instant after the jump. One that it shows twice makes the period
-    /// as long as it can be.
+    /// Resolves the range to instants. A time that the clock skips means the first instant after the jump. A time that
+    /// occurs twice is resolved so that the period is as long as possible.
     ///
     /// # Errors
     ///
-    /// A date or the zone cannot be read, or the end is not after the start.
+    /// A date or the zone is invalid, or the end is not after the start.
     pub fn period(&self, zone: &str, clock: Clock<'_>, level: Level) -> Result<Period, DatesError> {
         let zone = Zone::parse(zone, clock.zones)?;
         let from = WrittenDate::parse(&self.from, level)?;
@@ -65,42 +65,43 @@ impl Dates {
 struct WrittenDate {
     day: NaiveDate,
     time: Option<NaiveTime>,
-    /// Takes the place of the time zone.
+    /// Overrides the time zone.
     offset: Option<FixedOffset>,
 }
 
 impl WrittenDate {
     fn parse(text: &str, level: Level) -> Result<Self, DatesError> {
-        let read = if level < Level::FOURTH {
+        let parsed = if level < Level::FOURTH {
             Self::local(text)
         } else {
             let joined = text.replacen(' ', "T", 1);
             Self::local(&joined).or_else(|| Self::with_offset(&joined))
         };
-        read.filter(|it| (1971..=2100).contains(&it.day.year()))
+        parsed
+            .filter(|it| (1971..=2100).contains(&it.day.year()))
             .ok_or_else(|| DatesError::Syntax(quoted(text)))
     }
 
     fn local(text: &str) -> Option<Self> {
         let with_time =
             |form| NaiveDateTime::parse_from_str(text, form).map(|it| (it.date(), Some(it.time())));
-        let read = NaiveDate::parse_from_str(text, "%Y-%m-%d")
+        let parsed = NaiveDate::parse_from_str(text, "%Y-%m-%d")
             .map(|day| (day, None))
             .or_else(|_| with_time("%Y-%m-%dT%H:%M"))
             .or_else(|_| with_time("%Y-%m-%dT%H:%M:%S"));
-        let (day, time) = read.ok().filter(|_| is_plain(text, "2027-11-26T18:00:00"))?;
+        let (day, time) = parsed.ok().filter(|_| is_plain(text, "2027-11-26T18:00:00"))?;
         Some(Self { day, time, offset: None })
     }
 
-    /// RFC 3339, in which the seconds may be left out.
+    /// Parses RFC 3339, with optional seconds.
     fn with_offset(text: &str) -> Option<Self> {
-        let read = DateTime::parse_from_rfc3339(text)
+        let parsed = DateTime::parse_from_rfc3339(text)
             .or_else(|_| DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M%#z"));
-        let at = read.ok().filter(|_| is_plain(text, "2027-11-26T18:00:00.123456789+01:00"))?;
+        let at = parsed.ok().filter(|_| is_plain(text, "2027-11-26T18:00:00.123456789+01:00"))?;
         Some(Self { day: at.date_naive(), time: Some(at.time()), offset: Some(*at.offset()) })
     }
 
-    /// The first and the last instant at which its clock shows `local`.
+    /// Returns the first and the last instant at which `local` occurs, at this date's offset or else in `zone`.
     fn instants(self, zone: &Zone, local: NaiveDateTime) -> Option<(Time, Time)> {
         let Some(offset) = self.offset else {
             return zone.shown(local).map(|it| (it.first, it.again.unwrap_or(it.first)));
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_period_is_refused() {
+    fn invalid_dates_and_empty_ranges_are_refused() {
         for from in ["", "26.11.2027", "2027-02-30", "2027-11-26T18:00+25:00", "1969-01-01", "2027-11-\n26"] {
             assert!(matches!(period(from, ""), Err(DatesError::Syntax(_))), "{from}");
         }

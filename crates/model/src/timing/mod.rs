@@ -1,17 +1,17 @@
-//! When a credential falls due: a fixed interval since the epoch, or crontab(5) in a named time zone.
+//! When a credential is due for rotation: at a fixed interval since the epoch, or by crontab(5) in a named time zone.
 //!
-//! Everything here is a pure function of its arguments: two nodes, or one node before and after a restart,
-//! get the same instants from the same words. The rules of time zones that are built in are those of the first
-//! release, for ever; newer ones are an argument too ([`Clock`]), and the cluster agrees on them.
+//! Everything here is a pure function of its arguments, so two nodes, or one node before and after a restart,
+//! compute the same instants from the same expression. The built-in time zone rules never change between releases.
+//! Newer rules are passed as an argument ([`Clock`]), and the cluster agrees on them.
 //!
-//! A cron fire happens at **the first instant at which the wall clock of its zone shows the written time or a
-//! later one**. All that follows at a clock change comes from this one sentence:
+//! A cron expression fires at **the first instant at which the wall clock of its zone shows the specified time or a
+//! later one**. The behaviour at clock changes follows from this rule:
 //!
-//! - A time that the clock skips (02:30 when it jumps from 02:00 to 03:00, a whole day in Pacific/Apia in
-//!   2011) fires once, at the first valid instant after the jump. Several skipped times, and a regular one at
-//!   that very instant, are one fire.
-//! - A time that the clock shows twice fires the first time only, unless the hour was left open (`*`, `*/2`):
-//!   such an expression is about the time that passes, and goes on through the repeated hour.
+//! - A time that the clock skips (02:30 when it jumps from 02:00 to 03:00, or a whole day in Pacific/Apia in
+//!   2011) fires once, at the first valid instant after the jump. Several skipped times, and a regular time at
+//!   that same instant, are merged into one run.
+//! - A time that the clock shows twice fires only the first time, unless the hour field is a wildcard (`*`, `*/2`).
+//!   Such an expression describes elapsed time, so it keeps firing through the repeated hour.
 
 use chrono::{NaiveDateTime, TimeDelta};
 use serde::{Deserialize, Serialize};
@@ -40,16 +40,16 @@ use zone::{LocalTime, Zone};
 /// The shortest interval accepted in production: one minute, the resolution of cron.
 pub const PERIOD_FLOOR: Span = Span::minutes(1);
 
-/// The most fires that one [`Timing::preview`] answers.
+/// The maximum number of runs that [`Timing::preview`] returns.
 pub const PREVIEW_MAX: usize = 1_000;
 
-/// Where newer rules of time zones are found.
+/// A source of time zone rules that are newer than the built-in ones.
 pub trait Zones {
     /// A zone's rules in TZif format (RFC 9636).
     fn rules(&self, zone: &str) -> Option<&[u8]>;
 }
 
-/// There are none: every zone is read by the rules that are built in.
+/// Provides no newer rules, so every zone uses the built-in ones.
 struct BuiltIn;
 
 impl Zones for BuiltIn {
@@ -58,10 +58,10 @@ impl Zones for BuiltIn {
     }
 }
 
-/// By which rules an expression is read.
+/// The rules for evaluating a cron expression.
 #[derive(Clone, Copy)]
 pub struct Clock<'a> {
-    /// What is not found there is read by the rules that are built in.
+    /// Zones that are missing here use the built-in rules.
     pub zones: &'a dyn Zones,
     /// Whether a wildcard hour fires again in a repeated hour. False only for compatibility with the first release.
     pub repeats: bool,
@@ -73,19 +73,19 @@ impl Default for Clock<'_> {
     }
 }
 
-/// When a credential falls due.
+/// When a credential is due for rotation.
 ///
-/// Built by [`Timing::every`] and [`Timing::cron`], which refuse what makes no sense. A value that came into
-/// being in another way and makes none never fires; it does not panic.
+/// Build it with [`Timing::every`] or [`Timing::cron`], which validate their input. An invalid value that was
+/// constructed in another way never fires and does not panic.
 ///
 /// Persisted: the variants and their fields keep their order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Timing {
     /// At `phase`, `period + phase`, `2 * period + phase`, … after the Unix epoch.
     Every {
-        /// From one fire to the next; never zero.
+        /// The time between runs. Never zero.
         period: Span,
-        /// How far the fires stand after the whole multiples of `period`; shorter than `period`.
+        /// The offset of each run from a whole multiple of `period`. Shorter than `period`.
         phase: Span,
     },
     /// Whenever the wall clock of `zone` matches `expression`.
@@ -103,7 +103,7 @@ pub struct Fire {
     pub at: Time,
     /// The wall clock at that instant, such as `2026-12-01 09:00:00 CET`; UTC for an interval.
     pub local: String,
-    /// What the clock did to this fire, if it changed just there.
+    /// Explains how a clock change affected this run, if one did.
     pub note: Option<&'static str>,
 }
 
@@ -113,7 +113,7 @@ pub enum TimingError {
     #[error("interval `{period}` is too short: write `{floor}` or longer")]
     IntervalTooShort {
         period: Span,
-        /// The shortest that would do.
+        /// The shortest allowed interval.
         floor: Span,
     },
     /// The phase is as long as the interval or longer.
@@ -121,7 +121,7 @@ pub enum TimingError {
     PhaseOutOfRange { phase: Span, period: Span },
     #[error("cron expression `{expression}` is refused: {fault}")]
     CronSyntax {
-        /// As written, made safe to print and cut to a printable length.
+        /// The input, escaped and truncated for printing.
         expression: String,
         fault: CronFault,
     },
@@ -132,12 +132,12 @@ pub enum TimingError {
     )]
     CronNeverFires {
         expression: String,
-        /// The instant after which a fire was sought.
+        /// The instant after which no run was found.
         after: Time,
     },
     #[error("time zone `{zone}` is unknown: write a name of the IANA database, such as `{instead}`")]
     UnknownTimeZone {
-        /// As written, made safe to print and cut to a printable length.
+        /// The input, escaped and truncated for printing.
         zone: String,
         /// The name that was probably meant, or an example.
         instead: &'static str,
@@ -145,7 +145,7 @@ pub enum TimingError {
 }
 
 impl TimingError {
-    /// The stable code of this refusal, for programs.
+    /// Returns the stable, machine-readable error code.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -159,13 +159,13 @@ impl TimingError {
 }
 
 impl Timing {
-    /// Whether it names the minute in which `at` lies.
+    /// Whether it fires at the start of the minute that contains `at`.
     pub(crate) fn has_minute(&self, clock: Clock<'_>, at: Time) -> bool {
         let minute = Time(at.0 - at.0 % 60_000);
         self.next_by(clock, Time(minute.0.saturating_sub(1))) == Some(minute)
     }
 
-    /// The name of the zone by whose wall clock it is read.
+    /// Returns the name of the time zone in which it is evaluated.
     #[must_use]
     pub fn zone(&self) -> &str {
         match self {
@@ -174,8 +174,8 @@ impl Timing {
         }
     }
 
-    /// Every `period`, at `phase` after its whole multiples since the Unix epoch. The fires do not drift and
-    /// do not depend on when the schedule was made.
+    /// Fires every `period`, at `phase` after its whole multiples since the Unix epoch. The runs do not drift and
+    /// do not depend on when the schedule was created.
     ///
     /// # Errors
     ///
@@ -192,13 +192,13 @@ impl Timing {
         Ok(Self::Every { period, phase })
     }
 
-    /// Whenever the wall clock of `zone` matches `expression`: the five fields of crontab(5), `minute hour
+    /// Fires whenever the wall clock of `zone` matches `expression`: the five fields of crontab(5), `minute hour
     /// day-of-month month day-of-week`, or one of `@yearly @annually @monthly @weekly @daily @midnight
     /// @hourly`.
     ///
     /// Fields take `*`, numbers, three-letter names, lists, ranges and steps (`*/15`, `1-30/5`). Sunday is 0
     /// and 7. A range may wrap (`22-2`, `FRI-MON`). When the day of month and the day of week are both
-    /// restricted, a day that matches either will do; a field that begins with `*` counts as unrestricted
+    /// restricted, a day needs to match only one of them; a field that begins with `*` counts as unrestricted
     /// even if it has a step (`*/2`), and then both must match. This is what Vixie cron does (`entry.c`,
     /// `find_jobs` in `cron.c`), rather than what its manual page says.
     ///
@@ -218,15 +218,16 @@ impl Timing {
         Ok(Self::Cron { expression: expression.to_owned(), zone: name })
     }
 
-    /// The first fire strictly after `after`, whatever was asked before: going on from a persisted fire and
-    /// going through them one by one give the same instants. None when there is none, for cron at the latest
-    /// past the year 2100.
+    /// Returns the first run strictly after `after`, or `None` if there is none. Cron has no runs after the year 2100.
+    ///
+    /// The result does not depend on earlier calls, so resuming from a persisted run gives the same instants as
+    /// iterating.
     #[must_use]
     pub fn next_after(&self, after: Time) -> Option<Time> {
         self.next_by(Clock::default(), after)
     }
 
-    /// The same, read by `clock`.
+    /// Like [`Self::next_after`], using the rules in `clock`.
     #[must_use]
     pub fn next_by(&self, clock: Clock<'_>, after: Time) -> Option<Time> {
         match self {
@@ -237,14 +238,14 @@ impl Timing {
         }
     }
 
-    /// The first `count` fires strictly after `after`, at most [`PREVIEW_MAX`], each with its wall clock and
-    /// with a note where a clock change moved it.
+    /// Returns the first `count` runs strictly after `after`, at most [`PREVIEW_MAX`]. Each has its local time, and a
+    /// note if a clock change moved it.
     #[must_use]
     pub fn preview(&self, after: Time, count: usize) -> Vec<Fire> {
         self.preview_by(Clock::default(), after, count)
     }
 
-    /// The same, read by `clock`.
+    /// Like [`Self::preview`], using the rules in `clock`.
     #[must_use]
     pub fn preview_by(&self, clock: Clock<'_>, after: Time, count: usize) -> Vec<Fire> {
         let mut after = after;
@@ -269,25 +270,25 @@ impl Timing {
     }
 }
 
-/// How much later than its fires the schedule `id` acts, from zero to `max`, both included.
+/// Returns the delay that is added to each run of the schedule `id`, from zero to `max` inclusive.
 ///
-/// It depends on the id alone (the first eight bytes of SHA-256 over `revolve/jitter/` and the id, scaled to
-/// the range), so that schedules with the same expression spread out, while each keeps its own order and
-/// distance between fires, on every node.
+/// It depends only on the id (the first eight bytes of SHA-256 over `revolve/jitter/` and the id, scaled to the
+/// range). Schedules with the same expression therefore spread out, while each keeps the order and spacing of its
+/// runs on every node.
 #[must_use]
 pub fn jitter(id: &str, max: Span) -> Span {
     point_between("revolve/jitter/", id, max)
 }
 
-/// The phase of the schedule `id` where none was given: whole seconds, shorter than `period`.
+/// Returns the default phase of the schedule `id`: whole seconds, shorter than `period`.
 #[must_use]
 pub fn phase(id: &str, period: Span) -> Span {
     let Span(phase) = point_between("revolve/phase/", id, Span(period.0.saturating_sub(1)));
     Span(phase - phase % 1_000)
 }
 
-fn point_between(use_of_it: &str, id: &str, max: Span) -> Span {
-    let hash = Sha256::new().chain_update(use_of_it).chain_update(id).finalize();
+fn point_between(domain: &str, id: &str, max: Span) -> Span {
+    let hash = Sha256::new().chain_update(domain).chain_update(id).finalize();
     let point = hash.iter().take(8).fold(0_u64, |point, byte| (point << 8) | u64::from(*byte));
     let scaled = (u128::from(point) * (u128::from(max.0) + 1)) >> 64;
     Span(u64::try_from(scaled).unwrap_or(max.0).min(max.0))
@@ -300,37 +301,37 @@ fn next_multiple(period: Span, phase: Span, after: Time) -> Option<Time> {
     Some(Time(multiple.checked_mul(period.0)?.checked_add(phase.0)?))
 }
 
-/// A crontab and the clock it is read against.
+/// A parsed crontab and the time zone in which it is evaluated.
 struct Calendar {
     crontab: Crontab,
     zone: Zone,
     repeats: bool,
 }
 
-/// More minutes than any clock has gone back at once.
+/// An upper bound on the minutes that a clock has ever been set back at once.
 const REPEATED_MINUTES_MAX: usize = 24 * 60;
 
 impl Calendar {
-    /// None for words that [`Timing::cron`] would have refused.
+    /// Returns `None` for input that [`Timing::cron`] would have refused.
     fn parse(expression: &str, zone: &str, clock: Clock<'_>) -> Option<Self> {
         let crontab = Crontab::parse(expression).ok()?;
         Some(Self { crontab, zone: Zone::parse(zone, clock.zones).ok()?, repeats: clock.repeats })
     }
 
-    /// The first fire after `after`, and how its written time was read.
+    /// Returns the first run after `after`, and how its local time maps to an instant.
     ///
-    /// The clock reads `local` at `after`, so whatever was written up to `local` has fired. What is written
-    /// later may have fired too, if the clock went back shortly before `after`: those are skipped, at most as
-    /// many as there are minutes in the longest repetition.
+    /// The clock reads `local` at `after`, so every matching time up to `local` has fired. Later times may have fired
+    /// too, if the clock went back shortly before `after`. Those are skipped, up to the number of minutes in the
+    /// longest repetition.
     fn next_after(&self, after: Time) -> Option<(Time, LocalTime)> {
         let local = self.zone.local(after)?;
         let first = self
             .crontab
             .after(local)
             .take(REPEATED_MINUTES_MAX + 1)
-            .filter_map(|written| self.zone.shown(written))
-            .find(|shown| shown.first > after)
-            .map(|shown| (shown.first, shown.reading));
+            .filter_map(|matching| self.zone.shown(matching))
+            .find(|instants| instants.first > after)
+            .map(|instants| (instants.first, instants.reading));
         if !self.repeats || !self.crontab.leaves_the_hour_open() {
             return first;
         }
@@ -338,8 +339,9 @@ impl Calendar {
         [first, again.map(|at| (at, LocalTime::Again))].into_iter().flatten().min_by_key(|(at, _)| *at)
     }
 
-    /// The first time after `after`, and before `first`, that the clock shows once more. It may have gone back already, or do
-    /// so within the next day: then the times that come again begin as long before `local` as it goes back.
+    /// Returns the first instant between `after` and `first` at which the clock shows a matching time for the second
+    /// time. The clock may have gone back already, or may do so within the next day. In the latter case the repeated
+    /// times begin before `local`, by the amount that the clock goes back.
     fn next_again(&self, after: Time, local: NaiveDateTime, first: Option<Time>) -> Option<Time> {
         let soon = after.plus(Span::minutes(REPEATED_MINUTES_MAX as u64));
         let until = first.map_or(soon, |first| first.min(soon));
@@ -350,10 +352,12 @@ impl Calendar {
         self.crontab
             .after(from)
             .take(REPEATED_MINUTES_MAX + 1)
-            .map_while(|written| {
-                self.zone.shown(written).filter(|shown| shown.first < until || shown.again.is_some())
+            .map_while(|matching| {
+                self.zone
+                    .shown(matching)
+                    .filter(|instants| instants.first < until || instants.again.is_some())
             })
-            .filter_map(|shown| shown.again)
+            .filter_map(|instants| instants.again)
             .find(|again| *again > after && *again < until)
     }
 }

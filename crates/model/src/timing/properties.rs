@@ -1,4 +1,5 @@
-//! Properties: any crontab in any zone against an independent walk along the clock, and any text at all.
+//! Property tests. They compare arbitrary crontabs in arbitrary zones with an independent minute-by-minute scan, and
+//! check that no input panics.
 
 use std::{fmt, iter};
 
@@ -35,7 +36,7 @@ proptest! {
     #![proptest_config(property_config(32))]
 
     #[test]
-    fn cron_agrees_with_walking_along_the_clock(
+    fn cron_agrees_with_a_minute_by_minute_scan(
         plan in plans(), zone in zones(), from in instants(), lead in 0..21 * DAY,
     ) {
         // Three weeks around a clock change, if the zone still has any.
@@ -51,7 +52,7 @@ proptest! {
     }
 
     #[test]
-    fn a_restart_at_any_instant_goes_on_where_the_iteration_would(
+    fn resuming_at_any_instant_agrees_with_iterating(
         plan in plans(), zone in zones(), from in instants(), cuts in prop::collection::vec(0..DAY / 2, 16),
     ) {
         let start = Time(change_after(zone, from).unwrap_or(from).0 - DAY / 4);
@@ -96,7 +97,7 @@ proptest! {
     #![proptest_config(property_config(1_000))]
 
     #[test]
-    fn no_text_panics(
+    fn no_input_causes_a_panic(
         expression in prop_oneof![
             ".{0,300}", "[-0-9*,/ \t@A-Za-z#?]{0,300}", "([-0-9*,/SUNMOJALW#?]{1,6} ){4,7}",
         ],
@@ -115,7 +116,7 @@ proptest! {
     }
 }
 
-/// A crontab as its parts, matched by arithmetic on the parts and never by way of text.
+/// A structured crontab that is matched arithmetically, independently of the parser.
 #[derive(Clone, Debug)]
 struct Plan {
     fields: [Vec<Item>; 5],
@@ -128,7 +129,7 @@ enum Item {
     Range(u32, u32, u32),
 }
 
-/// First and last value that can be written, and how many there are before they repeat.
+/// For each field: the first value, the last value, and the number of distinct values.
 const FIELDS: [(u32, u32, u32); 5] = [(0, 59, 60), (0, 23, 24), (1, 31, 31), (1, 12, 12), (0, 7, 7)];
 
 impl Plan {
@@ -151,8 +152,8 @@ impl Plan {
 impl Item {
     fn matches(&self, value: u32, first: u32, size: u32) -> bool {
         let steps = |from: u32, to: u32, step: u32| {
-            // Sunday is written 0 or 7: distances are taken around the circle, and a range that ends where it
-            // began, a whole circle later (0-7), holds everything.
+            // Sunday is 0 or 7, so distances are computed modulo the size. A range that spans a whole cycle (0-7)
+            // contains every value.
             let length = if to > from { to - from } else { (to + size - from) % size };
             let distance = (value + size - from % size) % size;
             distance <= length && distance.is_multiple_of(step)
@@ -228,8 +229,8 @@ fn instants() -> impl Strategy<Value = Time> {
     (10 * 366 * DAY / MINUTE..120 * 365 * DAY / MINUTE).prop_map(|minute| Time(minute * MINUTE))
 }
 
-/// The fires of the schedule by the definition itself: walking along the instants, minute by minute, a time
-/// fires when the wall clock first shows it or has jumped past it, and with `again` whenever it is shown.
+/// The reference implementation. It steps through the instants minute by minute. A time fires when the wall clock
+/// first shows it or has jumped past it. With `again`, it fires whenever the clock shows it.
 fn walk(
     matches: impl Fn(NaiveDateTime) -> bool,
     again: bool,
@@ -258,7 +259,7 @@ fn all_fires(calendar: &Calendar, (after, until): (Time, Time)) -> Vec<Time> {
     iter::successors(next(after), |previous| next(*previous)).collect()
 }
 
-/// The first minute after `after` at which the offset of the zone is not what it was, if within two years.
+/// Returns the first minute after `after` at which the zone's offset changes, if that is within two years.
 fn change_after(zone: Tz, after: Time) -> Option<Time> {
     let offset = |at: Time| wall(zone, at) - wall(Tz::UTC, at);
     let changed = |at: &Time| offset(*at) != offset(after);

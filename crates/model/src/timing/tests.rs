@@ -1,4 +1,4 @@
-//! Tables: what each kind of schedule does, one promise a test.
+//! Table-driven tests, one for each guarantee of a timing.
 
 use chrono::{DateTime, Utc};
 
@@ -16,14 +16,14 @@ fn an_interval_fires_at_whole_multiples_of_itself_and_its_phase() {
 }
 
 #[test]
-fn an_interval_without_phase_meets_midnight() {
+fn an_interval_without_phase_fires_at_midnight() {
     let timing = Timing::every(Span::days(1), Span(0), PERIOD_FLOOR).unwrap();
     assert_eq!(timing.next_after(utc("2026-09-21T12:34")), Some(utc("2026-09-22T00:00")));
     assert_eq!(timing.next_after(utc("2026-09-22T00:00")), Some(utc("2026-09-23T00:00")));
 }
 
 #[test]
-fn an_interval_that_makes_no_sense_is_refused() {
+fn an_invalid_interval_is_refused() {
     let short = Timing::every(Span::seconds(30), Span(0), PERIOD_FLOOR).unwrap_err();
     assert_eq!(short.to_string(), "interval `30s` is too short: write `1m` or longer");
     assert_eq!(short.code(), "interval_too_short");
@@ -36,7 +36,7 @@ fn an_interval_that_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn a_crontab_fires_when_crontab_5_says() {
+fn a_cron_expression_fires_as_specified_by_crontab_5() {
     // 2026-09-21 is a Monday.
     let table = [
         ("0 9 * * 1", "2026-09-21T08:59", "2026-09-21T09:00"),
@@ -101,7 +101,7 @@ fn two_restricted_day_fields_match_either_way_and_a_star_makes_both_necessary() 
 }
 
 #[test]
-fn a_crontab_that_cannot_be_read_is_refused_with_what_to_write_instead() {
+fn an_invalid_cron_expression_is_refused_with_a_suggestion() {
     let layout = "write `minute hour day-of-month month day-of-week`, such as `0 9 * * 1`";
     let table = [
         ("", format!("it has 0 fields instead of five: {layout}")),
@@ -166,7 +166,7 @@ fn a_crontab_that_cannot_be_read_is_refused_with_what_to_write_instead() {
 }
 
 #[test]
-fn a_crontab_of_any_length_is_answered_and_a_long_one_is_refused() {
+fn a_cron_expression_is_accepted_up_to_the_length_limit() {
     let minutes = vec!["1"; 124].join(",");
     assert!(Timing::cron(&format!("{minutes} * * * *"), "UTC", Time(0)).is_ok());
     let error = Timing::cron(&format!("1,1,{minutes},1 * * * *"), "UTC", Time(0)).unwrap_err();
@@ -246,7 +246,7 @@ fn a_time_that_the_clock_skips_fires_once_at_the_first_valid_instant() {
 }
 
 #[test]
-fn a_time_that_the_clock_shows_twice_fires_the_first_time_unless_the_hour_is_left_open() {
+fn a_repeated_time_fires_only_the_first_time_unless_the_hour_is_a_wildcard() {
     // Prague goes from 03:00 back to 02:00 on 2026-10-25, at 01:00 UTC.
     assert_eq!(
         fires("30 2 * * *", "Europe/Prague", "2026-10-24T12:00", 2),
@@ -288,7 +288,7 @@ fn a_restart_within_the_repeated_hour_does_not_fire_again() {
     assert_eq!(open.next_by(released, utc("2010-03-04T14:59")).map(minute).unwrap(), "2010-03-04T18:00");
 }
 
-/// Central European Time without an end of summer (RFC 9636: no transitions, and a rule that holds forever).
+/// Central European Summer Time all year (RFC 9636: no transitions, and a rule that holds forever).
 struct AlwaysSummer;
 
 impl Zones for AlwaysSummer {
@@ -308,7 +308,7 @@ impl Zones for AlwaysSummer {
 }
 
 #[test]
-fn newer_rules_of_a_zone_take_the_place_of_those_built_in() {
+fn newer_zone_rules_override_the_built_in_ones() {
     let clock = Clock { zones: &AlwaysSummer, repeats: true };
     let timing = cron("0 9 * * *", "Europe/Prague");
     let fires = timing.preview_by(clock, utc("2026-12-01T12:00"), 1);
@@ -322,7 +322,7 @@ fn newer_rules_of_a_zone_take_the_place_of_those_built_in() {
 }
 
 #[test]
-fn a_day_that_a_zone_never_had_fires_once_at_its_end() {
+fn a_day_that_a_zone_skipped_fires_once_at_its_end() {
     // Apia crossed the date line: 2011-12-29 was followed by 2011-12-31, at 10:00 UTC on the 30th.
     assert_eq!(
         fires("0 9 * * *", "Pacific/Apia", "2011-12-28T20:00", 4),
@@ -350,7 +350,7 @@ fn a_day_that_a_zone_never_had_fires_once_at_its_end() {
 }
 
 #[test]
-fn a_preview_shows_the_wall_clock_and_what_the_clock_did() {
+fn a_preview_shows_local_times_and_clock_changes() {
     let shown = |expression, zone, after, count| {
         let fires = cron(expression, zone).preview(utc(after), count);
         fires.into_iter().map(|fire| (fire.local, fire.note)).collect::<Vec<_>>()
@@ -389,7 +389,7 @@ fn a_preview_ends_with_the_schedule_and_is_never_too_long() {
 }
 
 #[test]
-fn a_timing_that_was_never_checked_does_not_fire_and_does_not_panic() {
+fn an_invalid_timing_does_not_fire_and_does_not_panic() {
     let unchecked = [
         Timing::Every { period: Span(0), phase: Span(5) },
         Timing::Cron { expression: "0 0 31 2 *".to_owned(), zone: "UTC".to_owned() },

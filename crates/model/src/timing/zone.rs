@@ -1,4 +1,4 @@
-//! Between instants and the wall clock of a time zone.
+//! Converts between instants and the local time of a time zone.
 
 use chrono::{DateTime, Datelike as _, MappedLocalTime, NaiveDateTime, Offset, TimeZone, Timelike as _};
 use chrono_tz::{GapInfo, TZ_VARIANTS, Tz, TzOffset};
@@ -11,18 +11,18 @@ use super::crontab::quoted;
 use super::{TimingError, Zones};
 use crate::time::Time;
 
-/// 2101-01-02T00:00:00Z. Cron ends with the year 2100; past this instant no zone is still in it, and far past
-/// it the calendar itself ends.
+/// 2101-01-02T00:00:00Z. Cron ends with the year 2100, which is over in every zone by this instant. Much later
+/// instants are outside the calendar's range.
 const HORIZON: Time = Time(4_134_067_200_000);
 
-/// A zone of the IANA database, with the rules that are built in or with newer ones.
+/// A zone of the IANA database, with either the built-in rules or newer ones.
 #[derive(Clone)]
 pub(super) enum Zone {
     BuiltIn(Tz),
     Newer(Tz, Rules),
 }
 
-/// How often the wall clock shows a written time.
+/// How often a local time occurs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LocalTime {
     Once,
@@ -45,31 +45,32 @@ impl LocalTime {
     }
 }
 
-/// The instants at which the wall clock shows a written time.
+/// The instants at which a local time occurs.
 pub(super) struct LocalInstants {
-    /// The first instant at which it shows that time or a later one.
+    /// The first instant at which the clock shows that time or a later one.
     pub(super) first: Time,
     pub(super) reading: LocalTime,
-    /// When it shows it once more.
+    /// The second occurrence, if the clock went back.
     pub(super) again: Option<Time>,
 }
 
 impl Zone {
     pub(super) const UTC: Self = Self::BuiltIn(Tz::UTC);
 
-    /// Case matters, as in the database; a name with the wrong case is refused with the right one.
+    /// Names are case-sensitive, as in the IANA database. The error for a name in the wrong case suggests the right
+    /// one.
     pub(super) fn parse(name: &str, newer: &dyn Zones) -> Result<Self, TimingError> {
         let name = name.trim();
-        let known: Tz = name.parse().map_err(|_| TimingError::UnknownTimeZone {
+        let zone: Tz = name.parse().map_err(|_| TimingError::UnknownTimeZone {
             zone: quoted(name),
             instead: TZ_VARIANTS
                 .iter()
                 .map(|zone| zone.name())
-                .find(|known| known.eq_ignore_ascii_case(name))
+                .find(|candidate| candidate.eq_ignore_ascii_case(name))
                 .unwrap_or("Europe/Prague"),
         })?;
         let newer = newer.rules(name).and_then(|data| Rules::tzif(name, data).ok());
-        Ok(newer.map_or(Self::BuiltIn(known), |rules| Self::Newer(known, rules)))
+        Ok(newer.map_or(Self::BuiltIn(zone), |rules| Self::Newer(zone, rules)))
     }
 
     pub(super) fn name(&self) -> &'static str {
@@ -77,7 +78,7 @@ impl Zone {
         zone.name()
     }
 
-    /// What the wall clock shows at `at`; None past the [`HORIZON`].
+    /// Returns the local time at `at`, or `None` past the [`HORIZON`].
     pub(super) fn local(&self, at: Time) -> Option<NaiveDateTime> {
         if at >= HORIZON {
             return None;
@@ -93,7 +94,7 @@ impl Zone {
         }
     }
 
-    /// When the wall clock shows `local`; None before the Unix epoch.
+    /// Returns the instants at which `local` occurs, or `None` before the Unix epoch.
     pub(super) fn shown(&self, local: NaiveDateTime) -> Option<LocalInstants> {
         match self {
             Self::BuiltIn(zone) => shown_by(*zone, local),
@@ -101,7 +102,7 @@ impl Zone {
         }
     }
 
-    /// The wall clock at `at` as people read it; the plain instant where the calendar of zones ends.
+    /// Formats `at` as a local time. Past the [`HORIZON`], formats the plain instant.
     pub(super) fn show(&self, at: Time) -> String {
         let ms = i64::try_from(at.0).ok().filter(|_| at < HORIZON);
         let Some((ms, utc)) = ms.and_then(|ms| Some((ms, DateTime::from_timestamp_millis(ms)?))) else {
@@ -137,14 +138,14 @@ fn shown_by(zone: Tz, local: NaiveDateTime) -> Option<LocalInstants> {
 }
 
 fn shown_by_newer(rules: &Rules, local: NaiveDateTime) -> Option<LocalInstants> {
-    let small = |number: u32| i8::try_from(number).ok();
+    let to_i8 = |number: u32| i8::try_from(number).ok();
     let clock = civil::DateTime::new(
         i16::try_from(local.year()).ok()?,
-        small(local.month())?,
-        small(local.day())?,
-        small(local.hour())?,
-        small(local.minute())?,
-        small(local.second())?,
+        to_i8(local.month())?,
+        to_i8(local.day())?,
+        to_i8(local.hour())?,
+        to_i8(local.minute())?,
+        to_i8(local.second())?,
         0,
     );
     Some(match rules.to_ambiguous_timestamp(clock.ok()?).offset() {
@@ -157,7 +158,7 @@ fn shown_by_newer(rules: &Rules, local: NaiveDateTime) -> Option<LocalInstants> 
             again: instant(local, after.seconds()),
         },
         AmbiguousOffset::Gap { before, .. } => {
-            // By the old offset the clock would be past the jump: the last change before then is the jump.
+            // Under the old offset this time falls after the jump, so the last transition before it is the jump.
             let past = instant(local, before.seconds())?;
             let past = Timestamp::from_millisecond(i64::try_from(past.0).ok()? + 1).ok()?;
             let jump = rules.preceding(past).next()?.timestamp();
@@ -167,8 +168,8 @@ fn shown_by_newer(rules: &Rules, local: NaiveDateTime) -> Option<LocalInstants> 
     })
 }
 
-/// The instant at which a clock shows `local` that is so many seconds ahead of UTC.
-fn instant(local: NaiveDateTime, ahead: i32) -> Option<Time> {
-    let ms = local.and_utc().timestamp_millis().checked_sub(i64::from(ahead) * 1_000)?;
+/// Converts `local` to an instant, given its offset from UTC.
+fn instant(local: NaiveDateTime, offset_seconds: i32) -> Option<Time> {
+    let ms = local.and_utc().timestamp_millis().checked_sub(i64::from(offset_seconds) * 1_000)?;
     Some(Time(u64::try_from(ms).ok()?))
 }

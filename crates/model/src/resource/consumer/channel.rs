@@ -14,11 +14,11 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Channel {
-    /// It asks for its stream, or polls.
+    /// The consumer opens a stream or polls.
     #[default]
     Feed,
     Webhook(Webhook),
-    /// It has made a stream of the Shared Signals Framework. Boxed because it is rare.
+    /// The consumer has created a Shared Signals Framework stream. Boxed because it is rare.
     Signals(Box<Stream>),
 }
 
@@ -26,7 +26,7 @@ pub enum Channel {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
     pub url: String,
-    /// The credential whose values sign what is posted. Without one, the cluster signs with Ed25519.
+    /// The credential whose values sign the requests. Without one, the cluster signs with Ed25519.
     #[serde(with = "name_or_empty")]
     pub sign_with: Option<CredentialName>,
 }
@@ -46,7 +46,7 @@ impl Channel {
         self.webhook()?.sign_with.as_ref()
     }
 
-    /// Whether the cluster's signing key signs what is sent.
+    /// Whether messages are signed with the cluster's signing key.
     #[must_use]
     pub const fn needs_signing_key(&self) -> bool {
         match self {
@@ -73,15 +73,15 @@ impl Channel {
         }
     }
 
-    pub(crate) fn replace_sealed(&mut self, anew: &Ciphertext) {
+    pub(crate) fn replace_sealed(&mut self, resealed: &Ciphertext) {
         if let Self::Signals(stream) = self
             && let Delivery::Push { authorization: Some(sealed), .. } = &mut stream.settings.delivery
         {
-            *sealed = anew.clone();
+            *sealed = resealed.clone();
         }
     }
 
-    /// The secret that is sent with what is posted.
+    /// Returns the sealed `Authorization` header of a push stream.
     pub(crate) fn sealed(&self) -> Option<&Ciphertext> {
         self.stream()?.settings.delivery.authorization()
     }
@@ -108,7 +108,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses to release a credential that signs for a consumer.
+    /// Refuses to release or remove a credential that signs a consumer's webhook requests.
     pub(crate) fn check_signs_for_nobody(&self, credential: &CredentialName) -> Result<(), Refusal> {
         let signs = |row: &&Consumer| row.channel.signing_credential() == Some(credential);
         match self.consumers.values().find(signs) {
@@ -124,20 +124,23 @@ impl State {
     }
 }
 
-/// Stores no name as the empty text, so that a name has the same bytes at every level.
+/// Serializes `None` as an empty string, so that a name has the same bytes at every feature level.
 mod name_or_empty {
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
     use crate::name::CredentialName;
 
-    pub(super) fn serialize<S: Serializer>(name: &Option<CredentialName>, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(name.as_ref().map_or("", CredentialName::as_str))
+    pub(super) fn serialize<S: Serializer>(
+        name: &Option<CredentialName>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(name.as_ref().map_or("", CredentialName::as_str))
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
+        deserializer: D,
     ) -> Result<Option<CredentialName>, D::Error> {
-        let text = String::deserialize(from)?;
+        let text = String::deserialize(deserializer)?;
         (!text.is_empty()).then(|| text.parse().map_err(D::Error::custom)).transpose()
     }
 }

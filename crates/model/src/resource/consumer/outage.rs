@@ -1,4 +1,4 @@
-//! Receivers that take no messages: since when, and whether the cluster has stopped trying.
+//! Delivery outages: since when a receiver has been failing, and whether the cluster has stopped retrying.
 
 use super::{Channel, Consumer};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Consumer {
-    /// Why nothing is delivered, where the cluster keeps the cursor; empty while delivery works.
+    /// Returns why the cluster cannot deliver events to this consumer, or an empty string while delivery works.
     #[must_use]
     pub fn why_untold(&self) -> String {
         match self.channel.stream().filter(|stream| stream.status != StreamStatus::Enabled) {
@@ -21,13 +21,13 @@ impl Consumer {
         }
     }
 
-    /// Delivery resumes at once, without waiting for the next retry.
+    /// Clears the failure, so that delivery resumes without waiting for the next retry.
     pub(crate) fn end_outage(&mut self) {
         self.undelivered.clear();
         (self.undelivered_since, self.is_gone) = (None, false);
     }
 
-    /// The same, and enables a stream that the cluster has stopped.
+    /// Like [`Self::end_outage`], but also re-enables a stream that the cluster has stopped.
     pub(super) fn resume(&mut self) {
         if let Channel::Signals(stream) = &mut self.channel
             && self.is_gone
@@ -42,26 +42,28 @@ impl State {
     pub(crate) fn note_undelivered(&mut self, mut consumer: Consumer, detail: &str) -> Result<(), Refusal> {
         check::text("detail", detail, Code::TextRequired)?;
         let since = consumer.undelivered_since.or((self.level() >= Level::THIRD).then(|| self.now()));
-        let is_news = consumer.undelivered != detail || consumer.undelivered_since != since;
-        if consumer.channel.keeps_place() && !consumer.is_gone && is_news {
+        let has_changed = consumer.undelivered != detail || consumer.undelivered_since != since;
+        if consumer.channel.keeps_place() && !consumer.is_gone && has_changed {
             (consumer.undelivered, consumer.undelivered_since) = (detail.to_owned(), since);
             self.consumers.put(consumer.name.clone(), consumer);
         }
         Ok(())
     }
 
-    /// A stream is only paused unless its receiver said that it is gone, so that one that returns misses nothing.
+    /// Stops delivery to a consumer. A stream is disabled only if its receiver reported that it is gone. Otherwise it
+    /// is paused, so that a receiver that comes back misses nothing.
     pub(crate) fn note_gone(
         &mut self,
         mut consumer: Consumer,
         detail: &str,
-        said_so: bool,
+        reported_by_receiver: bool,
     ) -> Result<(), Refusal> {
         check::text("detail", detail, Code::TextRequired)?;
         match &mut consumer.channel {
             Channel::Webhook(_) => {}
             Channel::Signals(stream) if stream.status == StreamStatus::Enabled => {
-                stream.status = if said_so { StreamStatus::Disabled } else { StreamStatus::Paused };
+                stream.status =
+                    if reported_by_receiver { StreamStatus::Disabled } else { StreamStatus::Paused };
                 detail.clone_into(&mut stream.reason);
             }
             Channel::Signals(_) | Channel::Feed => return Ok(()),

@@ -1,6 +1,7 @@
-//! Who reads which credential, and the rules that keep a login with one consumer and in one environment.
+//! Tracks which consumers read each credential, and restricts a login to one consumer and one environment.
 //!
-//! Only declarations with `environment` or `listenOnly` are refused. Among the others, sharing is a finding.
+//! The restrictions refuse only consumers that declare `environment` or `listenOnly`. For other consumers, sharing
+//! raises a finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use crate::{
     time::Time,
 };
 
-/// The consumers that have read a credential, each with its addresses and their last read, oldest first.
+/// The consumers that have read a credential. Each has its addresses with the time of their last read, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readers {
     pub consumers: BTreeMap<ConsumerName, Vec<(String, Time)>>,
@@ -46,7 +47,7 @@ impl Consumer {
 }
 
 impl State {
-    /// The consumers that have read a credential, and still may.
+    /// Returns the consumers that have read a credential and are still allowed to.
     #[must_use]
     pub fn readers_of(&self, credential: &Credential) -> BTreeSet<&ConsumerName> {
         let first = self.standings.get(&credential.identity).and_then(|it| it.readers.get(&credential.name));
@@ -63,7 +64,8 @@ impl State {
         names.into_iter().filter_map(|name| self.credentials.get(name))
     }
 
-    /// The credentials in its subscription with events that it has not enforced. A waiver does not count.
+    /// Returns the credentials that a consumer lists by name and that have events it has not enforced. A waived event
+    /// counts as not enforced.
     #[must_use]
     pub fn unenforced_by<'a>(&'a self, consumer: &'a Consumer) -> BTreeSet<&'a CredentialName> {
         let waived = consumer.waived.iter().filter(|revision| !consumer.enforced.contains(**revision));
@@ -75,7 +77,7 @@ impl State {
         credentials.filter(|name| consumer.names(name)).collect()
     }
 
-    /// What `apply` says of a consumer that names a credential which another one reads.
+    /// Returns the warning that `apply` prints for a consumer that lists a credential which another consumer reads.
     #[must_use]
     pub fn sharing_warning(&self, put: &PutConsumer) -> Option<String> {
         let named = put.subscription.credentials.iter().filter_map(|name| self.credentials.get(name));
@@ -85,7 +87,7 @@ impl State {
         })
     }
 
-    /// Refuses a consumer that would newly name a credential of another environment, or of another consumer.
+    /// Refuses a declaration that adds a credential of another environment or of another consumer.
     pub(super) fn check_isolation(&self, put: &PutConsumer) -> Result<(), Refusal> {
         check::optional_text("environment", &put.environment)?;
         let old = self.consumers.get(&put.name);
@@ -97,15 +99,16 @@ impl State {
             if put.listen_only || self.is_shared(credential) {
                 continue;
             }
-            let is_bound = |other: &&Consumer| !put.environment.is_empty() || !other.environment.is_empty();
-            if let Some(other) = self.users_beside(&put.name, credential).find(is_bound) {
+            let is_isolated =
+                |other: &&Consumer| !put.environment.is_empty() || !other.environment.is_empty();
+            if let Some(other) = self.users_beside(&put.name, credential).find(is_isolated) {
                 return refuse(Code::SharedExceptionRequired, sharing(credential, &other.name, &put.name));
             }
         }
         Ok(())
     }
 
-    /// Refuses a read that crosses environments, or by which a wide subscription would begin to share a login.
+    /// Refuses a read across environments, or one by which a broad subscription would start sharing a login.
     pub(crate) fn check_read(&self, name: &CredentialName, reader: &ConsumerName) -> Result<(), Refusal> {
         let (Some(credential), Some(consumer)) = (self.credentials.get(name), self.consumers.get(reader))
         else {
@@ -126,14 +129,14 @@ impl State {
         Ok(())
     }
 
-    /// Records a read, and notices more machines than the consumer has instances.
+    /// Records a read. Raises a finding if the consumer reads from more addresses than it has instances.
     pub(crate) fn note_read_from(&mut self, name: &CredentialName, reader: &ConsumerName, address: &str) {
         let Some(consumer) = self.consumers.get(reader).filter(|_| self.level() >= Level::THIRD) else {
             return;
         };
         let (owner, declared) = (consumer.owner.clone(), self.instance_count(consumer).max(1));
         let mut row = self.readers.get(name).cloned().unwrap_or_default();
-        row.consumers.retain(|known, _| self.consumers.contains(known));
+        row.consumers.retain(|consumer, _| self.consumers.contains(consumer));
         if row.consumers.len() >= caps::LIST && !row.consumers.contains_key(reader) {
             return;
         }
@@ -152,7 +155,7 @@ impl State {
         }
     }
 
-    /// A later consumer of the same name has read nothing.
+    /// Removes a consumer's reads, so that a later consumer with the same name does not inherit them.
     pub(super) fn forget_reader(&mut self, reader: &ConsumerName) {
         let read = self.readers.iter().filter(|(_, row)| row.consumers.contains_key(reader));
         let read: Vec<CredentialName> = read.map(|(name, _)| name.clone()).collect();
@@ -184,7 +187,7 @@ impl State {
         credential.shared.as_ref().is_some_and(|exception| exception.ends > self.now())
     }
 
-    /// The other consumers that have read a credential, or name it in order to.
+    /// Returns the other consumers that have read a credential or list it by name, except listen-only ones.
     fn users_beside<'a>(
         &'a self,
         consumer: &'a ConsumerName,
@@ -204,17 +207,18 @@ fn sharing(credential: &Credential, first: &ConsumerName, second: &ConsumerName)
     )
 }
 
-/// Adds a read, and returns the addresses in use side by side: the recent ones, and those since this one last read.
+/// Records a read and returns the addresses in concurrent use: those that read recently, and those that read since
+/// this address last did.
 fn note_address(addresses: &mut Vec<(String, Time)>, address: &str, now: Time) -> Vec<String> {
     addresses.retain(|(_, at)| now.since(*at) <= caps::HABIT_LASTS);
-    let last = addresses.iter().position(|(known, _)| known == address);
+    let last = addresses.iter().position(|(stored, _)| stored == address);
     if let Some(last) = last {
         addresses.remove(last);
     }
     addresses.push((address.to_owned(), now));
     let recent = addresses.iter().position(|(_, at)| now.since(*at) <= caps::READS_SIDE_BY_SIDE);
     let first = recent.into_iter().chain(last).min().unwrap_or_default();
-    let in_use = addresses.iter().skip(first).map(|(known, _)| known.clone()).collect();
+    let in_use = addresses.iter().skip(first).map(|(stored, _)| stored.clone()).collect();
     addresses.drain(..addresses.len().saturating_sub(caps::READER_ADDRESSES));
     in_use
 }

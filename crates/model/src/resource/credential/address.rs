@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{apply::check, caps, refusal::Refusal};
 
-/// Overrides parts of the target's address for consumers. An empty text or a zero port keeps the target's value.
+/// Overrides parts of the target's address for consumers. An empty string or a zero port keeps the target's value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerAddress {
     pub database: String,

@@ -1,4 +1,4 @@
-//! Compensating controls: what limits the harm of a legacy key, which no schedule rotates.
+//! Compensating controls, which limit the risk of a legacy key that no schedule rotates.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -15,24 +15,24 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Controls {
-    /// Addresses and CIDR blocks that its sessions may come from; empty means any.
+    /// The addresses and CIDR blocks that sessions may come from. Empty allows any.
     pub networks: Vec<String>,
-    /// All rights that its users may have, in the target's words; empty means any.
+    /// The privileges that the credential's users may have, as the target names them. Empty allows any.
     pub privileges: Vec<String>,
     /// Whether the first use from each address is reported.
     pub report_use: bool,
-    /// A control that no target shows, in the owner's words.
+    /// The owner's description of a control that cannot be verified at the target.
     pub unverified: String,
 }
 
 impl Controls {
-    /// Whether any of them is checked against what the target shows.
+    /// Whether any control is checked against what the target reports.
     #[must_use]
     pub fn is_watched(&self) -> bool {
         !self.networks.is_empty() || !self.privileges.is_empty() || self.report_use
     }
 
-    /// A client that the target shows by name is in no network, because its owner chooses the name.
+    /// A client that the target reports by host name matches no network, because the client's owner chooses that name.
     pub(crate) fn allows_client(&self, client: &str) -> bool {
         let is_within = |address: IpAddr| {
             self.networks.iter().filter_map(|text| network(text)).any(|it| it.contains(&address))
@@ -82,8 +82,8 @@ fn network(text: &str) -> Option<IpNet> {
     text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
 }
 
-/// Clients on the server's own machine count as `127.0.0.1`. MySQL and PostgreSQL name them, and Redis shows the
-/// path of its socket.
+/// Parses a client address. Clients on the server's own host count as `127.0.0.1`: MySQL and PostgreSQL report a name
+/// for them, and Redis reports its socket path.
 fn address(client: &str) -> Option<IpAddr> {
     if matches!(client, "localhost" | "its own machine") || client.starts_with('/') {
         return Some(Ipv4Addr::LOCALHOST.into());
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_placed_however_the_target_writes_it() {
+    fn client_addresses_are_matched_in_every_format_that_targets_report() {
         let networks = ["10.2.0.0/16", "fd00::/8", "127.0.0.1"].map(str::to_owned).into();
         let controls = Controls { networks, ..Controls::default() };
         for inside in ["10.2.255.1", "::ffff:10.2.0.1", "[fd00::1]", "localhost", "/run/redis.sock"] {

@@ -8,19 +8,19 @@ use crate::{
     refusal::{Code, Refusal},
 };
 
-/// How old and new versions live beside each other at the target.
+/// How old and new versions coexist at the target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Strategy {
-    /// One user, one value: installing the new version ends the old one.
+    /// One user with one value. Installing the new version invalidates the old one.
     SingleUser { username: String },
-    /// Two users in turn: the old one is honoured until it is retired.
+    /// Two users that take turns. The old one keeps working until it is retired.
     AlternatingUsers { usernames: [String; 2] },
     /// One user with several values at once.
     Overlapping { username: String },
 }
 
 impl Strategy {
-    /// The user that a new version logs in as, given the user of the version it follows.
+    /// Returns the user for a new version, given the user of the current version.
     #[must_use]
     pub fn successor_of(&self, current: Option<&str>) -> &str {
         match self {

@@ -1,4 +1,5 @@
-//! Findings that come and go. The first return is sent and says so; for a day after it, brief returns are only counted.
+//! Suppresses flapping findings. The first recurrence is sent and marked as such. For a day after that, brief
+//! recurrences are only counted.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use crate::{
     time::Time,
 };
 
-/// Lateness and absence. A return of any other kind is always sent.
+/// The kinds that may be suppressed, which all report something late or absent. Other kinds are always sent.
 const KINDS: [Kind; 6] = [
     Kind::ReceiptOverdue,
     Kind::ReceiptLate,
@@ -23,12 +24,12 @@ const KINDS: [Kind; 6] = [
 pub struct Recurrence {
     /// When the finding was first sent.
     pub since: Time,
-    /// How often it has come.
+    /// How many times the finding has been raised.
     pub times: u32,
     pub is_open: bool,
-    /// When it last came or went.
+    /// When it was last raised or cleared.
     pub changed: Time,
-    /// When a message last said that it comes and goes.
+    /// When a message last reported that it is flapping.
     pub announced: Option<Time>,
 }
 
@@ -37,13 +38,13 @@ impl Recurrence {
         self.is_open || now < self.changed.plus(caps::RECURRENCE_QUIET)
     }
 
-    /// Whether a return is counted instead of sent.
+    /// Whether a recurrence is counted instead of sent.
     pub(super) fn is_quiet(&self, now: Time) -> bool {
-        let lasts = self.is_open && self.changed.plus(caps::RECURRENCE_TOLD_AFTER) <= now;
-        !lasts && self.announced.is_some_and(|at| now < at.plus(caps::RECURRENCE_QUIET))
+        let is_persistent = self.is_open && self.changed.plus(caps::RECURRENCE_TOLD_AFTER) <= now;
+        !is_persistent && self.announced.is_some_and(|at| now < at.plus(caps::RECURRENCE_QUIET))
     }
 
-    /// Adds to an open finding how often it has come.
+    /// Appends the number of occurrences to the text of an open finding.
     pub(super) fn describe(&self, mut finding: Finding) -> Finding {
         let times = self.times.saturating_add((!self.is_open).into());
         if times > 1 {
@@ -59,27 +60,28 @@ impl Recurrence {
 }
 
 impl Notification {
-    pub(super) fn count(&mut self, news: &RecordNews, now: Time) {
+    pub(super) fn count(&mut self, delivery: &RecordNews, now: Time) {
         self.recurrences.retain(|_, it| it.is_remembered(now));
-        for key in &news.over {
+        for key in &delivery.over {
             if let Some(it) = self.recurrences.get_mut(key) {
                 (it.is_open, it.changed) = (false, now);
             }
         }
-        let told = news.told.iter().map(|key| (key, true));
-        for (key, is_told) in told.chain(news.counted.iter().map(|key| (key, false))) {
+        let sent = delivery.told.iter().map(|key| (key, true));
+        for (key, was_sent) in sent.chain(delivery.counted.iter().map(|key| (key, false))) {
             let kind = key.split(' ').next();
             let has_room = self.recurrences.len() < caps::TOLD || self.recurrences.contains_key(key);
             if !has_room || !KINDS.iter().any(|it| Some(it.as_str()) == kind) {
                 continue;
             }
             let first = Recurrence { since: now, times: 0, is_open: false, changed: now, announced: None };
-            let it = self.recurrences.entry(key.clone()).or_insert(first);
-            if !it.is_open {
-                (it.times, it.is_open, it.changed) = (it.times.saturating_add(1), true, now);
+            let recurrence = self.recurrences.entry(key.clone()).or_insert(first);
+            if !recurrence.is_open {
+                (recurrence.times, recurrence.is_open, recurrence.changed) =
+                    (recurrence.times.saturating_add(1), true, now);
             }
-            if is_told && it.times > 1 {
-                it.announced = Some(now);
+            if was_sent && recurrence.times > 1 {
+                recurrence.announced = Some(now);
             }
         }
     }

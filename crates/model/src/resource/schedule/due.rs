@@ -1,4 +1,4 @@
-//! What happens when a schedule's timer goes off: its rotation starts, is deferred, or is left out.
+//! Handles a schedule's timer: the rotation is started, deferred or skipped.
 
 use super::{
     Deferral, Misfire, Schedule,
@@ -13,30 +13,30 @@ use crate::{
     timing::TimingCache,
 };
 
-/// A schedule that cannot start for longer than this, or ever, is looked at again after it.
+/// A schedule that cannot start within this time is checked again after it.
 const DEFERRAL_MAX: Span = Span::days(400);
 
 enum Turn {
     Start,
-    /// It was missed, and its policy leaves it out.
+    /// The run was missed, and the misfire policy skips it.
     Skip,
     Defer(Time, DeferredBy),
 }
 
 impl State {
-    /// Exactly one effect for a due instant, then on to the next one. A deferred instant stays due.
+    /// Handles a due run exactly once and advances the schedule. A deferred run stays due.
     pub(crate) fn fire_schedule(&mut self, name: &ScheduleName) {
         let now = self.now();
-        // An earlier schedule at the same target may have moved this one.
-        let is_awake = |row: &&Schedule| row.wakes_at().is_some_and(|at| at <= now);
-        let Some(schedule) = self.schedules.get(name).filter(is_awake) else { return };
+        // Firing another schedule at the same target may have moved this one's timer.
+        let timer_expired = |row: &&Schedule| row.wakes_at().is_some_and(|at| at <= now);
+        let Some(schedule) = self.schedules.get(name).filter(timer_expired) else { return };
         if schedule.paused.is_some() {
             self.end_pause(schedule.clone());
-            // An instant may have come since the pause ended.
+            // A run may have become due since the pause ended.
             return self.fire_schedule(name);
         }
-        for (schedule, turn) in self.turns(schedule) {
-            match turn {
+        for (schedule, action) in self.turns(schedule) {
+            match action {
                 Turn::Start => self.start_due(schedule, false),
                 Turn::Skip => self.start_due(schedule, true),
                 Turn::Defer(until, by) => self.defer(schedule, until, by),
@@ -44,7 +44,8 @@ impl State {
         }
     }
 
-    /// Decides for `schedule`. A staggered one queues with all that are due at its target, the longest due first.
+    /// Decides what to do with `schedule`. A staggered schedule is decided together with all due schedules at its
+    /// target, most overdue first.
     fn turns(&self, schedule: &Schedule) -> Vec<(Schedule, Turn)> {
         let (now, mut cache) = (self.now(), TimingCache::new(self.clock()));
         let target = schedule.stagger.and_then(|_| Some(&self.credentials.get(&schedule.credential)?.target));
@@ -56,11 +57,11 @@ impl State {
             rows.into_iter().filter_map(|row| Some((row.due_at().filter(|at| *at <= now)?, row))).collect();
         due.sort_by_key(|&(at, row)| (row.stagger.is_some(), at, &row.name));
 
-        let (mut turns, mut earliest) = (Vec::new(), now);
+        let (mut actions, mut earliest) = (Vec::new(), now);
         for (due, row) in due {
             let gate = Gate::new(self, &mut cache, row, due);
-            let mut turn = turn(row, &gate, due, now);
-            if matches!(turn, Turn::Start) && self.why_left_out(&row.credential).is_none() {
+            let mut action = turn(row, &gate, due, now);
+            if matches!(action, Turn::Start) && self.why_left_out(&row.credential).is_none() {
                 if let Some(stagger) = row.stagger {
                     earliest = earliest.max(starts.room(stagger));
                 }
@@ -69,16 +70,16 @@ impl State {
                     starts.add(at);
                 }
                 if at > now {
-                    turn = Turn::Defer(at, by.unwrap_or(DeferredBy::Stagger).max(DeferredBy::Stagger));
+                    action = Turn::Defer(at, by.unwrap_or(DeferredBy::Stagger).max(DeferredBy::Stagger));
                 }
             }
-            // One that sleeps is written only if it would oversleep.
-            let sleeps_well = |until: Time| row.fires_at().is_some_and(|at| now < at && at <= until);
-            if !matches!(turn, Turn::Defer(until, _) if sleeps_well(until)) {
-                turns.push((row.clone(), turn));
+            // Update a waiting schedule only if its timer would otherwise fire too late.
+            let wakes_in_time = |until: Time| row.fires_at().is_some_and(|at| now < at && at <= until);
+            if !matches!(action, Turn::Defer(until, _) if wakes_in_time(until)) {
+                actions.push((row.clone(), action));
             }
         }
-        turns
+        actions
     }
 
     fn start_due(&mut self, mut schedule: Schedule, skips: bool) {
@@ -106,23 +107,23 @@ impl State {
     fn why_left_out(&self, credential: &CredentialName) -> Option<String> {
         match self.rotation_in_the_way(credential) {
             Some(rotation) => Some(format!("{rotation} is under way")),
-            // Nobody could read the new value, and the old one would end.
+            // No consumer could read the new value, and the old one would be retired.
             None => (self.level() >= Level::SECOND
                 && self.is_held(credential, self.next_version(credential)))
             .then(|| "it is on hold".to_owned()),
         }
     }
 
-    /// Each reason is audited once, however often the instant moves.
+    /// Defers a run. Each reason is audited once, however often the run is postponed.
     fn defer(&mut self, mut schedule: Schedule, until: Time, by: DeferredBy) {
         let Some(nominal) = schedule.next else { return };
         let (before, until) = (self.content_digest(), until.min(self.now().plus(DEFERRAL_MAX)));
-        let is_news = schedule.deferred().is_none_or(|old| old.by != by);
+        let is_new_reason = schedule.deferred().is_none_or(|old| old.by != by);
         let object = format!("schedule/{}", schedule.name);
         let detail = format!("due {nominal}: deferred to {until} by {by}");
         schedule.deferral = Some(Deferral { nominal, until, by });
         self.write_schedule(schedule);
-        if is_news {
+        if is_new_reason {
             self.record_effect(before, "schedule.defer", object, detail);
         }
     }
@@ -136,7 +137,7 @@ impl State {
         self.record_effect(before, "schedule.resume", object, format!("the pause ended at {end}"));
     }
 
-    /// Lets the next tick decide anew for every deferred schedule, because what deferred it may have changed.
+    /// Makes the next tick re-evaluate every deferred schedule, because the cause of the deferral may have changed.
     pub(crate) fn review_deferrals(&mut self) {
         let deferred = self.schedules.values().filter(|row| row.deferred().is_some());
         for credential in deferred.map(|row| row.credential.clone()).collect::<Vec<_>>() {
@@ -149,20 +150,20 @@ impl State {
         }
     }
 
-    /// The same for the schedule of one credential.
+    /// Like [`Self::review_deferrals`], for the schedule of one credential.
     pub(crate) fn review_deferral(&mut self, credential: &CredentialName) {
         if let Some(id) = self.credentials.get(credential).and_then(|row| row.rotation) {
             self.resume_deferred(id);
         }
         let now = self.now();
-        let sleeps = |row: &&Schedule| row.deferred().is_some_and(|it| it.until > now);
-        let Some(mut schedule) = self.schedule_of(credential).filter(sleeps).cloned() else { return };
+        let is_waiting = |row: &&Schedule| row.deferred().is_some_and(|it| it.until > now);
+        let Some(mut schedule) = self.schedule_of(credential).filter(is_waiting).cloned() else { return };
         schedule.deferral = schedule.deferral.map(|it| Deferral { until: now, ..it });
         self.write_schedule(schedule);
     }
 }
 
-/// An instant counts as missed only if its rotation could have started then.
+/// A run counts as missed only if its rotation could have started when it was due.
 fn turn(row: &Schedule, gate: &Gate<'_>, due: Time, now: Time) -> Turn {
     let is_late = now.since(due) > caps::MISFIRE_GRACE && row.deferred().is_none();
     if row.misfire == Misfire::Skip && is_late && gate.opening(due).0 == due {

@@ -1,4 +1,5 @@
-//! When rotations will start, if nothing is changed and none is at work for longer than the gap of a stagger.
+//! Forecasts when rotations will start, assuming that nothing changes and that no rotation runs for longer than the
+//! stagger gap.
 
 use std::{
     cmp::Reverse,
@@ -16,21 +17,21 @@ use crate::{
     timing::{CachedTiming, Clock, TimingCache, jitter},
 };
 
-/// How far a forecast looks.
+/// The range of a forecast.
 #[derive(Clone, Copy, Debug)]
 pub struct Horizon {
-    /// A later instant than the present leaves out what is due before it.
+    /// If this is in the future, rotations due before it are omitted.
     pub from: Time,
-    /// What is due from then on is left out.
+    /// Rotations due at or after this time are omitted.
     pub until: Time,
-    /// Most rotations of one schedule.
+    /// The maximum number of rotations per schedule.
     pub each: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedRotation<'a> {
     pub schedule: &'a Schedule,
-    /// With the schedule's jitter.
+    /// When it is due, including the schedule's jitter.
     pub due: Time,
     /// When it starts; [`Time::MAX`] if its window never opens again.
     pub at: Time,
@@ -38,7 +39,7 @@ pub struct PlannedRotation<'a> {
 }
 
 impl PlannedRotation<'_> {
-    /// Whether it is deferred for longer than its schedule accepts.
+    /// Whether it is deferred for longer than its schedule's `maxDelay`.
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.deferred_by.is_some() && self.at.since(self.due) > self.schedule.accepted_delay()
@@ -46,33 +47,33 @@ impl PlannedRotation<'_> {
 }
 
 impl State {
-    /// The coming rotations of the schedules that are `wanted`; those of one schedule are in order.
+    /// Returns the upcoming rotations of `schedules`. The rotations of each schedule are in order.
     #[must_use]
     pub fn forecast<'a>(
         &'a self,
         clock: Clock<'_>,
         now: Time,
         horizon: Horizon,
-        wanted: impl IntoIterator<Item = &'a Schedule>,
+        schedules: impl IntoIterator<Item = &'a Schedule>,
     ) -> Vec<PlannedRotation<'a>> {
         let mut targets: BTreeMap<&TargetName, Vec<&Schedule>> = BTreeMap::new();
-        for row in wanted {
+        for row in schedules {
             if let Some(credential) = self.credentials.get(&row.credential) {
                 targets.entry(&credential.target).or_default().push(row);
             }
         }
         let (mut cache, mut planned) = (TimingCache::new(clock), Vec::new());
-        for (target, wanted) in targets {
-            let names: BTreeSet<_> = wanted.iter().map(|row| &row.name).collect();
-            let is_staggered = wanted.iter().any(|row| row.stagger.is_some());
-            let mut rows = if is_staggered { self.schedules_at(target) } else { wanted };
+        for (target, schedules) in targets {
+            let names: BTreeSet<_> = schedules.iter().map(|row| &row.name).collect();
+            let is_staggered = schedules.iter().any(|row| row.stagger.is_some());
+            let mut rows = if is_staggered { self.schedules_at(target) } else { schedules };
             rows.sort_by_key(|&row| &row.name);
-            let mut run = Run { starts: Starts::at(self, target, &rows, now), ..Run::default() };
+            let mut simulation = Run { starts: Starts::at(self, target, &rows, now), ..Run::default() };
             for row in rows {
                 let from = horizon.from.max(now);
                 let Some((nominal, ready)) = first_due(row, clock, now, from) else { continue };
                 let jitter = jitter(row.name.as_str(), row.jitter);
-                run.cursors.push(Cursor {
+                simulation.cursors.push(Cursor {
                     row,
                     is_wanted: names.contains(&row.name),
                     timing: cache.get(&row.timing),
@@ -83,9 +84,9 @@ impl State {
                     queued: now,
                     left: horizon.each,
                 });
-                run.await_due(run.cursors.len() - 1, ready, horizon.until);
+                simulation.await_due(simulation.cursors.len() - 1, ready, horizon.until);
             }
-            run.finish(horizon.until, &mut planned);
+            simulation.finish(horizon.until, &mut planned);
         }
         planned
     }
@@ -99,7 +100,7 @@ impl State {
     }
 }
 
-/// The first nominal instant of the forecast, and from when its schedule runs.
+/// Returns the nominal time of the first run in the forecast, and the time from which the schedule is active.
 fn first_due(row: &Schedule, clock: Clock<'_>, now: Time, from: Time) -> Option<(Time, Time)> {
     let (next, ready) = match (&row.paused, row.paused_until) {
         (None, _) => (row.next?, from),
@@ -123,13 +124,13 @@ struct Cursor<'a, 'c> {
     left: usize,
 }
 
-/// The schedules of one target, each known by its place in `cursors`.
+/// Simulates the schedules of one target. Each is identified by its index in `cursors`.
 #[derive(Default)]
 struct Run<'a, 'c> {
     cursors: Vec<Cursor<'a, 'c>>,
-    /// Those that wait for an instant.
+    /// The schedules that are waiting for a time.
     timers: BinaryHeap<Reverse<(Time, usize)>>,
-    /// Those that wait for room at the target, the longest due first.
+    /// The schedules that are waiting for a stagger slot, most overdue first.
     queue: BTreeSet<(Time, usize)>,
     starts: Starts,
 }
@@ -139,73 +140,73 @@ impl<'a> Run<'a, '_> {
         let mut now = Time(0);
         loop {
             let timer = self.timers.peek().map(|Reverse((at, _))| *at);
-            let room = self.queue.first().map(|(_, place)| self.room(*place).max(now));
-            let Some(next) = timer.into_iter().chain(room).min() else { return };
+            let slot = self.queue.first().map(|(_, index)| self.room(*index).max(now));
+            let Some(next) = timer.into_iter().chain(slot).min() else { return };
             now = next;
-            while let Some(&Reverse((at, place))) = self.timers.peek()
+            while let Some(&Reverse((at, index))) = self.timers.peek()
                 && at <= now
             {
                 self.timers.pop();
-                if self.is_deferred(place, now) {
+                if self.is_deferred(index, now) {
                     continue;
                 }
-                let cursor = &mut self.cursors[place];
+                let cursor = &mut self.cursors[index];
                 if cursor.row.stagger.is_some() {
                     cursor.queued = now;
-                    self.queue.insert((cursor.due, place));
+                    self.queue.insert((cursor.due, index));
                 } else {
-                    planned.extend(self.start(place, now, until));
+                    planned.extend(self.start(index, now, until));
                 }
             }
-            while let Some(&(_, place)) = self.queue.first()
-                && self.room(place) <= now
+            while let Some(&(_, index)) = self.queue.first()
+                && self.room(index) <= now
             {
                 self.queue.pop_first();
-                let cursor = &mut self.cursors[place];
+                let cursor = &mut self.cursors[index];
                 if cursor.queued < now {
                     cursor.by = cursor.by.take().max(Some(DeferredBy::Stagger));
                 }
-                if !self.is_deferred(place, now) {
-                    planned.extend(self.start(place, now, until));
+                if !self.is_deferred(index, now) {
+                    planned.extend(self.start(index, now, until));
                 }
             }
         }
     }
 
-    fn room(&self, place: usize) -> Time {
-        self.cursors[place].row.stagger.map_or(Time(0), |stagger| self.starts.room(stagger))
+    fn room(&self, index: usize) -> Time {
+        self.cursors[index].row.stagger.map_or(Time(0), |stagger| self.starts.room(stagger))
     }
 
-    /// Lets it wait if its window is shut or it is frozen.
-    fn is_deferred(&mut self, place: usize, now: Time) -> bool {
-        let cursor = &mut self.cursors[place];
+    /// Sets a timer and returns true if the schedule's window is closed or a freeze applies.
+    fn is_deferred(&mut self, index: usize, now: Time) -> bool {
+        let cursor = &mut self.cursors[index];
         let (at, by) = cursor.gate.opening(now);
         if at > now {
             cursor.by = cursor.by.take().max(by);
-            self.timers.push(Reverse((at, place)));
+            self.timers.push(Reverse((at, index)));
         }
         at > now
     }
 
-    /// Instants that passed while it waited are one rotation with it.
-    fn start(&mut self, place: usize, now: Time, until: Time) -> Option<PlannedRotation<'a>> {
+    /// Starts a rotation. Runs that were missed while it waited are merged into it.
+    fn start(&mut self, index: usize, now: Time, until: Time) -> Option<PlannedRotation<'a>> {
         self.starts.add(now);
-        let cursor = &mut self.cursors[place];
+        let cursor = &mut self.cursors[index];
         let started =
             PlannedRotation { schedule: cursor.row, due: cursor.due, at: now, deferred_by: cursor.by.take() };
         let (is_wanted, after) = (cursor.is_wanted, Time(now.0.saturating_sub(cursor.jitter.0)));
         cursor.left -= 1;
         if let Some(next) = cursor.timing.next_after(after) {
             cursor.due = next.plus(cursor.jitter);
-            self.await_due(place, now, until);
+            self.await_due(index, now, until);
         }
         is_wanted.then_some(started)
     }
 
-    fn await_due(&mut self, place: usize, from: Time, until: Time) {
-        let Cursor { due, left, .. } = self.cursors[place];
+    fn await_due(&mut self, index: usize, from: Time, until: Time) {
+        let Cursor { due, left, .. } = self.cursors[index];
         if due < until && left > 0 {
-            self.timers.push(Reverse((due.max(from), place)));
+            self.timers.push(Reverse((due.max(from), index)));
         }
     }
 }

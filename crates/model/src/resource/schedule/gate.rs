@@ -1,4 +1,4 @@
-//! What defers a rotation that is due: the window of its schedule, freezes, and other rotations at its target.
+//! Constraints that defer a due rotation: the schedule's window, freezes, and other rotations at the same target.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -13,14 +13,14 @@ use crate::{
     timing::{CachedTiming, TimingCache},
 };
 
-/// A rotation starts only while fewer than `at_once` at its target are at work or started within the last `gap`.
+/// A rotation starts only while fewer than `at_once` at its target are running or started within the last `gap`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stagger {
     pub at_once: u32,
     pub gap: Span,
 }
 
-/// Why a rotation starts after it is due. Of several reasons the greatest is shown.
+/// Why a rotation starts later than it is due. If several reasons apply, the greatest by `Ord` is shown.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DeferredBy {
     Window,
@@ -45,16 +45,17 @@ pub(super) struct Gate<'a> {
 }
 
 impl<'a> Gate<'a> {
-    /// It answers for instants from `from` on.
+    /// The result is valid for times at or after `from`.
     pub(super) fn new(state: &'a State, cache: &mut TimingCache<'a>, row: &'a Schedule, from: Time) -> Self {
         let window = row.window.as_ref().map(|window| cache.get(window));
         Self { window, freezes: state.freezes_of(&row.credential, from) }
     }
 
-    /// The first instant from `at` on at which a rotation may start, and why not earlier; [`Time::MAX`] for never.
+    /// Returns the first time at or after `at` when a rotation may start, and the reason for any delay.
+    /// [`Time::MAX`] means never.
     pub(super) fn opening(&self, mut at: Time) -> (Time, Option<DeferredBy>) {
         let mut by = None;
-        // Each round passes the end of a period.
+        // Terminates because each iteration moves past the end of a freeze period.
         loop {
             let open = self.window.as_ref().map_or(at, |window| window.opening(at).unwrap_or(Time::MAX));
             if open > at {
@@ -70,12 +71,13 @@ impl<'a> Gate<'a> {
     }
 }
 
-/// When the latest rotations at one target started, in order.
+/// The start times of the recent rotations at one target, sorted.
 #[derive(Default)]
 pub(super) struct Starts(Vec<Time>);
 
 impl Starts {
-    /// Those that can still defer one of `schedules`. One that is at work for longer than a gap counts as starting now.
+    /// Collects the start times that can still defer one of `schedules`. A rotation that has been running for longer
+    /// than the shortest gap counts as starting now.
     pub(super) fn at(state: &State, target: &TargetName, schedules: &[&Schedule], now: Time) -> Self {
         let gaps = || schedules.iter().filter_map(|row| Some(row.stagger?.gap));
         let (Some(shortest), Some(longest)) = (gaps().min(), gaps().max()) else { return Self::default() };
@@ -83,8 +85,8 @@ impl Starts {
         for name in state.credentials_at(target) {
             let open = state.credentials.get(name).and_then(|row| state.rotations.get(&row.rotation?));
             starts.extend(open.map(|row| {
-                let is_at_work = row.stage.step().is_some() && row.deferred_until.is_none();
-                let is_slow = is_at_work && row.started.plus(shortest) <= now;
+                let is_running = row.stage.step().is_some() && row.deferred_until.is_none();
+                let is_slow = is_running && row.started.plus(shortest) <= now;
                 if is_slow { now } else { row.started }
             }));
             let ended = state.index.ended_of(name).filter_map(|id| Some(state.rotations.get(&id)?.started));
@@ -98,7 +100,7 @@ impl Starts {
         self.0.insert(self.0.partition_point(|other| *other <= at), at);
     }
 
-    /// From when there is room for one more.
+    /// Returns the earliest time at which `stagger` allows another rotation.
     pub(super) fn room(&self, stagger: Stagger) -> Time {
         let before = usize::try_from(stagger.at_once.saturating_sub(1)).unwrap_or(usize::MAX);
         self.0.iter().nth_back(before).map_or(Time(0), |start| start.plus(stagger.gap))
@@ -106,13 +108,14 @@ impl Starts {
 }
 
 impl State {
-    /// Whether a window, a stagger or a freeze may defer its rotations from `now` on.
+    /// Whether a window, a stagger or a freeze may defer the schedule's rotations from `now` on.
     #[must_use]
     pub fn may_defer(&self, row: &Schedule, now: Time) -> bool {
         row.window.is_some() || row.stagger.is_some() || !self.freezes_of(&row.credential, now).is_empty()
     }
 
-    /// When its next rotation is expected, and why not earlier. A stagger counts only once the rotation is due.
+    /// Returns the expected start of the schedule's next rotation, and the reason for any delay. A stagger counts only
+    /// once the rotation is due.
     #[must_use]
     pub fn next_start(&self, row: &Schedule, now: Time) -> Option<(Time, Option<DeferredBy>)> {
         let fires_at = row.fires_at()?;
@@ -124,7 +127,7 @@ impl State {
         }
     }
 
-    /// Until when, and why, the window or a freeze keeps a credential from being rotated now.
+    /// If the window or a freeze currently blocks a credential's rotation, returns until when and why.
     pub(crate) fn closed_until(&self, credential: &CredentialName) -> Option<(Time, DeferredBy)> {
         let (schedule, now) = (self.schedule_of(credential)?, self.now());
         let (opens, reason) =

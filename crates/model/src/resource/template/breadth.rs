@@ -1,4 +1,5 @@
-//! One system, one data set, one action: what is wider needs an exception, and ends with it.
+//! Limits a template to one action on one data set of one system. Anything broader needs an exception, and expires
+//! with it.
 
 use super::LeaseTemplate;
 use crate::{
@@ -17,8 +18,9 @@ use crate::{
 
 impl LeaseTemplate {
     pub(super) fn check_narrow(&self, naming: Naming) -> Result<(), Refusal> {
-        let why = self.may.as_ref().and_then(|may| may.why_wide(naming)).filter(|_| self.exception.is_none());
-        why.map_or(Ok(()), |why| {
+        let reason =
+            self.may.as_ref().and_then(|may| may.why_wide(naming)).filter(|_| self.exception.is_none());
+        reason.map_or(Ok(()), |why| {
             let message = format!(
                 "`may` {why}: declare a template for each action on one data set, or an `exception` with owner, reason and end"
             );
@@ -28,23 +30,24 @@ impl LeaseTemplate {
 }
 
 impl State {
-    /// Whether the role of `template` must not reach all data when `identity` leases it. Only the target knows if it does.
+    /// Whether the role of `template` must not have access to all data when `identity` leases it. Only the target
+    /// knows whether it does.
     #[must_use]
     pub fn is_confined(&self, template: &LeaseTemplate, identity: &IdentityName) -> bool {
         template.may.is_none() && !template.is_excused(self.now()) && self.is_autonomous(identity)
     }
 
-    /// The same for a lease, by the template that it was issued by.
+    /// Like [`Self::is_confined`], for an existing lease and the template that issued it.
     #[must_use]
     pub fn is_lease_confined(&self, grant: &Grant) -> bool {
         grant.lease.as_ref().is_some_and(|lease| {
             let template = self.templates.get(&lease.template).filter(|row| row.role == grant.role);
-            let is_excused = template.is_some_and(|row| row.is_excused(self.now()));
-            grant.may.is_none() && !is_excused && self.is_autonomous(&lease.identity)
+            let has_exception = template.is_some_and(|row| row.is_excused(self.now()));
+            grant.may.is_none() && !has_exception && self.is_autonomous(&lease.identity)
         })
     }
 
-    /// The latest end of a lease that `identity` gets by `template` now; otherwise why it gets none.
+    /// Returns the latest allowed expiry of a lease that `template` issues to `identity` now, or refuses the lease.
     pub(crate) fn offered_until(
         &self,
         template: &LeaseTemplate,
@@ -56,8 +59,8 @@ impl State {
         // The identity may have become more autonomous since the template was declared.
         template.check_autonomy(identity)?;
         let naming = Naming::at(self.known_target(&template.target)?);
-        let ends = template.exception.as_ref().map(|it| it.ends).filter(|ends| *ends > self.now());
-        match (template.may.as_ref().map(|may| may.why_wide(naming)), ends) {
+        let expiry = template.exception.as_ref().map(|it| it.ends).filter(|ends| *ends > self.now());
+        match (template.may.as_ref().map(|may| may.why_wide(naming)), expiry) {
             (Some(Some(why)), None) => {
                 let message = format!(
                     "the exception of template `{}` has ended, and its `may` {why}: narrow it, or declare another `exception`",
@@ -65,8 +68,8 @@ impl State {
                 );
                 refuse(Code::NotLeased, message)
             }
-            (Some(Some(_)), Some(ends)) => Ok(ends),
-            (None, Some(ends)) if identity.autonomy == Autonomy::Autonomous => Ok(ends),
+            (Some(Some(_)), Some(expiry)) => Ok(expiry),
+            (None, Some(expiry)) if identity.autonomy == Autonomy::Autonomous => Ok(expiry),
             (Some(None) | None, _) => Ok(Time::MAX),
         }
     }

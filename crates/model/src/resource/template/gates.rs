@@ -1,4 +1,4 @@
-//! Templates that lend only through gates.
+//! Templates that issue leases only through gates.
 
 use super::LeaseTemplate;
 use crate::{
@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl LeaseTemplate {
-    /// Refuses a lease that does not come the way that the template says: through one of its gates, or without any.
+    /// Refuses a lease request that does not come through one of the template's gates. A template without gates
+    /// accepts only direct requests.
     pub(crate) fn check_way(&self, state: &State, gate: Option<&ConsumerName>) -> Result<(), Refusal> {
         if self.lends_through(gate) {
             return gate.map_or(Ok(()), |gate| state.check_gate(gate));
@@ -19,27 +20,29 @@ impl LeaseTemplate {
         let (name, ways) = (&self.name, self.ways());
         let message = match gate {
             Some(gate) => format!("template `{name}` does not name `{gate}` in `gates`"),
-            None => format!("template `{name}` lends only through {ways}: connect there with your own proof"),
+            None => {
+                format!("template `{name}` lends only through {ways}: connect there with your own proof")
+            }
         };
         refuse(Code::NotLeased, message)
     }
 
-    /// Its gates, in words.
+    /// Formats the template's gates for a message.
     pub(super) fn ways(&self) -> String {
         self.gates.iter().map(|gate| format!("gate `{gate}`")).collect::<Vec<_>>().join(" or ")
     }
 
-    /// Refuses names that are no gates, and a second template by which an identity would get around them.
+    /// Refuses consumers that are not gates, and a second template that would let an identity bypass the gates.
     pub(super) fn check_gates(&self, state: &State) -> Result<(), Refusal> {
         check::count("gates", self.gates.len(), caps::LIST)?;
         self.gates.iter().try_for_each(|gate| state.check_gate(gate))?;
-        let rivals = state.templates.values().filter(|row| {
+        let conflicting = state.templates.values().filter(|row| {
             row.gates != self.gates
                 && row.name != self.name
                 && (&row.target, &row.role) == (&self.target, &self.role)
         });
         let mut shared =
-            rivals.filter_map(|row| Some((row, row.identities.intersection(&self.identities).next()?)));
+            conflicting.filter_map(|row| Some((row, row.identities.intersection(&self.identities).next()?)));
         shared.next().map_or(Ok(()), |(row, identity)| {
             let message = format!(
                 "template `{}` lends `{}/{}` to `{identity}` already, with other `gates`: name the identity in one of them",
@@ -49,7 +52,7 @@ impl LeaseTemplate {
         })
     }
 
-    /// Who else gets to hold its passwords, compared with `old`.
+    /// Describes who else gets the template's passwords compared with `old`: other gates, or the workload itself.
     pub(super) fn ways_grow_from(&self, old: &Self) -> Option<String> {
         if old.gates.is_empty() {
             return None;
@@ -62,13 +65,13 @@ impl LeaseTemplate {
     }
 
     pub(super) fn end_leases_of_other_ways(&self, state: &mut State, actor: &str) {
-        let is_astray = |(id, lease): &(GrantId, &Lease)| {
+        let is_disallowed = |(id, lease): &(GrantId, &Lease)| {
             !self.lends_through(state.gate_of(*id))
                 && self.identities.contains(&lease.identity)
                 && state.grants.get(id).is_some_and(|row| row.target == self.target && row.role == self.role)
         };
-        let astray = state.open_leases().filter(is_astray).map(|(id, _)| id).collect();
-        state.end_leases(astray, &GrantEnd::Ended { by: actor.to_owned() });
+        let disallowed = state.open_leases().filter(is_disallowed).map(|(id, _)| id).collect();
+        state.end_leases(disallowed, &GrantEnd::Ended { by: actor.to_owned() });
     }
 
     fn lends_through(&self, gate: Option<&ConsumerName>) -> bool {
