@@ -27,11 +27,11 @@ pub use sql_names::{OTHER_DATABASE_REMEDY, SCHEMA_CATALOGS};
 
 /// The entities, actions and context that policies can use.
 pub const SCHEMA: &str = include_str!("schema.cedarschema");
-/// `context.proof` of a caller with a gate's fixed password.
+/// The value of `context.proof` for a caller that authenticated with a gate's fixed password.
 pub const PASSWORD_PROOF: &str = "password";
 const RELEASED_SCHEMA: &str = include_str!("released.cedarschema");
 
-/// Deeper expressions are refused: nobody writes them by hand, and each level takes room on the stack.
+/// Maximum nesting depth of an expression. Hand-written policies stay below it, and each level uses stack space.
 const DEPTH: usize = 64;
 /// Maximum number of problems reported per policy.
 const PROBLEMS_SHOWN: usize = 3;
@@ -52,9 +52,9 @@ impl PolicyError {
     /// Adds the position in the text, if known.
     fn within<E: Diagnostic + std::error::Error>(text: &str, error: &E) -> Self {
         let Self(problem) = Self::new(error);
-        let place =
+        let prefix =
             error.labels().and_then(|mut labels| labels.next()).and_then(|it| text.get(..it.offset()));
-        Self(place.map_or_else(
+        Self(prefix.map_or_else(
             || problem.clone(),
             |before| {
                 let line = before.matches('\n').count() + 1;
@@ -68,11 +68,11 @@ impl PolicyError {
 pub struct Policies {
     set: PolicySet,
     schema: Schema,
-    /// The actions that some policy permits. On any other the role alone decides, unless a policy forbids it.
+    /// The actions that some policy permits. For any other action the role alone decides, unless a policy forbids it.
     permitted: BTreeSet<Action>,
     /// The actions that some policy permits or forbids.
     governed: BTreeSet<Action>,
-    /// Made at its first use, because only gates need it.
+    /// Built on first use, because only gates need it.
     outline: OnceLock<Result<Outline, PolicyError>>,
     authorizer: Authorizer,
 }
@@ -92,13 +92,13 @@ impl Policies {
         for (name, text) in texts {
             policies
                 .add(name, text)
-                .map_err(|PolicyError(why)| PolicyError(format!("policy `{name}`: {why}")))?;
+                .map_err(|PolicyError(problem)| PolicyError(format!("policy `{name}`: {problem}")))?;
         }
         policies.validate()?;
         Ok(policies)
     }
 
-    /// Like `read`, but also refuses names that can never match. Stored policies are not held to this.
+    /// Like `read`, but also refuses names that can never match. Stored policies are exempt from this check.
     pub fn read_declared<'a>(
         texts: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, PolicyError> {
@@ -108,18 +108,22 @@ impl Policies {
     }
 
     fn add(&mut self, name: &str, text: &str) -> Result<(), PolicyError> {
-        let read = PolicySet::from_str_with_depth_limit(text, DEPTH)
+        let parsed = PolicySet::from_str_with_depth_limit(text, DEPTH)
             .map_err(|error| PolicyError::within(text, &error))?;
-        if read.templates().next().is_some() {
-            return Err(PolicyError("`?principal` and `?resource` have no value here: name them".to_owned()));
-        }
-        let mut statements: Vec<&Policy> = read.policies().collect();
-        if statements.is_empty() {
+        if parsed.templates().next().is_some() {
             return Err(PolicyError(
-                "there is no statement in it, such as `forbid (principal, action, resource);`".to_owned(),
+                "the template slots `?principal` and `?resource` are not supported: name the entities"
+                    .to_owned(),
             ));
         }
-        // They are called `policy0`, `policy1` … in the order in which they stand.
+        let mut statements: Vec<&Policy> = parsed.policies().collect();
+        if statements.is_empty() {
+            return Err(PolicyError(
+                "it contains no statement: add one, such as `forbid (principal, action, resource);`"
+                    .to_owned(),
+            ));
+        }
+        // Cedar names the statements `policy0`, `policy1`, … in source order.
         statements.sort_by_key(|policy| (policy.id().to_string().len(), policy.id().to_string()));
         for (number, statement) in statements.iter().enumerate() {
             let id = if statements.len() == 1 { name.to_owned() } else { format!("{name}#{}", number + 1) };
@@ -137,9 +141,10 @@ impl Policies {
         let checked: Vec<Policy> =
             self.set.policies().map(syntax::with_guarded_arguments).collect::<Result<_, _>>()?;
         let checked = PolicySet::from_policies(checked).map_err(|error| PolicyError::new(&error))?;
-        let found = Validator::new(self.schema.clone()).validate(&checked, ValidationMode::Strict);
-        // One without a constraint on the action may fit only the actions of its time. At a gate it denies where it fails.
-        let errors = found
+        let result = Validator::new(self.schema.clone()).validate(&checked, ValidationMode::Strict);
+        // A statement without an action constraint may be valid only for the actions of feature level 2. It is still
+        // accepted, and denies at a gate if its evaluation fails.
+        let errors = result
             .validation_errors()
             .filter(|it| !self.set.policy(it.policy_id()).is_some_and(fits_released));
         let problems: Vec<String> = errors.take(PROBLEMS_SHOWN).map(ToString::to_string).collect();
@@ -151,7 +156,8 @@ impl Policies {
         self.set.is_empty()
     }
 
-    /// The feature level from which all nodes can read these policies. A node that cannot denies everything.
+    /// Returns the lowest feature level at which all nodes can parse these policies. A node that cannot parse them
+    /// denies everything.
     #[must_use]
     pub fn level(&self) -> Level {
         if self.set.policies().any(syntax::uses_fourth_level) {
@@ -162,21 +168,21 @@ impl Policies {
     }
 
     #[must_use]
-    pub fn judge(&self, question: &PolicyRequest) -> Verdict {
+    pub fn judge(&self, request: &PolicyRequest) -> Verdict {
         if self.is_empty() {
             return Verdict::Allowed { by: String::new() };
         }
-        match self.ask(question) {
+        match self.ask(request) {
             Ok(verdict) => verdict,
             Err(PolicyError(why)) => Verdict::Denied { why: format!("the policies cannot be asked: {why}") },
         }
     }
 
     /// Like `judge`, but fails if the request does not fit the schema or cannot be evaluated.
-    pub fn ask(&self, question: &PolicyRequest) -> Result<Verdict, PolicyError> {
-        Ok(match self.rule(question)? {
+    pub fn ask(&self, request: &PolicyRequest) -> Result<Verdict, PolicyError> {
+        Ok(match self.rule(request)? {
             Ruling::Allowed { by } => Verdict::Allowed { by },
-            Ruling::Denied(denial) => Verdict::Denied { why: denial.why(question.action) },
+            Ruling::Denied(denial) => Verdict::Denied { why: denial.why(request.action) },
         })
     }
 
@@ -187,7 +193,7 @@ impl Policies {
         governs(action) || action == Action::Execute && governs(Action::Query)
     }
 
-    /// Whether the same request may be decided otherwise at another time.
+    /// Whether the decision for the same request can change over time.
     pub fn depends_on_time(&self) -> Result<bool, PolicyError> {
         Ok(self.outline()?.reads_time)
     }
@@ -197,19 +203,19 @@ impl Policies {
     }
 }
 
-/// Read once: it is the same for every policy.
+/// Returns the schema, which is parsed only once.
 fn schema() -> Result<Schema, PolicyError> {
-    static READ: OnceLock<Result<Schema, PolicyError>> = OnceLock::new();
-    let read = || Schema::from_cedarschema_str(SCHEMA).map_err(|error| PolicyError::new(&error));
-    READ.get_or_init(|| Ok(read()?.0)).clone()
+    static PARSED: OnceLock<Result<Schema, PolicyError>> = OnceLock::new();
+    let parse = || Schema::from_cedarschema_str(SCHEMA).map_err(|error| PolicyError::new(&error));
+    PARSED.get_or_init(|| Ok(parse()?.0)).clone()
 }
 
-/// Whether a node of feature level 2 takes the statement.
+/// Whether a node at feature level 2 accepts the statement.
 fn fits_released(policy: &Policy) -> bool {
-    static READ: OnceLock<Option<Validator>> = OnceLock::new();
-    let read =
+    static PARSED: OnceLock<Option<Validator>> = OnceLock::new();
+    let parse =
         || Schema::from_cedarschema_str(RELEASED_SCHEMA).ok().map(|(schema, _)| Validator::new(schema));
-    let both = READ.get_or_init(read).as_ref().zip(PolicySet::from_policies([policy.clone()]).ok());
+    let both = PARSED.get_or_init(parse).as_ref().zip(PolicySet::from_policies([policy.clone()]).ok());
     both.is_some_and(|(validator, set)| validator.validate(&set, ValidationMode::Strict).validation_passed())
 }
 
@@ -217,13 +223,13 @@ fn speaks_of(policy: &Policy, action: Action) -> bool {
     policy.action_constraint() == ActionConstraint::Any || names(policy, action)
 }
 
-/// Whether the action stands in the head of the statement.
+/// Whether the statement's scope names the action explicitly.
 fn names(policy: &Policy, action: Action) -> bool {
-    let is_it = |uid: &EntityUid| uid.id().unescaped() == action.as_str();
+    let is_action = |uid: &EntityUid| uid.id().unescaped() == action.as_str();
     match policy.action_constraint() {
         ActionConstraint::Any => false,
-        ActionConstraint::In(uids) => uids.iter().any(is_it),
-        ActionConstraint::Eq(uid) => is_it(&uid),
+        ActionConstraint::In(uids) => uids.iter().any(is_action),
+        ActionConstraint::Eq(uid) => is_action(&uid),
     }
 }
 

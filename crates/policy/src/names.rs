@@ -1,4 +1,4 @@
-//! Finds names that no request at a gate can have. A `forbid` with such a name would silently forbid nothing.
+//! Finds names that can never match a request at a gate. A `forbid` with such a name would silently have no effect.
 
 use cedar_policy::Policy;
 use serde_json::{Value, json};
@@ -7,12 +7,12 @@ use super::{Action, PolicyError, speaks_of, syntax::to_json};
 
 const COMPARISONS: [&str; 5] = ["contains", "containsAll", "containsAny", "==", "!="];
 const FIELDS: [&str; 5] = ["tables", "writes", "columns", "statements", "method"];
-/// As the schema lists them.
+/// The kinds of SQL statements, as listed in the schema.
 pub(crate) const STATEMENTS: &str = "select, insert, update, delete, merge, copy, truncate, explain, ddl, grant, \
                                      maintenance, transaction, session, code";
 
 pub(crate) fn check(policy: &Policy) -> Result<(), PolicyError> {
-    // The methods of MCP are in small letters.
+    // MCP methods are lower case, so only HTTP methods are checked.
     let is_http = !speaks_of(policy, Action::Call);
     let json = to_json(policy)?;
     for (field, name) in compared(&json["conditions"]) {
@@ -26,7 +26,7 @@ pub(crate) fn check(policy: &Policy) -> Result<(), PolicyError> {
     Ok(())
 }
 
-/// How to write the name, if it is wrong. Quoted parts may have dots of their own, so only too few parts count.
+/// Returns how to fix the name if it is invalid. Quoted parts may contain dots, so only too few parts are an error.
 fn advice(field: &str, name: &str, is_http: bool) -> Option<String> {
     let parts = name.split('.').filter(|part| !part.is_empty()).count();
     match field {
@@ -46,7 +46,7 @@ fn advice(field: &str, name: &str, is_http: bool) -> Option<String> {
     }
 }
 
-/// Each string that is compared with one of the fields, after that field.
+/// Returns each string literal that is compared with one of `FIELDS`, as `(field, literal)`.
 fn compared(node: &Value) -> Vec<(&'static str, &str)> {
     let mut found = Vec::new();
     for operands in COMPARISONS.into_iter().filter_map(|operator| node.get(operator)) {
@@ -64,7 +64,7 @@ fn compared(node: &Value) -> Vec<(&'static str, &str)> {
     found
 }
 
-/// The strings of an expression that is a string or a set.
+/// Returns the string literals of an expression that is a string or a set.
 fn literals(node: &Value) -> Vec<&str> {
     match node {
         Value::String(text) => vec![text],

@@ -24,7 +24,7 @@ macro_rules! words {
         impl $name {
             pub const ALL: [Self; [$(Self::$variant),*].len()] = [$(Self::$variant),*];
 
-            /// The word in policies.
+            /// The name used in policies.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $word,)* }
@@ -64,7 +64,7 @@ pub struct PolicyEntity {
     #[serde(rename = "type")]
     pub kind: Kind,
     pub name: String,
-    /// Such as `environment`; omitted ones take their defaults.
+    /// Attributes such as `environment`. Omitted ones take their defaults.
     #[serde(flatten)]
     pub attributes: Attributes,
 }
@@ -81,7 +81,8 @@ impl PolicyEntity {
         self
     }
 
-    /// Leaves out attributes that the schema lacks. A newer node may send them, and no policy that is read here uses them.
+    /// Adds the attributes that the schema defines and ignores the rest. A newer node may send others, but no policy
+    /// that this build can parse uses them.
     #[must_use]
     pub fn with_known(self, attributes: &BTreeMap<String, String>) -> Self {
         let defaults = self.defaults();
@@ -127,17 +128,19 @@ pub struct PolicyContext {
     pub reason_code: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
-    /// The consumer of the gate that it comes through. Older nodes cannot read a recorded request that has one.
+    /// The consumer name of the gate that the request comes through. Older nodes cannot parse a recorded request that
+    /// has one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub gate: String,
-    // The rest is for the actions of gates.
+    // The remaining fields apply only to the actions at gates.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub listener: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub approved: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub database: String,
-    /// The database is not the target's. Policies cannot read this; it decides what their `schema.table` means.
+    /// Whether the database differs from the target's. Policies cannot read this, but it decides what their
+    /// `schema.table` means.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub other_database: bool,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -162,7 +165,7 @@ pub struct PolicyContext {
     pub arguments: BTreeMap<String, String>,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -174,7 +177,7 @@ pub struct PolicyRequest {
     pub resource: PolicyEntity,
     #[serde(default)]
     pub context: PolicyContext,
-    /// Separate from the rest, because the same request recurs at other times.
+    /// Not serialized, because the same request is evaluated again at other times.
     #[serde(skip)]
     pub now: Time,
 }
@@ -188,56 +191,57 @@ impl PolicyRequest {
     pub(crate) fn context(&self) -> Value {
         let now = i64::try_from(self.now.0).ok().and_then(DateTime::<Utc>::from_timestamp_millis);
         let now = now.unwrap_or_default();
-        let it = &self.context;
+        let context = &self.context;
         let common = json!({
             "now": now.to_rfc3339_opts(chrono::SecondsFormat::Millis, true),
             "weekday": now.weekday().to_string().to_lowercase(),
-            "role": it.role,
-            "task": it.task,
-            "step": it.step,
-            "onBehalfOf": it.on_behalf_of,
-            "lasts": format!("{}ms", Span(it.lasts).0),
-            "proof": it.proof,
-            "by": it.by,
-            "reasonCode": it.reason_code,
-            "address": it.address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()).to_canonical(),
-            "gate": it.gate,
+            "role": context.role,
+            "task": context.task,
+            "step": context.step,
+            "onBehalfOf": context.on_behalf_of,
+            "lasts": format!("{}ms", Span(context.lasts).0),
+            "proof": context.proof,
+            "by": context.by,
+            "reasonCode": context.reason_code,
+            "address": context.address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()).to_canonical(),
+            "gate": context.gate,
         });
         complete(common, &self.context_at_gate())
     }
 
-    /// A field that is set stays in even if the action has none such, so that the schema refuses the request.
+    /// A field that is set is kept even if the action does not have it, so that the schema rejects the request.
     fn context_at_gate(&self) -> Attributes {
-        let it = &self.context;
+        let context = &self.context;
         let [is_query, is_request, is_call] =
             [Action::Query, Action::Request, Action::Call].map(|action| action == self.action);
         let is_sql = is_query || self.action == Action::Execute;
         let is_at_gate = is_sql || is_request || is_call;
-        let text = |name, has: bool, text: &str| (has || !text.is_empty()).then(|| (name, json!(text)));
+        let text =
+            |name, applies: bool, text: &str| (applies || !text.is_empty()).then(|| (name, json!(text)));
         let set = |name, set: &BTreeSet<String>| (is_query || !set.is_empty()).then(|| (name, json!(set)));
-        let server = if is_call && it.server.is_empty() { &it.listener } else { &it.server };
+        let server = if is_call && context.server.is_empty() { &context.listener } else { &context.server };
         let fields = [
-            text("listener", is_at_gate, &it.listener),
-            (is_at_gate || it.approved).then(|| ("approved", json!(it.approved))),
-            text("database", is_sql, &it.database),
-            set("statements", &it.statements),
-            set("tables", &it.tables),
-            set("writes", &it.writes),
-            set("columns", &it.columns),
-            set("functions", &it.functions),
-            text("method", is_request || is_call, &it.method),
-            text("path", is_request, &it.path),
+            text("listener", is_at_gate, &context.listener),
+            (is_at_gate || context.approved).then(|| ("approved", json!(context.approved))),
+            text("database", is_sql, &context.database),
+            set("statements", &context.statements),
+            set("tables", &context.tables),
+            set("writes", &context.writes),
+            set("columns", &context.columns),
+            set("functions", &context.functions),
+            text("method", is_request || is_call, &context.method),
+            text("path", is_request, &context.path),
             text("server", is_call, server),
-            text("tool", is_call, &it.tool),
-            (is_call || !it.arguments.is_empty())
+            text("tool", is_call, &context.tool),
+            (is_call || !context.arguments.is_empty())
                 .then(|| ("arguments", json!({ "type": ARGUMENTS, "id": "" }))),
         ];
         fields.into_iter().flatten().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
 
-fn complete(usual: Value, given: &Attributes) -> Value {
-    let mut all: Map<String, Value> = if let Value::Object(all) = usual { all } else { Map::new() };
-    all.extend(given.iter().map(|(name, value)| (name.clone(), value.clone())));
+fn complete(defaults: Value, overrides: &Attributes) -> Value {
+    let mut all: Map<String, Value> = if let Value::Object(all) = defaults { all } else { Map::new() };
+    all.extend(overrides.iter().map(|(name, value)| (name.clone(), value.clone())));
     Value::Object(all)
 }

@@ -1,15 +1,16 @@
-//! Which of a query's tables each policy statement sees, and under which names.
+//! Determines which of a query's tables each policy statement sees, and under which names.
 
 use std::collections::BTreeSet;
 
 use super::{PolicyContext, PolicyRequest};
 
-/// What a denial with [`crate::Denial::is_for_other_database`] advises.
+/// The remedy for a denial with [`crate::Denial::is_for_other_database`].
 pub const OTHER_DATABASE_REMEDY: &str = "a policy's `schema.table` means the target's database; connect to that one, or ask an \
                                          admin for a rule that tests `context.database`";
 
-/// The tables of `pg_catalog` that describe the schema, the server or the caller's own session. Drivers read them unasked.
-/// Anything that is not listed counts like any other table, so a catalog that a new PostgreSQL version adds is closed.
+/// The tables of `pg_catalog` that describe the schema, the server or the caller's own session. Drivers query them
+/// automatically. Unlisted tables are treated like any other, so a catalog that a new PostgreSQL version adds is not
+/// exempt.
 #[rustfmt::skip]
 pub const SCHEMA_CATALOGS: &[&str] = &[
     "pg_aggregate", "pg_am", "pg_amop", "pg_amproc", "pg_attrdef", "pg_attribute", "pg_auth_members",
@@ -23,7 +24,8 @@ pub const SCHEMA_CATALOGS: &[&str] = &[
     "pg_trigger", "pg_ts_config", "pg_ts_dict", "pg_type", "pg_user", "pg_views",
 ];
 
-/// The same for `information_schema`. Its views of options are left out, because those hold the passwords of foreign servers.
+/// The equivalent list for `information_schema`. It omits the option views, which contain the passwords of foreign
+/// servers.
 #[rustfmt::skip]
 const STANDARD_CATALOGS: &[&str] = &[
     "applicable_roles", "attributes", "character_sets", "check_constraints", "collations", "column_domain_usage",
@@ -50,12 +52,12 @@ const SENSITIVE_COLUMNS: [&str; 11] = [
     "pg_catalog.pg_user.useconfig",
 ];
 
-/// What the text of a policy statement asks to see.
+/// The part of a query that a policy statement sees, derived from the statement's text.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SqlView {
-    /// The schema catalogs that it names. It does not see the others.
+    /// The schema catalogs that the statement names. Other catalogs are hidden from it.
     named_catalogs: BTreeSet<String>,
-    /// If not, it allows tables only in the target's database.
+    /// Whether the statement reads `context.database`. If not, it allows tables only in the target's database.
     pub(crate) reads_database: bool,
 }
 
@@ -65,27 +67,27 @@ impl SqlView {
         Self { named_catalogs: tables.filter(|it| is_schema_catalog(it)).collect(), reads_database }
     }
 
-    /// Whether statements may see the request differently from each other.
+    /// Whether different statements may see this request differently.
     pub(crate) fn matters(context: &PolicyContext) -> bool {
         context.other_database || context.tables.iter().any(|it| is_schema_catalog(it))
     }
 
     pub(crate) fn without_catalogs(&self, request: &PolicyRequest) -> PolicyRequest {
-        let (all, mut seen) = (&request.context, request.clone());
-        for table in all.tables.iter().filter(|it| is_schema_catalog(it)) {
+        let (context, mut filtered) = (&request.context, request.clone());
+        for table in context.tables.iter().filter(|it| is_schema_catalog(it)) {
             let prefix = format!("{table}.");
             let is_sensitive =
-                SENSITIVE_COLUMNS.iter().any(|it| it.starts_with(&prefix) && all.columns.contains(*it));
-            if !is_sensitive && !all.writes.contains(table) && !self.named_catalogs.contains(table) {
-                seen.context.tables.remove(table);
-                seen.context.columns.retain(|it| !it.starts_with(&prefix));
+                SENSITIVE_COLUMNS.iter().any(|it| it.starts_with(&prefix) && context.columns.contains(*it));
+            if !is_sensitive && !context.writes.contains(table) && !self.named_catalogs.contains(table) {
+                filtered.context.tables.remove(table);
+                filtered.context.columns.retain(|it| !it.starts_with(&prefix));
             }
         }
-        seen
+        filtered
     }
 }
 
-/// The request with `database.schema.table` for each table, which no list of `schema.table` contains.
+/// Returns the request with each table as `database.schema.table`, which matches no `schema.table` in a policy.
 pub(crate) fn with_qualified_names(request: &PolicyRequest) -> PolicyRequest {
     let mut qualified = request.clone();
     let PolicyContext { database, tables, writes, columns, .. } = &mut qualified.context;

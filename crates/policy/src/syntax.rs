@@ -8,26 +8,27 @@ use serde_json::{Value, json};
 use super::{Action, PolicyError, speaks_of, sql_names::SqlView};
 
 const OF_SQL: [&str; 5] = ["statements", "tables", "writes", "columns", "functions"];
-/// With those of SQL, the attributes that feature level 3 has added.
+/// The attributes that feature level 3 added, apart from the SQL attributes.
 const OF_THIRD_LEVEL: [&str; 10] =
     ["groups", "address", "gate", "listener", "approved", "method", "path", "server", "tool", "arguments"];
-/// With those of SQL, the attributes that differ between the statements of one caller.
+/// The attributes that vary between the queries of one caller, apart from the SQL attributes.
 const OF_ONE_REQUEST: [&str; 4] = ["now", "weekday", "approved", "database"];
 /// The attributes that describe an HTTP request or an MCP call.
 const OF_HTTP_AND_MCP: [&str; 4] = ["method", "path", "tool", "arguments"];
 
-/// What a gate needs to know of the policies as a whole.
+/// Facts and derived policy sets that a gate needs, computed once for all policies.
 pub(crate) struct Outline {
     pub(crate) reads_time: bool,
-    /// Some statement names `query` or reads its fields, and opaque SQL would get around it.
+    /// Some statement names `query` or reads its fields, so opaque SQL could bypass it.
     pub(crate) reads_sql: bool,
-    /// The statements on calls, with every test of an argument decided in favour of the caller.
+    /// The statements for `call`, with every test of an argument resolved in the caller's favour.
     pub(crate) lenient: PolicySet,
-    /// The statements on SQL, with every test of the request itself decided against the caller.
+    /// The statements for SQL, with every test of a per-query attribute resolved against the caller.
     pub(crate) strict: PolicySet,
-    /// The statements on `query`, by what they see of it.
+    /// The statements for `query`, grouped by which part of a query they see.
     pub(crate) by_view: BTreeMap<SqlView, PolicySet>,
-    /// For each attribute of HTTP and MCP, the statements that read it, as permits that match if they could for some request.
+    /// For each HTTP or MCP attribute, the statements that read it. They are rewritten as permits that match if the
+    /// original could match some request.
     pub(crate) readers: BTreeMap<&'static str, PolicySet>,
 }
 
@@ -75,7 +76,8 @@ impl Outline {
     }
 }
 
-/// Finds what the older schema lets pass and an older node decides otherwise, such as `context has gate`.
+/// Detects statements that pass the level 2 schema but that a level 2 node evaluates differently, such as
+/// `context has gate`.
 pub(crate) fn uses_third_level(policy: &Policy) -> bool {
     let is_ip = |node: &Value| node.get("ip").is_some();
     policy
@@ -87,7 +89,8 @@ pub(crate) fn uses_fourth_level(policy: &Policy) -> bool {
     policy.to_json().is_ok_and(|json| reads(&json, &["database"]))
 }
 
-/// For the validator alone, which wants a `hasTag` before each `getTag`. Evaluation deals with lacking arguments itself.
+/// Guards each `getTag` on the arguments with `hasTag`, as the validator requires. The result is used only for
+/// validation; evaluation handles missing arguments itself.
 pub(crate) fn with_guarded_arguments(policy: &Policy) -> Result<Policy, PolicyError> {
     if !policy.to_string().contains("getTag") {
         return Ok(policy.clone());
@@ -110,7 +113,8 @@ fn guard(node: &mut Value) {
     }
 }
 
-/// The statement with every test of the `unknown` attributes decided so that it matches, or so that it does not.
+/// Returns the statement with every test of the `unknown` attributes resolved towards matching if `should_match` is
+/// set, and against matching otherwise.
 fn without_attributes(
     policy: &Policy,
     mut json: Value,
@@ -127,34 +131,35 @@ fn without_attributes(
     from_json(policy, json)
 }
 
-/// A condition without the `unknown` attributes that is `wanted` whenever some values of them make `condition` so.
-fn leaning(condition: &Value, unknown: &[&str], wanted: bool) -> Value {
-    let lean = |part: &Value| leaning(part, unknown, wanted);
-    let join = |operator: &str, left: &Value, right: &Value| json!({ operator: { "left": lean(left), "right": lean(right) } });
+/// Rewrites `condition` without the `unknown` attributes. The result evaluates to `outcome` whenever some values of
+/// those attributes would make `condition` do so.
+fn leaning(condition: &Value, unknown: &[&str], outcome: bool) -> Value {
+    let rewrite = |part: &Value| leaning(part, unknown, outcome);
+    let join = |operator: &str, left: &Value, right: &Value| json!({ operator: { "left": rewrite(left), "right": rewrite(right) } });
     if !reads(condition, unknown) {
         return condition.clone();
     }
     if let Some(operands) = condition.get("!") {
-        return json!({ "!": { "arg": leaning(&operands["arg"], unknown, !wanted) } });
+        return json!({ "!": { "arg": leaning(&operands["arg"], unknown, !outcome) } });
     }
     if let Some((operator, operands)) = ["&&", "||"].into_iter().find_map(|it| Some((it, condition.get(it)?)))
     {
         return join(operator, &operands["left"], &operands["right"]);
     }
-    let Some(parts) = condition.get("if-then-else") else { return json!({ "Value": wanted }) };
+    let Some(parts) = condition.get("if-then-else") else { return json!({ "Value": outcome }) };
     if reads(&parts["if"], unknown) {
-        return join(if wanted { "||" } else { "&&" }, &parts["then"], &parts["else"]);
+        return join(if outcome { "||" } else { "&&" }, &parts["then"], &parts["else"]);
     }
-    let (then, otherwise) = (lean(&parts["then"]), lean(&parts["else"]));
+    let (then, otherwise) = (rewrite(&parts["then"]), rewrite(&parts["else"]));
     json!({ "if-then-else": { "if": parts["if"], "then": then, "else": otherwise } })
 }
 
-/// Whether one of the attributes is read or asked for with `has`.
+/// Whether one of the attributes is read or tested with `has`.
 fn reads(json: &Value, attributes: &[&str]) -> bool {
-    let is_one = |name: &Value| name.as_str().is_some_and(|name| attributes.contains(&name));
+    let is_listed = |name: &Value| name.as_str().is_some_and(|name| attributes.contains(&name));
     let is_read = |node: &Value| {
         node.get("attr")
-            .is_some_and(|it| is_one(it) || it.as_array().is_some_and(|path| path.iter().any(is_one)))
+            .is_some_and(|it| is_listed(it) || it.as_array().is_some_and(|path| path.iter().any(is_listed)))
     };
     any(json, &is_read)
 }
@@ -168,10 +173,10 @@ fn strings(node: &Value) -> Vec<&str> {
     }
 }
 
-fn any(node: &Value, is_it: &dyn Fn(&Value) -> bool) -> bool {
+fn any(node: &Value, predicate: &dyn Fn(&Value) -> bool) -> bool {
     match node {
-        Value::Object(fields) => is_it(node) || fields.values().any(|it| any(it, is_it)),
-        Value::Array(items) => items.iter().any(|it| any(it, is_it)),
+        Value::Object(fields) => predicate(node) || fields.values().any(|it| any(it, predicate)),
+        Value::Array(items) => items.iter().any(|it| any(it, predicate)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
     }
 }
@@ -180,6 +185,6 @@ pub(crate) fn to_json(policy: &Policy) -> Result<Value, PolicyError> {
     policy.to_json().map_err(|error| PolicyError::new(&error))
 }
 
-fn from_json(like: &Policy, json: Value) -> Result<Policy, PolicyError> {
-    Policy::from_json(Some(like.id().clone()), json).map_err(|error| PolicyError::new(&error))
+fn from_json(original: &Policy, json: Value) -> Result<Policy, PolicyError> {
+    Policy::from_json(Some(original.id().clone()), json).map_err(|error| PolicyError::new(&error))
 }

@@ -7,10 +7,10 @@ const NIGHT: Time = Time(1_797_822_000_000);
 
 fn issue(environment: &str, role: &str) -> PolicyRequest {
     let identity = PolicyEntity::new(Kind::Identity, "report").with("environment", environment);
-    let mut question =
+    let mut request =
         PolicyRequest::new(Action::Issue, identity, PolicyEntity::new(Kind::Target, "db"), NIGHT);
-    question.context.role = role.to_owned();
-    question
+    request.context.role = role.to_owned();
+    request
 }
 
 fn approve() -> PolicyRequest {
@@ -36,7 +36,7 @@ fn without_a_policy_the_role_decides() {
 }
 
 #[test]
-fn a_guardrail_forbids_and_says_what_would_do() {
+fn a_guardrail_denies_with_its_remedy() {
     let night = r#"@remedy("ask after 06:00 UTC")
         forbid (principal is Identity, action == Action::"issue", resource)
         when { principal.environment == "production" && context.now.toTime() < duration("6h") };"#;
@@ -58,7 +58,7 @@ fn a_guardrail_forbids_and_says_what_would_do() {
 }
 
 #[test]
-fn policies_speak_of_groups_and_networks_from_the_third_level_on() {
+fn policies_on_groups_and_networks_need_feature_level_3() {
     let forbid = |condition: &str| {
         read(&[("it", &format!("forbid (principal is Person, action, resource) unless {{ {condition} }};"))])
     };
@@ -70,16 +70,16 @@ fn policies_speak_of_groups_and_networks_from_the_third_level_on() {
     for (address, is_inside) in
         [("10.1.2.3", true), ("::ffff:10.1.2.3", true), ("2001:db8::1", false), ("", false)]
     {
-        let mut question = approve();
-        question.context.address = address.parse().ok();
-        assert_eq!(office.ask(&question).unwrap() == allowed(""), is_inside, "{address}");
+        let mut request = approve();
+        request.context.address = address.parse().ok();
+        assert_eq!(office.ask(&request).unwrap() == allowed(""), is_inside, "{address}");
     }
     let released = forbid(r#"context.role == "groups" || context.task == "address""#);
     assert_eq!([dba, office, released].map(|it| it.level().0), [3, 3, 2]);
 }
 
 #[test]
-fn once_an_action_is_permitted_by_policy_nothing_else_is() {
+fn an_action_with_a_permit_is_denied_unless_a_permit_matches() {
     let readers =
         r#"permit (principal, action == Action::"issue", resource) when { context.role == "reader" };"#;
     let policies = read(&[("readers", readers)]);
@@ -89,7 +89,7 @@ fn once_an_action_is_permitted_by_policy_nothing_else_is() {
 }
 
 #[test]
-fn what_cannot_be_evaluated_is_a_no() {
+fn an_evaluation_error_denies() {
     let overflow = r#"forbid (principal, action, resource)
         when { context.now.offset(duration("9223372036854775807ms")) < context.now };"#;
     let verdict = read(&[("far", overflow)]).judge(&approve());
@@ -97,8 +97,8 @@ fn what_cannot_be_evaluated_is_a_no() {
 }
 
 #[test]
-fn a_policy_that_speaks_of_what_there_is_not_is_refused_with_its_name() {
-    for (text, said) in [
+fn an_invalid_policy_is_refused_with_the_cause() {
+    for (text, expected) in [
         ("permit (principal, action, resource) when { principal.enviroment == \"x\" };", "enviroment"),
         ("permit (principal, action == Action::\"delete\", resource);", "delete"),
         ("permit (principal == ?principal, action, resource);", "?principal"),
@@ -106,19 +106,19 @@ fn a_policy_that_speaks_of_what_there_is_not_is_refused_with_its_name() {
         ("// nothing", "no statement"),
     ] {
         let error = Policies::read([("mine", text)]).err().map(|error| error.to_string()).unwrap_or_default();
-        assert!(error.contains(said), "{text}: {error}");
+        assert!(error.contains(expected), "{text}: {error}");
     }
     let deep = format!("permit (principal, action, resource) when {{ {}true }};", "!".repeat(5_000));
     assert!(Policies::read([("deep", deep.as_str())]).is_err());
 }
 
 #[test]
-fn a_question_about_what_there_is_not_is_an_error_and_no_refusal() {
+fn a_request_with_an_unknown_attribute_is_an_error() {
     let policies = read(&[("night", "forbid (principal, action == Action::\"approve\", resource);")]);
     let misspelt = PolicyEntity::new(Kind::Identity, "report").with("enviroment", "staging");
-    let question = PolicyRequest::new(Action::Issue, misspelt, PolicyEntity::new(Kind::Target, "db"), NIGHT);
-    assert!(policies.ask(&question).unwrap_err().to_string().contains("enviroment"));
-    assert!(matches!(policies.judge(&question), Verdict::Denied { .. }), "and nobody gets anything by it");
+    let request = PolicyRequest::new(Action::Issue, misspelt, PolicyEntity::new(Kind::Target, "db"), NIGHT);
+    assert!(policies.ask(&request).unwrap_err().to_string().contains("enviroment"));
+    assert!(matches!(policies.judge(&request), Verdict::Denied { .. }), "an invalid request is denied");
 }
 
 #[test]
@@ -129,10 +129,10 @@ fn statements_of_one_policy_are_numbered() {
 }
 
 #[test]
-fn a_question_is_read_as_it_was_written() {
-    let question = PolicyRequest { now: Time::default(), ..issue("production", "reader") };
-    let text = serde_json::to_string(&question).unwrap();
+fn a_request_round_trips_through_json() {
+    let request = PolicyRequest { now: Time::default(), ..issue("production", "reader") };
+    let text = serde_json::to_string(&request).unwrap();
     let expected = r#"{"action":"issue","principal":{"type":"Identity","name":"report","environment":"production"},"resource":{"type":"Target","name":"db"},"context":{"role":"reader"}}"#;
     assert_eq!(text, expected);
-    assert_eq!(serde_json::from_str::<PolicyRequest>(&text).unwrap(), question);
+    assert_eq!(serde_json::from_str::<PolicyRequest>(&text).unwrap(), request);
 }

@@ -1,4 +1,4 @@
-//! The actions of gates.
+//! Tests for the actions at gates.
 
 use serde_json::json;
 
@@ -20,7 +20,7 @@ fn on_calls(statements: &[(&str, &str)]) -> Policies {
 }
 
 #[test]
-fn a_released_policy_that_cannot_fit_a_gate_decides_as_before_and_denies_there() {
+fn a_level_2_policy_that_is_invalid_at_gates_still_works_elsewhere_and_denies_at_gates() {
     let text = r#"forbid (principal, action, resource)
         unless { action == Action::"issue" || action == Action::"renew" || principal.role == "admin" };"#;
     let policies = read(&[("old", text)]);
@@ -32,7 +32,7 @@ fn a_released_policy_that_cannot_fit_a_gate_decides_as_before_and_denies_there()
 }
 
 #[test]
-fn a_policy_on_every_action_holds_at_gates_too() {
+fn a_policy_on_every_action_applies_at_gates_too() {
     let policies =
         read(&[("monday", r#"forbid (principal, action, resource) when { context.weekday == "mon" };"#)]);
     assert_eq!((policies.level(), policies.depends_on_time()), (Level::SECOND, Ok(true)));
@@ -42,7 +42,7 @@ fn a_policy_on_every_action_holds_at_gates_too() {
 }
 
 #[test]
-fn whatever_is_new_needs_the_third_level() {
+fn gate_actions_and_attributes_need_feature_level_3() {
     for text in [
         r#"forbid (principal, action == Action::"query", resource);"#,
         r#"forbid (principal, action in [Action::"issue", Action::"execute"], resource);"#,
@@ -75,7 +75,7 @@ fn opaque_sql_needs_a_permit_of_its_own_once_a_policy_reads_sql() {
 }
 
 #[test]
-fn leaving_an_argument_out_opens_nothing() {
+fn omitting_an_argument_does_not_bypass_a_policy() {
     let with = |country: &str| call("search", json!({ "country": country }));
     let without = call("search", json!({}));
 
@@ -105,7 +105,7 @@ fn leaving_an_argument_out_opens_nothing() {
 }
 
 #[test]
-fn mistakes_beside_an_argument_are_still_refused() {
+fn policies_that_read_arguments_are_still_validated() {
     for condition in [
         r#"context.arguments.getTag("n") > 5"#,
         r#"context.arguments.getTag(5) == "5""#,
@@ -141,7 +141,7 @@ fn a_call_may_be_allowed_unless_no_arguments_could_help() {
 }
 
 #[test]
-fn a_field_of_another_action_is_a_mistake_in_the_request() {
+fn a_field_of_another_action_makes_the_request_invalid() {
     let policies = read(&[("none", "forbid (principal, action, resource);")]);
     for (action, context, field) in [
         (Action::Request, json!({ "tables": ["a.b"] }), "tables"),
@@ -153,7 +153,7 @@ fn a_field_of_another_action_is_a_mistake_in_the_request() {
 }
 
 #[test]
-fn a_name_that_can_never_match_is_refused_when_it_is_declared_and_still_read_when_it_is_stored() {
+fn a_name_that_can_never_match_is_refused_in_new_policies_but_not_in_stored_ones() {
     assert!(SCHEMA.contains(&format!("// {}\n", names::STATEMENTS)));
     for (action, condition, advice) in [
         ("query", r#"context.tables.contains("customers")"#, "\"customers\" never matches `context.tables`"),
@@ -173,9 +173,9 @@ fn a_name_that_can_never_match_is_refused_when_it_is_declared_and_still_read_whe
         let text =
             format!("forbid (principal, action == Action::{action:?}, resource) when {{ {condition} }};");
         read(&[("it", &text)]);
-        let said = Policies::read_declared([("it", text.as_str())]).err().map(|error| error.to_string());
-        assert_eq!(said.is_none(), advice.is_empty(), "{condition}: {said:?}");
-        assert!(said.iter().all(|said| said.contains(advice)), "{condition}: {said:?}");
+        let message = Policies::read_declared([("it", text.as_str())]).err().map(|error| error.to_string());
+        assert_eq!(message.is_none(), advice.is_empty(), "{condition}: {message:?}");
+        assert!(message.iter().all(|message| message.contains(advice)), "{condition}: {message:?}");
     }
 }
 
@@ -205,11 +205,11 @@ fn a_table_is_allowed_in_the_targets_database_and_forbidden_in_all() {
         ("forbid", format!("unless {{ {in_globex} }}"), [false, false, true, false]),
         ("permit", format!("when {{ {in_globex} }}"), [false, false, true, false]),
     ] {
-        // That another statement reads the database opens nothing.
+        // Reading the database in another statement does not widen this one.
         let policies = on_queries(&[(effect, &rest), ("forbid", r#"when { context.database == "hr" }"#)]);
-        let asked =
+        let queries =
             [("shop", "orders"), ("shop", "customers"), ("globex", "orders"), ("globex", "customers")];
-        let outcomes = asked.map(|(database, table)| {
+        let outcomes = queries.map(|(database, table)| {
             let (other, tables) = (database != "shop", [format!("shop.{table}")]);
             allows(&policies, json!({ "database": database, "otherDatabase": other, "tables": tables }))
         });
