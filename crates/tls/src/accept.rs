@@ -15,16 +15,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Connections, Cut, Refusal, refusal};
 
-/// Handshakes under way at a time.
+/// Maximum number of concurrent handshakes.
 const HANDSHAKES: usize = 256;
 /// A connection that has not finished its handshake by then is dropped.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits on time and reads for draining a refused connection.
 const PARTING: Duration = Duration::from_secs(1);
 const PARTING_READS: usize = 64;
-/// Connections that wait to be served.
+/// Maximum number of accepted connections that wait to be served.
 const WAITING: usize = 64;
-/// The wait after a connection could not be accepted, such as for want of file descriptors.
+/// The delay after `accept` fails, for example because the process is out of file descriptors.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 
 pub type AcceptedConnection = Cut<TlsStream<TcpStream>>;
@@ -39,28 +39,29 @@ pub struct AcceptOptions {
     pub shutdown: CancellationToken,
 }
 
-/// The connections that come in on `listener`, until the end.
+/// Returns a stream of the TLS connections accepted on `listener`. It ends at shutdown.
 #[must_use]
 pub fn accept(
     listener: TcpListener,
-    accepting: AcceptOptions,
+    options: AcceptOptions,
 ) -> ReceiverStream<io::Result<AcceptedConnection>> {
     let (sender, receiver) = mpsc::channel(WAITING);
-    tokio::spawn(run(listener, accepting, sender));
+    tokio::spawn(run(listener, options, sender));
     ReceiverStream::new(receiver)
 }
 
 async fn run(
     listener: TcpListener,
-    accepting: AcceptOptions,
+    options: AcceptOptions,
     sender: mpsc::Sender<io::Result<AcceptedConnection>>,
 ) {
-    let AcceptOptions { config, connections, refused, shutdown } = accepting;
+    let AcceptOptions { config, connections, refused, shutdown } = options;
     let acceptor = TlsAcceptor::from(config);
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
     loop {
         let next = async {
-            let permit = Arc::clone(&handshakes).acquire_owned().await.expect("it is never closed");
+            let permit =
+                Arc::clone(&handshakes).acquire_owned().await.expect("the semaphore is never closed");
             (permit, listener.accept().await)
         };
         let (permit, accepted) = tokio::select! {
@@ -79,7 +80,7 @@ async fn run(
                 tokio::spawn(handshake.shake(stream, from, sender.clone()));
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_AGAIN).await;
             }
         }
@@ -101,25 +102,26 @@ impl Handshake {
         sender: mpsc::Sender<io::Result<AcceptedConnection>>,
     ) {
         if let Err(error) = stream.set_nodelay(true) {
-            return tracing::debug!(%from, %error, "the connection is gone already");
+            return tracing::debug!(%from, %error, "the connection closed before the TLS handshake");
         }
         let handshake = self.acceptor.accept(stream).into_fallible();
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => {
-                let party = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
-                let kept = self.connections.keep(stream, party);
+                let peer_certificate =
+                    stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
+                let connection = self.connections.keep(stream, peer_certificate);
                 drop(self.permit);
-                // When nobody takes it the port is closing.
-                drop(sender.send(Ok(kept)).await);
+                // Sending fails only if the port is shutting down.
+                drop(sender.send(Ok(connection)).await);
             }
             Ok(Err((error, stream))) => {
                 match refusal(&error) {
                     Some(refusal) => (self.refused)(from, &refusal),
-                    None => tracing::debug!(%from, %error, "a handshake was broken off"),
+                    None => tracing::debug!(%from, %error, "the peer aborted the TLS handshake"),
                 }
                 part(stream).await;
             }
-            Err(_) => tracing::debug!(%from, "a handshake took too long"),
+            Err(_) => tracing::debug!(%from, "the TLS handshake timed out"),
         }
     }
 }
@@ -127,7 +129,7 @@ impl Handshake {
 /// Drains and closes a refused connection. Unread data would cause a reset, and the peer would lose the TLS alert.
 async fn part(mut stream: TcpStream) {
     let mut rest = [0; 1_024];
-    let parting = async {
+    let drain = async {
         stream.shutdown().await?;
         for _ in 0..PARTING_READS {
             if stream.read(&mut rest).await? == 0 {
@@ -136,6 +138,6 @@ async fn part(mut stream: TcpStream) {
         }
         io::Result::Ok(())
     };
-    // It is closed in any case.
-    drop(tokio::time::timeout(PARTING, parting).await);
+    // The connection is closed whether or not draining succeeds.
+    drop(tokio::time::timeout(PARTING, drain).await);
 }

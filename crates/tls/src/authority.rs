@@ -28,13 +28,13 @@ use zeroize::Zeroizing;
 use crate::{Clock, TlsError};
 
 const SEED_BYTES: usize = 32;
-/// Bytes of a serial; RFC 5280 allows 20 and wants them positive.
+/// The length of a serial number. RFC 5280 allows up to 20 bytes and requires a positive value.
 const SERIAL_BYTES: usize = 16;
 /// Certificates are backdated to allow for clock skew, by at most their own lifetime.
 const BACKDATED: Duration = Duration::from_secs(300);
-/// How many seeds are tried for an authority; one in 2^32 is no private key of the curve.
+/// How many seeds are tried for a CA key. One seed in 2^32 is not a valid P-256 private key.
 const SEEDS: u8 = 4;
-/// PKCS #8 (RFC 5208) around an ECPrivateKey (RFC 5915) of P-256, up to the 32 bytes of the private key.
+/// The PKCS #8 (RFC 5208) encoding of a P-256 ECPrivateKey (RFC 5915), up to the 32 bytes of the key itself.
 const P256_PKCS8: &[u8] = &[
     0x30, 0x41, 0x02, 0x01, 0x00, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06,
     0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x04, 0x27, 0x30, 0x25, 0x02, 0x01, 0x01, 0x04,
@@ -44,14 +44,14 @@ const P256_PKCS8: &[u8] = &[
 /// The port that an authority serves. The other port rejects its certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Among nodes: Ed25519.
+    /// Between nodes. Uses Ed25519.
     Peer,
-    /// Between clients and nodes: P-256, which browsers and every library know.
+    /// Between clients and nodes. Uses P-256, which browsers and all TLS libraries support.
     Client,
 }
 
 impl Kind {
-    /// The name of its authority.
+    /// The common name of this port's authority.
     #[must_use]
     pub const fn authority(self) -> &'static str {
         match self {
@@ -119,7 +119,7 @@ impl CertificateWithKey {
 }
 
 impl Authority {
-    /// The authority of `kind` under a root key.
+    /// Derives the authority of `kind` from a root key.
     pub fn derive(root_key: &[u8; 32], kind: Kind) -> Result<Self, TlsError> {
         let key = authority_key(root_key, kind)?;
         let mut params = CertificateParams::default();
@@ -138,8 +138,8 @@ impl Authority {
         &self.certificate
     }
 
-    /// The SHA-256 of its public key (SubjectPublicKeyInfo, RFC 7469 section 2.4). The certificate is signed again each
-    /// time that it is made; the key stays.
+    /// The SHA-256 of the public key (SubjectPublicKeyInfo, RFC 7469 section 2.4). The certificate is signed again
+    /// each time the authority is derived, but the key stays the same.
     #[must_use]
     pub const fn fingerprint(&self) -> [u8; 32] {
         self.fingerprint
@@ -163,8 +163,8 @@ impl Authority {
         })
     }
 
-    /// Issues a certificate for the key of a signing request (PKCS #10, PEM). Ignores the rest of the request, so that the
-    /// requester cannot choose its own name.
+    /// Issues a certificate for the key of a signing request (PKCS #10, PEM). Ignores the rest of the request, so that
+    /// the requester cannot choose its own name.
     pub fn sign(&self, request: &str, leaf: &Leaf, serial: &[u8], clock: &Clock) -> Result<String, TlsError> {
         Ok(self.signed(&requested_key(request)?, leaf, serial, clock)?.pem())
     }
@@ -180,20 +180,21 @@ impl Authority {
     }
 }
 
-/// The key that a request was signed with.
+/// Verifies the signature of a signing request and returns its public key.
 fn requested_key(request: &str) -> Result<SubjectPublicKeyInfo, TlsError> {
     let (_, pem) = parse_x509_pem(request.as_bytes()).map_err(|_| TlsError::Request("it is not PEM"))?;
-    let read = X509CertificationRequest::from_der(&pem.contents);
-    let (_, request) = read.map_err(|_| TlsError::Request("it is no certificate request (PKCS #10)"))?;
+    let parsed = X509CertificationRequest::from_der(&pem.contents);
+    let (_, request) =
+        parsed.map_err(|_| TlsError::Request("it is not a certificate signing request (PKCS #10)"))?;
     let algorithm: Vec<u64> = request.signature_algorithm.algorithm.iter().into_iter().flatten().collect();
     SignatureAlgorithm::from_oid(&algorithm)
-        .map_err(|_| TlsError::Request("the algorithm of its signature is not accepted"))?;
+        .map_err(|_| TlsError::Request("its signature algorithm is not supported"))?;
     request.verify_signature().map_err(|_| TlsError::Request("it is not signed with its own key"))?;
     SubjectPublicKeyInfo::from_der(request.certification_request_info.subject_pki.raw)
-        .map_err(|_| TlsError::Request("keys of its kind are not accepted"))
+        .map_err(|_| TlsError::Request("its key type is not supported"))
 }
 
-/// A new random serial: positive, and of the same length each time.
+/// Returns a random serial number that is positive and always has the same length.
 #[must_use]
 pub fn new_serial() -> [u8; SERIAL_BYTES] {
     let mut serial: [u8; SERIAL_BYTES] = rand::rng().random();
@@ -242,8 +243,8 @@ fn authority_key(root_key: &[u8; 32], kind: Kind) -> Result<KeyPair, TlsError> {
             )?)
         }
         Kind::Client => (0..SEEDS)
-            .find_map(|turn| {
-                let seed = seed(root_key, &[kind.info(), &[turn]]).ok()?;
+            .find_map(|attempt| {
+                let seed = seed(root_key, &[kind.info(), &[attempt]]).ok()?;
                 let pkcs8 = Zeroizing::new([P256_PKCS8, &*seed].concat());
                 let pkcs8 = PrivatePkcs8KeyDer::from(pkcs8.as_slice());
                 KeyPair::from_pkcs8_der_and_sign_algo(&pkcs8, kind.algorithm()).ok()
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_says_what_it_was_asked_to() {
+    fn an_issued_certificate_has_the_requested_fields() {
         for kind in [Kind::Peer, Kind::Client] {
             let authority = Authority::derive(&[7; 32], kind).unwrap();
             let issued = authority.issue(&leaf(), &at(1_800_000_000)).unwrap();
@@ -320,18 +321,18 @@ mod tests {
     }
 
     #[test]
-    fn a_request_brings_its_key_and_nothing_else() {
+    fn only_the_key_of_a_signing_request_is_used() {
         let authority = Authority::derive(&[7; 32], Kind::Client).unwrap();
         let key = KeyPair::generate().unwrap();
-        let mut wish = CertificateParams::new(vec!["node-1.client.revolve".to_owned()]).unwrap();
-        wish.distinguished_name = named("root");
-        // subjectKeyIdentifier, as openssl and step ask for it, and an extension that nobody knows.
+        let mut requested = CertificateParams::new(vec!["node-1.client.revolve".to_owned()]).unwrap();
+        requested.distinguished_name = named("root");
+        // subjectKeyIdentifier, which openssl and step request, and an unknown extension.
         for (oid, content) in
             [(&[2, 5, 29, 14][..], vec![4, 2, 7, 7]), (&[1, 3, 6, 1, 4, 1, 9, 9][..], vec![5, 0])]
         {
-            wish.custom_extensions.push(CustomExtension::from_oid_content(oid, content));
+            requested.custom_extensions.push(CustomExtension::from_oid_content(oid, content));
         }
-        let request = wish.serialize_request(&key).unwrap().pem().unwrap();
+        let request = requested.serialize_request(&key).unwrap().pem().unwrap();
         let leaf = Leaf { hosts: Vec::new(), serves: false, calls: true, ..leaf() };
         let pem = authority.sign(&request, &leaf, &new_serial(), &at(1_800_000_000)).unwrap();
         let der = crate::files::certificates(pem.as_bytes()).unwrap().remove(0);
@@ -355,7 +356,7 @@ mod tests {
         assert!(requested_key(&text(request.der())).is_ok());
         let reason = |request: &str| requested_key(request).err().unwrap().to_string();
         assert_eq!(reason("no request"), "it is not PEM");
-        assert_eq!(reason(&text(&[5, 0])), "it is no certificate request (PKCS #10)");
+        assert_eq!(reason(&text(&[5, 0])), "it is not a certificate signing request (PKCS #10)");
         assert_eq!(reason(&text(&forged)), "it is not signed with its own key");
     }
 }

@@ -18,7 +18,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// Whether it chains to one of `authorities` (PEM) at `now`, counted from the Unix epoch.
+    /// Whether the chain is valid under one of `authorities` (PEM) at `now`, the time since the Unix epoch.
     #[must_use]
     pub fn is_vouched_by(&self, authorities: &str, now: Duration) -> bool {
         let now = UnixTime::since_unix_epoch(now);
@@ -27,10 +27,10 @@ impl Chain {
     }
 }
 
-/// Checks clients' certificates against authorities that are written as PEM.
+/// Builds a verifier that checks client certificates against `authorities` (PEM).
 ///
 /// # Errors
-/// [`TlsError`], when there is none in them, or one cannot be read.
+/// [`TlsError`] if they contain no certificate, or if one cannot be parsed.
 pub fn verifier_of<'a>(
     authorities: impl IntoIterator<Item = &'a str>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {

@@ -1,11 +1,11 @@
-//! The time by which certificates are issued and checked. The caller provides it, because a jump of the wall clock must
-//! not expire them all.
+//! The clock used to issue and verify certificates. The caller provides it, because a jump of the wall clock must not
+//! expire all certificates.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use rustls::{pki_types::UnixTime, time_provider::TimeProvider};
 
-/// A clock: the time since the Unix epoch.
+/// Provides the time since the Unix epoch.
 #[derive(Clone)]
 pub struct Clock(Arc<dyn Fn() -> Duration + Send + Sync>);
 

@@ -1,4 +1,4 @@
-//! Opens connections to a server that must have a certain name.
+//! Opens TLS connections to a server and verifies its name.
 
 use std::{io, pin::Pin, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use tower::Service;
 
 use crate::{Connections, Cut};
 
-/// Opens connections; a `tower` service, as tonic wants one.
+/// Opens TLS connections. It is a `tower` service because tonic requires one.
 #[derive(Clone)]
 pub struct Connector {
     connector: TlsConnector,
@@ -22,8 +22,8 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Requires a server certificate for `name`. `timeout` includes the handshake, because a kernel accepts connections even for
-    /// a hung process.
+    /// Requires a server certificate for `name`. `timeout` includes the handshake, because the kernel accepts
+    /// connections even for a hung process.
     #[must_use]
     pub fn new(
         config: Arc<ClientConfig>,
@@ -43,8 +43,9 @@ impl Connector {
     async fn connect(mut self, uri: Uri) -> io::Result<TokioIo<Cut<TlsStream<TcpStream>>>> {
         let stream = self.tcp.call(uri).await.map_err(io::Error::other)?.into_inner();
         let stream = self.connector.connect(self.name, stream).await?;
-        let party = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
-        Ok(TokioIo::new(self.connections.keep(stream, party)))
+        let peer_certificate =
+            stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
+        Ok(TokioIo::new(self.connections.keep(stream, peer_certificate)))
     }
 }
 
@@ -81,10 +82,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_name_is_reached_whose_first_address_is_dead() {
+    async fn connects_when_the_first_address_of_a_name_is_dead() {
         let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let alive = alive.local_addr().unwrap();
-        // The kernel drops what its queue has no room for.
+        // The kernel drops connection attempts once the accept queue is full.
         let dead = SocketAddr::from(([127, 0, 0, 2], alive.port()));
         let silent = TcpSocket::new_v4().unwrap();
         silent.bind(dead).unwrap();

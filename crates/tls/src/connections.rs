@@ -1,4 +1,4 @@
-//! The open connections of a port with the peer's certificate, so that they are closed when it is revoked or expires.
+//! Tracks the open connections of a port, so that each is closed when the peer's certificate is revoked or expires.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,7 +46,7 @@ struct Open {
     look: Option<Duration>,
 }
 
-/// The other side of a connection.
+/// The peer of a connection.
 #[derive(Debug)]
 struct Party {
     certificate: CertificateDer<'static>,
@@ -65,26 +65,26 @@ impl Connections {
     pub fn revoke(&self, serials: BTreeSet<String>, hosts: BTreeSet<String>) -> usize {
         self.0.revoked.set(serials, hosts);
         let open = self.open();
-        let cut = open.parties.values().filter(|party| self.0.revoked.covers(&party.certificate));
-        cut.map(|party| party.end.cancel()).count()
+        let revoked = open.parties.values().filter(|peer| self.0.revoked.covers(&peer.certificate));
+        revoked.map(|peer| peer.end.cancel()).count()
     }
 
-    /// Closes connections with expired or revoked certificates until `shutdown`. `reload` updates the revocations at the start,
-    /// and whenever `changes` fires and `mark` has changed.
-    pub async fn keep_good<T, Mark: PartialEq>(
+    /// Closes connections with expired or revoked certificates until `shutdown`. Calls `reload` to update the
+    /// revocations at the start, and whenever `changes` fires and `version` has changed.
+    pub async fn keep_good<T, Version: PartialEq>(
         &self,
         clock: &Clock,
         changes: watch::Receiver<T>,
-        mark: impl Fn() -> Mark,
+        version: impl Fn() -> Version,
         reload: impl Fn(),
         shutdown: CancellationToken,
     ) {
-        let ending = async {
-            tokio::join!(reload_on_change(changes, mark, reload), self.cut_when_over(clock));
+        let enforcing = async {
+            tokio::join!(reload_on_change(changes, version, reload), self.cut_when_over(clock));
         };
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = ending => {}
+            () = enforcing => {}
         }
     }
 
@@ -92,9 +92,9 @@ impl Connections {
     async fn cut_when_over(&self, clock: &Clock) {
         loop {
             let now = clock.now();
-            let (cut, wait) = self.cut_over(now);
-            if cut > 0 {
-                tracing::info!(connections = cut, "connections whose certificate is over were cut");
+            let (closed, wait) = self.cut_over(now);
+            if closed > 0 {
+                tracing::info!(connections = closed, "closed connections with expired certificates");
             }
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
@@ -106,13 +106,13 @@ impl Connections {
     /// Closes expired connections; returns how many, and when to check again.
     fn cut_over(&self, now: Duration) -> (usize, Duration) {
         let mut open = self.open();
-        let over = open.parties.values().filter(|party| party.is_over(now) && !party.end.is_cancelled());
-        let cut = over.map(|party| party.end.cancel()).count();
-        let good = open.parties.values().filter(|party| !party.is_over(now));
-        let next = good.map(|party| party.not_after.saturating_add(SECOND)).min();
+        let expired = open.parties.values().filter(|peer| peer.is_over(now) && !peer.end.is_cancelled());
+        let closed = expired.map(|peer| peer.end.cancel()).count();
+        let valid = open.parties.values().filter(|peer| !peer.is_over(now));
+        let next = valid.map(|peer| peer.not_after.saturating_add(SECOND)).min();
         let wait = next.map_or(LOOK, |next| next.saturating_sub(now).min(LOOK));
         open.look = Some(now.saturating_add(wait));
-        (cut, wait)
+        (closed, wait)
     }
 
     #[must_use]
@@ -127,15 +127,15 @@ impl Connections {
             let mut open = self.open();
             open.last += 1;
             let number = open.last;
-            // What cannot be read counts as revoked below.
+            // A certificate that cannot be parsed counts as revoked below.
             let not_after = facts(&certificate).map(|facts| facts.not_after).unwrap_or_default();
-            let party = Party { certificate: certificate.clone(), not_after, end: end.clone() };
-            open.parties.insert(number, party);
-            if open.look.is_some_and(|look| not_after.saturating_add(SECOND) < look) {
+            let peer = Party { certificate: certificate.clone(), not_after, end: end.clone() };
+            open.parties.insert(number, peer);
+            if open.look.is_some_and(|next_check| not_after.saturating_add(SECOND) < next_check) {
                 self.0.sooner.notify_one();
             }
             drop(open);
-            // It may have been revoked since the handshake. Later revocations find it among the open connections.
+            // The certificate may have been revoked since the handshake. Later revocations find the entry above.
             if self.0.revoked.covers(&certificate) {
                 end.cancel();
             }
@@ -155,19 +155,19 @@ impl Party {
     }
 }
 
-/// Reloads the revocations on changes. Stays pending once `changes` closes.
-async fn reload_on_change<T, Mark: PartialEq>(
+/// Reloads the revocations on each change. Returns once `changes` closes.
+async fn reload_on_change<T, Version: PartialEq>(
     mut changes: watch::Receiver<T>,
-    mark: impl Fn() -> Mark,
+    version: impl Fn() -> Version,
     reload: impl Fn(),
 ) {
     let mut loaded = None;
     loop {
         changes.borrow_and_update();
-        let seen = Some(mark());
-        if loaded != seen {
+        let current = Some(version());
+        if loaded != current {
             reload();
-            loaded = seen;
+            loaded = current;
         }
         tokio::time::sleep(RELOAD_PAUSE).await;
         if changes.changed().await.is_err() {
@@ -187,7 +187,7 @@ impl Drop for Entry {
     }
 }
 
-/// A connection that can be cut.
+/// A connection that is closed when the peer's certificate is revoked or expires.
 pub struct Cut<S> {
     stream: S,
     ended: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -195,12 +195,12 @@ pub struct Cut<S> {
 }
 
 impl<S> Cut<S> {
-    /// An error once it was cut; the task is woken when it is.
+    /// Fails if the connection was closed. Otherwise arranges for the task to be woken when it is.
     fn poll_ended(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         match self.ended.as_mut().poll(context) {
             Poll::Ready(()) => Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
-                "the certificate of the other side is revoked or over",
+                "the peer's certificate was revoked or has expired",
             )),
             Poll::Pending => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! Reads the fields of a certificate that are needed here.
+//! Extracts the fields of a certificate that Revolve needs.
 
 use std::time::Duration;
 
@@ -27,9 +27,9 @@ pub struct CertificateInfo {
 
 /// Parses a certificate without verifying it.
 pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, TlsError> {
-    let (_, read) = X509Certificate::from_der(certificate).map_err(|_| TlsError::Unreadable)?;
+    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| TlsError::Unreadable)?;
     let (mut hosts, mut uris) = (Vec::new(), Vec::new());
-    let alternatives = read.subject_alternative_name().map_err(|_| TlsError::Unreadable)?;
+    let alternatives = parsed.subject_alternative_name().map_err(|_| TlsError::Unreadable)?;
     for name in alternatives.iter().flat_map(|extension| &extension.value.general_names) {
         if let GeneralName::DNSName(host) = name {
             hosts.push((*host).to_owned());
@@ -39,15 +39,15 @@ pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, TlsErr
         }
     }
     let name =
-        read.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default();
+        parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default();
     let seconds = |at: i64| Duration::from_secs(u64::try_from(at).unwrap_or_default());
     Ok(CertificateInfo {
-        serial: hex(read.raw_serial()),
+        serial: hex(parsed.raw_serial()),
         name: name.to_owned(),
         hosts,
         uris,
-        not_before: seconds(read.validity().not_before.timestamp()),
-        not_after: seconds(read.validity().not_after.timestamp()),
+        not_before: seconds(parsed.validity().not_before.timestamp()),
+        not_after: seconds(parsed.validity().not_after.timestamp()),
     })
 }
 

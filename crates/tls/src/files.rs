@@ -1,4 +1,4 @@
-//! A certificate and its key in files that someone else renews.
+//! Loads a certificate and its key from files that are renewed externally.
 
 use std::{
     fs, io,
@@ -14,7 +14,7 @@ use rustls::{
 
 use crate::TlsError;
 
-/// A pair of files, PEM.
+/// The paths of a certificate chain and its private key, both in PEM format.
 #[derive(Clone, Debug)]
 pub struct Files {
     /// The certificate chain.
@@ -22,21 +22,21 @@ pub struct Files {
     pub key: PathBuf,
 }
 
-/// Inode, length and change time, to detect a rewritten file.
+/// The inode, length and modification time of both files, to detect when one is rewritten.
 pub type Stamp = [(u64, u64, i64, i64); 2];
 
 impl Files {
-    /// Reads both and checks that they belong together.
+    /// Reads both files and checks that the key matches the certificate.
     pub fn load(&self) -> Result<CertifiedKey, TlsError> {
         let chain = certificates(&read(&self.certificate)?)
-            .map_err(|_| unusable(&self.certificate, "there is no certificate in it, as PEM"))?;
+            .map_err(|_| unusable(&self.certificate, "there is no certificate in it (expected PEM)"))?;
         let key = zeroize::Zeroizing::new(read(&self.key)?);
         let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| {
             let is_encrypted = key.windows(9).any(|part| part == b"ENCRYPTED");
             let problem = if is_encrypted {
-                "the private key in it is encrypted: take the passphrase off"
+                "the private key in it is encrypted: remove the passphrase"
             } else {
-                "there is no private key in it, as PEM"
+                "there is no private key in it (expected PEM)"
             };
             unusable(&self.key, problem)
         })?;
@@ -44,11 +44,11 @@ impl Files {
     }
 
     pub fn stamp(&self) -> io::Result<Stamp> {
-        let of = |path: &Path| {
-            let about = fs::metadata(path)?;
-            io::Result::Ok((about.ino(), about.len(), about.mtime(), about.mtime_nsec()))
+        let stat = |path: &Path| {
+            let metadata = fs::metadata(path)?;
+            io::Result::Ok((metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec()))
         };
-        Ok([of(&self.certificate)?, of(&self.key)?])
+        Ok([stat(&self.certificate)?, stat(&self.key)?])
     }
 }
 
@@ -64,7 +64,7 @@ pub fn tidy_pem(pem: &[u8]) -> Vec<u8> {
     let mut tidy = Vec::with_capacity(pem.len() + 1);
     for (at, byte) in pem.iter().enumerate() {
         tidy.push(*byte);
-        // The five hyphens that end a part are followed by the five that begin the next one.
+        // The five hyphens that end one block are followed by the five that begin the next.
         if at >= 4 && pem[at - 4..].starts_with(JOINED) {
             tidy.push(b'\n');
         }
@@ -76,7 +76,7 @@ fn unusable(path: &Path, problem: &str) -> TlsError {
     TlsError::File { path: path.to_owned(), problem: problem.to_owned() }
 }
 
-/// The certificates of a text, at least one.
+/// Parses the certificates in `pem`. Fails if there are none.
 pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     chain.ok().filter(|chain| !chain.is_empty()).ok_or(TlsError::Unreadable)
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_found_in_a_text_as_people_save_it() {
+    fn pem_with_a_byte_order_mark_and_joined_blocks_is_parsed() {
         let one = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap().cert.pem();
         let joined = format!("\u{feff}{}{}", one.trim_end(), one.trim_end().replace('\n', "\r\n"));
         assert_eq!(certificates(&tidy_pem(joined.as_bytes())).unwrap().len(), 2);

@@ -1,5 +1,5 @@
-//! TLS for the peer and client ports: issues certificates under the root key, and renews and revokes them while connections are
-//! open. It refuses untrusted, expired and revoked certificates, and those for another name.
+//! TLS for the peer and client ports. Issues certificates under the root key, and renews and revokes them while
+//! connections are open. Refuses certificates that are untrusted, expired, revoked or issued for another name.
 
 mod accept;
 mod authority;
@@ -35,17 +35,17 @@ pub use trust::Trust;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("the key of an authority cannot be derived from the root key")]
+    #[error("failed to derive the CA key from the root key")]
     Derive,
-    #[error("the certificate cannot be made")]
+    #[error("failed to create the certificate")]
     Issue(#[from] rcgen::Error),
-    /// A request for a certificate cannot be used.
+    /// A certificate signing request is invalid.
     #[error("{0}")]
     Request(&'static str),
     /// A certificate or key cannot be used by rustls.
     #[error("the certificate or its key cannot be used")]
     Use(#[from] rustls::Error),
-    #[error("the authorities cannot be used to check certificates")]
+    #[error("failed to build a verifier from the CA certificates")]
     Trust(#[from] rustls::client::VerifierBuilderError),
     #[error("not a certificate")]
     Unreadable,
@@ -55,7 +55,7 @@ pub enum TlsError {
     #[error("`{path}` cannot be read: {problem}")]
     File {
         path: std::path::PathBuf,
-        /// Why, without its content.
+        /// The cause. Never includes the file's content.
         problem: String,
     },
     #[error("no root key was given")]

@@ -1,4 +1,4 @@
-//! The certificate of a port, which is replaced while the port is open.
+//! The certificate that a port presents. It can be replaced while the port is open.
 
 use std::{sync::Arc, time::Duration};
 
@@ -48,8 +48,8 @@ impl Own {
     /// Time until renewal, which is due when a third of the lifetime is left. Zero outside the validity period.
     #[must_use]
     pub fn renew_in(&self, now: Duration) -> Duration {
-        let shown = self.0.load();
-        let CertificateInfo { not_before, not_after, .. } = shown.facts;
+        let current = self.0.load();
+        let CertificateInfo { not_before, not_after, .. } = current.facts;
         if now < not_before {
             return Duration::ZERO;
         }

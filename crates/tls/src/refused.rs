@@ -1,4 +1,4 @@
-//! Why a handshake failed: a code for the audit log and a message for people.
+//! Classifies failed handshakes, with a code for the audit log and a readable message.
 
 use std::io;
 
@@ -11,15 +11,12 @@ pub struct Refusal {
     pub message: String,
 }
 
-/// Why the handshake failed; `None` if the peer only disconnected.
+/// Returns why the handshake failed, or `None` if the peer only disconnected.
 #[must_use]
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "rustls has many more, which mean nothing of their own here"
-)]
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other rustls variants share one code")]
 pub fn refusal(error: &io::Error) -> Option<Refusal> {
-    let found = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
-    let code = match found? {
+    let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+    let code = match tls_error? {
         Error::NoCertificatesPresented => "tls_no_certificate",
         Error::InvalidCertificate(problem) => of_certificate(problem),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => "tls_plaintext",
@@ -29,10 +26,7 @@ pub fn refusal(error: &io::Error) -> Option<Refusal> {
     Some(Refusal { code, message: error.to_string() })
 }
 
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "rustls has many more, which mean nothing of their own here"
-)]
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other rustls variants share one code")]
 fn of_certificate(problem: &CertificateError) -> &'static str {
     match problem {
         CertificateError::Revoked => "tls_revoked",
@@ -49,11 +43,8 @@ fn of_certificate(problem: &CertificateError) -> &'static str {
     }
 }
 
-/// Why the peer refused this side.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "rustls has many more, which mean nothing of their own here"
-)]
+/// Returns the code for an alert with which the peer refused the handshake.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other rustls variants share one code")]
 fn of_alert(alert: AlertDescription) -> &'static str {
     match alert {
         AlertDescription::CertificateRequired => "tls_no_certificate",

@@ -23,13 +23,12 @@ impl RevocationList {
         self.0.store(Arc::new(RevokedEntries { serials, hosts }));
     }
 
-    /// An unreadable certificate counts as revoked.
+    /// Whether the certificate is revoked. One that cannot be parsed counts as revoked.
     #[must_use]
     pub fn covers(&self, certificate: &CertificateDer<'_>) -> bool {
         let listed = self.0.load();
-        facts(certificate).map_or(true, |found| {
-            listed.serials.contains(&found.serial)
-                || found.hosts.iter().any(|host| listed.hosts.contains(host))
+        facts(certificate).map_or(true, |info| {
+            listed.serials.contains(&info.serial) || info.hosts.iter().any(|host| listed.hosts.contains(host))
         })
     }
 }

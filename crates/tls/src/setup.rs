@@ -9,7 +9,7 @@ use rustls::{
 
 use crate::{Clock, Own, TlsError, Trust};
 
-/// Presents `own`, and asks for client certificates if it has authorities to trust.
+/// Presents `own`, and requests client certificates if `clients` is set.
 pub fn server_config(
     own: Own,
     clients: Option<Trust>,

@@ -1,4 +1,4 @@
-//! Connects to a server that is known by its SPIFFE ID instead of its host name (SPIFFE Federation, section 5.2.2).
+//! Verifies a server by its SPIFFE ID instead of its host name (SPIFFE Federation, section 5.2.2).
 
 use std::sync::Arc;
 
@@ -18,13 +18,14 @@ use rustls::{
 
 use crate::{TlsError, facts};
 
-/// Accepts a server whose certificate is of `roots` and has `id` as its one URI.
+/// Accepts a server whose certificate chains to `roots` and has `id` as its only URI.
 pub fn spiffe_client_config(roots: RootCertStore, id: &str) -> Result<ClientConfig, TlsError> {
     let provider = default_provider();
-    let server = Server { roots, id: id.to_owned(), algorithms: provider.signature_verification_algorithms };
+    let verifier =
+        Server { roots, id: id.to_owned(), algorithms: provider.signature_verification_algorithms };
     let builder =
         ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions()?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(server)).with_no_client_auth())
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Both ends against each other, in one process and over loopback.
+//! Tests clients against servers in one process, over loopback.
 
 use std::{
     collections::BTreeSet,
@@ -58,7 +58,7 @@ fn refused(trust: &Trust, certificate: &CertificateDer<'_>, at: u64) -> Option<S
 }
 
 #[test]
-fn only_who_has_a_certificate_of_an_authority_whose_time_it_is_is_believed() {
+fn only_currently_valid_certificates_from_a_trusted_authority_are_accepted() {
     let connections = Connections::default();
     let trust = Trust::new(&[authority(1)], connections.revoked().clone()).unwrap();
     let certificate = issue(1, "a").certificate;
@@ -79,7 +79,7 @@ fn only_who_has_a_certificate_of_an_authority_whose_time_it_is_is_believed() {
 }
 
 #[test]
-fn who_is_revoked_by_serial_or_by_name_is_not_believed() {
+fn certificates_revoked_by_serial_or_by_name_are_refused() {
     let connections = Connections::default();
     let trust = Trust::new(&[authority(1)], connections.revoked().clone()).unwrap();
     let (one, other) = (issue(1, "a").certificate, issue(1, "a").certificate);
@@ -91,12 +91,12 @@ fn who_is_revoked_by_serial_or_by_name_is_not_believed() {
     assert_eq!(refused(&trust, &issue(1, "b").certificate, NOW), None);
     assert!(
         connections.revoked().covers(&CertificateDer::from(b"no certificate".to_vec())),
-        "in doubt, it is"
+        "an invalid certificate counts as revoked"
     );
 }
 
 #[test]
-fn while_root_keys_change_the_certificates_of_both_are_believed() {
+fn both_authorities_are_trusted_during_a_root_key_change() {
     let trust = Trust::new(&[authority(1)], RevocationList::default()).unwrap();
     let (old, new) = (issue(1, "a").certificate, issue(2, "a").certificate);
     trust.replace(&[authority(2), authority(1)]).unwrap();
@@ -108,10 +108,10 @@ fn while_root_keys_change_the_certificates_of_both_are_believed() {
 }
 
 #[test]
-fn a_certificate_is_renewed_when_a_third_is_left_or_its_time_is_not_now() {
+fn a_certificate_is_renewed_when_a_third_is_left_or_it_is_not_yet_valid() {
     let own = Own::new(issue(1, "a").certified().unwrap()).unwrap();
     let at = Duration::from_secs;
-    assert_eq!(own.renew_in(at(NOW)), at(2_300), "of 3,900 s, which begin 300 s back");
+    assert_eq!(own.renew_in(at(NOW)), at(2_300), "valid for 3,900 s, backdated by 300 s");
     assert_eq!(own.renew_in(at(NOW + 2_300)), Duration::ZERO);
     assert_eq!(own.renew_in(at(NOW - 301)), Duration::ZERO);
     let before = own.facts().serial;
@@ -121,8 +121,8 @@ fn a_certificate_is_renewed_when_a_third_is_left_or_its_time_is_not_now() {
 
 #[test]
 fn files_are_used_when_certificate_and_key_belong_together() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = Files { certificate: folder.path().join("c.pem"), key: folder.path().join("k.pem") };
+    let directory = tempfile::tempdir().unwrap();
+    let files = Files { certificate: directory.path().join("c.pem"), key: directory.path().join("k.pem") };
     assert!(files.load().is_err() && files.stamp().is_err());
     let (one, other) = (issue(1, "a"), issue(1, "a"));
     std::fs::write(&files.certificate, &one.pem).unwrap();
@@ -201,7 +201,7 @@ impl Port {
         echoes(&mut stream).await.then_some(stream)
     }
 
-    /// Waits until someone was refused for this.
+    /// Waits until a connection has been refused with this code.
     async fn refused_for(&self, code: &str) {
         let wait = async {
             while !self.refused.lock().unwrap().iter().any(|refusal| refusal.code == code) {
@@ -224,7 +224,7 @@ async fn echoes(stream: &mut TlsStream<TcpStream>) -> bool {
 }
 
 #[tokio::test]
-async fn a_port_lets_in_whom_it_believes_and_tells_why_others_stay_out() {
+async fn a_port_accepts_trusted_clients_and_reports_why_it_refuses_others() {
     let port = Port::open().await;
     assert!(port.call(Some(issue(1, "a"))).await.is_some());
     assert!(port.call(None).await.is_none());
@@ -233,10 +233,10 @@ async fn a_port_lets_in_whom_it_believes_and_tells_why_others_stay_out() {
     port.refused_for("tls_unknown_authority").await;
     let mut plain = TcpStream::connect(port.address).await.unwrap();
     plain.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
-    let mut answer = Vec::new();
-    // An error ends it as well.
-    drop(plain.read_to_end(&mut answer).await);
-    assert!(answer.is_empty() || answer[0] == 21, "at most an alert: {answer:?}");
+    let mut response = Vec::new();
+    // The connection may also end with an error.
+    drop(plain.read_to_end(&mut response).await);
+    assert!(response.is_empty() || response[0] == 21, "at most an alert: {response:?}");
     port.refused_for("tls_plaintext").await;
     port.clock.store(NOW + 3_601, Ordering::SeqCst);
     assert!(port.call(Some(issue(1, "a"))).await.is_none());
@@ -244,13 +244,13 @@ async fn a_port_lets_in_whom_it_believes_and_tells_why_others_stay_out() {
 }
 
 #[tokio::test]
-async fn connections_of_who_is_revoked_are_cut_and_no_others() {
+async fn only_connections_with_revoked_certificates_are_closed() {
     let port = Port::open().await;
     let (mut good, mut bad) =
         (port.call(Some(issue(1, "a"))).await.unwrap(), port.call(Some(issue(1, "b"))).await.unwrap());
     assert_eq!(port.connections.count(), 2);
     assert_eq!(port.connections.revoke(BTreeSet::new(), ["b".to_owned()].into()), 1);
-    let gone = tokio::time::timeout(WITHIN, bad.read_u8()).await.expect("it is cut");
+    let gone = tokio::time::timeout(WITHIN, bad.read_u8()).await.expect("the connection is closed");
     assert!(gone.is_err());
     assert!(echoes(&mut good).await);
     assert!(port.call(Some(issue(1, "b"))).await.is_none());
@@ -258,7 +258,7 @@ async fn connections_of_who_is_revoked_are_cut_and_no_others() {
 }
 
 #[tokio::test]
-async fn connections_are_cut_when_their_certificate_is_over_and_no_others() {
+async fn only_connections_with_expired_certificates_are_closed() {
     let port = Port::open().await;
     let brief = |host| {
         let leaf = Leaf { lifetime: Duration::from_secs(1), ..leaf(host) };
@@ -266,10 +266,10 @@ async fn connections_are_cut_when_their_certificate_is_over_and_no_others() {
     };
     let seconds = Arc::clone(&port.clock);
     let time = Clock::new(move || Duration::from_secs(seconds.load(Ordering::SeqCst)));
-    let (heard, shutdown) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
+    let (reload_count, shutdown) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
     let (changes, connections) = (watch::Sender::new(0), port.connections.clone());
     let (receiver, end, reloads, source) =
-        (changes.subscribe(), shutdown.clone(), Arc::clone(&heard), changes.clone());
+        (changes.subscribe(), shutdown.clone(), Arc::clone(&reload_count), changes.clone());
     let keeping = tokio::spawn(async move {
         let reload = || {
             reloads.fetch_add(1, Ordering::SeqCst);
@@ -278,27 +278,27 @@ async fn connections_are_cut_when_their_certificate_is_over_and_no_others() {
     });
 
     let mut good = port.call(Some(issue(1, "a"))).await.unwrap();
-    let mut over = port.call(Some(brief("b"))).await.unwrap();
+    let mut expiring = port.call(Some(brief("b"))).await.unwrap();
     port.clock.store(NOW + 1, Ordering::SeqCst);
-    assert!(echoes(&mut over).await, "in its last second it is good");
+    assert!(echoes(&mut expiring).await, "a certificate is valid in its last second");
     port.clock.store(NOW + 2, Ordering::SeqCst);
-    let gone = tokio::time::timeout(WITHIN, over.read_u8()).await.expect("it is cut");
+    let gone = tokio::time::timeout(WITHIN, expiring.read_u8()).await.expect("the connection is closed");
     assert!(gone.is_err());
     assert!(echoes(&mut good).await);
     assert!(port.call(Some(brief("b"))).await.is_none());
     port.refused_for("tls_expired").await;
 
     // Revocations are reloaded only when they change, not on every wake-up.
-    for (said, loaded) in [(1, 1), (10, 2), (11, 2), (20, 3)] {
-        changes.send_replace(said);
+    for (change, loaded) in [(1, 1), (10, 2), (11, 2), (20, 3)] {
+        changes.send_replace(change);
         let wait = async {
-            while heard.load(Ordering::SeqCst) < loaded {
+            while reload_count.load(Ordering::SeqCst) < loaded {
                 tokio::task::yield_now().await;
             }
         };
         tokio::time::timeout(WITHIN, wait).await.unwrap();
-        assert_eq!(heard.load(Ordering::SeqCst), loaded);
+        assert_eq!(reload_count.load(Ordering::SeqCst), loaded);
     }
     shutdown.cancel();
-    tokio::time::timeout(WITHIN, keeping).await.expect("it ends").unwrap();
+    tokio::time::timeout(WITHIN, keeping).await.expect("the task ends at shutdown").unwrap();
 }

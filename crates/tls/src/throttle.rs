@@ -9,14 +9,14 @@ use std::{
 
 /// How often the same refusal is logged.
 const EVERY: Duration = Duration::from_secs(60);
-/// Maximum distinct refusals tracked; further ones wait until some expire.
+/// Maximum number of distinct refusals tracked. Further ones are not logged until some expire.
 const KINDS: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub struct Throttle(Mutex<BTreeMap<(Option<IpAddr>, &'static str), Instant>>);
 
 impl Throttle {
-    /// Whether this was not logged in the last minute; records it as logged.
+    /// Returns whether to log this refusal, which is at most once a minute, and records it as logged.
     pub fn is_news(&self, from: Option<IpAddr>, code: &'static str) -> bool {
         let now = Instant::now();
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_told_once_and_a_flood_of_others_is_bounded() {
+    fn a_repeated_refusal_is_logged_once_and_distinct_refusals_are_bounded() {
         let throttle = Throttle::default();
         let from = |n: u32| Some(IpAddr::from(n.to_be_bytes()));
         assert!(throttle.is_news(from(1), "tls_expired") && !throttle.is_news(from(1), "tls_expired"));

@@ -1,4 +1,4 @@
-//! The trusted authorities, which are replaced while the port is open. Revoked certificates are refused.
+//! The trusted authorities, which can be replaced while the port is open. Revoked certificates are refused.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ impl Checks {
 }
 
 impl Trust {
-    /// Trusts what these authorities issued, unless revoked. Fails without an authority.
+    /// Trusts the certificates that these authorities issued, unless revoked. Fails if there is no authority.
     pub fn new(authorities: &[Authority], revoked: RevocationList) -> Result<Self, TlsError> {
         let roots = roots(authorities)?;
         let checks = ArcSwap::from_pointee(Checks::new(&roots)?);
@@ -65,14 +65,14 @@ impl Trust {
         Ok(())
     }
 
-    /// Replaces the external authorities (PEM); on an error the previous ones stay. The caller must check which authority issued
-    /// a client's certificate.
+    /// Replaces the external authorities (PEM); on an error the previous ones stay. The caller must check which
+    /// authority issued a client's certificate.
     pub fn invite(&self, authorities: &[&str]) -> Result<(), TlsError> {
-        let guests = match authorities {
+        let external = match authorities {
             [] => None,
             some => Some(verifier_of(some.iter().copied())?),
         };
-        self.0.guests.store(Arc::new(guests));
+        self.0.guests.store(Arc::new(external));
         Ok(())
     }
 
@@ -137,7 +137,7 @@ impl ServerCertVerifier for Trust {
 }
 
 impl ClientCertVerifier for Trust {
-    /// None: some clients would keep back the certificate of another authority.
+    /// Sends no hints, because some clients would then withhold a certificate from another authority.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -150,7 +150,7 @@ impl ClientCertVerifier for Trust {
     ) -> Result<ClientCertVerified, Error> {
         let own = self.0.checks.load().of_clients.verify_client_cert(end_entity, intermediates, now);
         let verified = own.or_else(|error| match self.0.guests.load().as_ref() {
-            Some(guests) => guests.verify_client_cert(end_entity, intermediates, now).map_err(|_| error),
+            Some(external) => external.verify_client_cert(end_entity, intermediates, now).map_err(|_| error),
             None => Err(error),
         })?;
         self.refuse_revoked(end_entity)?;
