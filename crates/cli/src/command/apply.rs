@@ -16,20 +16,20 @@ use crate::{
     show::change::{diff, remarks},
 };
 
-/// Most resources of one request, and most bytes: some tenths of a second on a slow machine.
+/// Limits of one batch, in resources and in bytes. A full batch takes a few tenths of a second on a slow host.
 const PART: usize = 500;
 const PART_BYTES: usize = 1 << 20;
-/// Remarks that are printed at the most.
+/// Maximum number of notes to print.
 const REMARKS: usize = 10;
-/// What a resource takes in a request beside itself.
+/// Encoding overhead of each resource in a request.
 const FRAME_BYTES: usize = 8;
 
 #[derive(Debug, clap::Args)]
 pub struct ApplyArgs {
-    /// YAML file, folder (read recursively), or - for stdin
+    /// YAML file, directory (read recursively), or - for stdin
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Change nothing; as `plan`
+    /// Preview the changes without applying them, like `plan`
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub struct ApplyArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct PlanArgs {
-    /// YAML file, folder (read recursively), or - for stdin
+    /// YAML file, directory (read recursively), or - for stdin
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     #[command(flatten)]
@@ -63,50 +63,54 @@ pub async fn run(app: &App, args: ApplyArgs) -> Outcome {
             remarks.len() - REMARKS
         ));
     }
-    let gone = args.prune.find(&app.client()?, &declared).await?;
-    args.prune.remove(app, gone, args.yes).await?;
+    let undeclared = args.prune.find(&app.client()?, &declared).await?;
+    args.prune.remove(app, undeclared, args.yes).await?;
     Ok(Exit::Done)
 }
 
-/// Shows what declaring would change; exit 2 when it would change anything.
+/// Shows what `apply` would change. Exits with 2 if there are changes.
 pub async fn plan(app: &App, args: PlanArgs) -> Outcome {
     let declared = source::read_all(&args.files)?;
     let changes = send(app, &declared, true).await?;
-    let gone = args.prune.find(&app.client()?, &declared).await?;
+    let undeclared = args.prune.find(&app.client()?, &declared).await?;
     let mut text = String::new();
     for change in &changes {
         text.push_str(&diff(change, app.output.now())?);
     }
-    let different = changes.iter().filter(|change| change.is_change()).count();
-    for (kind, name) in &gone {
+    let changed = changes.iter().filter(|change| change.is_change()).count();
+    for (kind, name) in &undeclared {
         text.push_str(&format!("- {kind}/{name}  removed\n"));
     }
-    let removed = if gone.is_empty() { String::new() } else { format!(", {} would be removed", gone.len()) };
-    text.push_str(&format!("{different} of {} would change{removed}\n", changes.len()));
+    let removed = if undeclared.is_empty() {
+        String::new()
+    } else {
+        format!(", {} would be removed", undeclared.len())
+    };
+    text.push_str(&format!("{changed} of {} would change{removed}\n", changes.len()));
     app.output.text(&changes, &text)?;
-    Ok(if different + gone.len() > 0 { Exit::Attention } else { Exit::Done })
+    Ok(if changed + undeclared.len() > 0 { Exit::Attention } else { Exit::Done })
 }
 
 /// Sends a dry run as one request, and a real run in batches that fit the timeout.
 async fn send(app: &App, declared: &[LocatedResource], dry_run: bool) -> Result<Vec<Change>, CommandError> {
-    let (client, parts) = (app.client()?, parts(declared, dry_run)?);
+    let (client, batches) = (app.client()?, parts(declared, dry_run)?);
     // Report errors in later batches before applying the first.
-    if let Ok(whole) = self::parts(declared, true)
-        && parts.len() > 1
+    if let Ok(single_batch) = parts(declared, true)
+        && batches.len() > 1
     {
-        let resources = whole.concat().into_iter().map(|one| one.resource).collect();
-        let tried = client.apply_resources(ApplyRequest { resources, dry_run: true, brief: true }).await;
-        tried.map_err(|error| refused(error, declared, 0, declared.len()))?;
+        let resources = single_batch.concat().into_iter().map(|located| located.resource).collect();
+        let validated = client.apply_resources(ApplyRequest { resources, dry_run: true, brief: true }).await;
+        validated.map_err(|error| refused(error, declared, 0, declared.len()))?;
     }
     let mut changes = Vec::with_capacity(declared.len());
-    for part in parts {
-        let resources = part.iter().map(|one| one.resource.clone()).collect();
+    for batch in batches {
+        let resources = batch.iter().map(|located| located.resource.clone()).collect();
         let request = ApplyRequest { resources, dry_run, brief: false };
-        let answer = client
+        let response = client
             .apply_resources(request)
             .await
-            .map_err(|error| refused(error, part, changes.len(), declared.len()))?;
-        changes.extend(answer.changes.iter().map(Change::from));
+            .map_err(|error| refused(error, batch, changes.len(), declared.len()))?;
+        changes.extend(response.changes.iter().map(Change::from));
         if changes.len() < declared.len() {
             app.output.note(&format!("{} of {} are declared", changes.len(), declared.len()));
         }
@@ -115,10 +119,10 @@ async fn send(app: &App, declared: &[LocatedResource], dry_run: bool) -> Result<
     Ok(changes)
 }
 
-/// A schedule may come in a later batch than its credential.
+/// Drops the "no schedule" warning of credentials whose schedule came in a later batch.
 fn drop_answered_warnings(changes: &mut [Change], declared: &[LocatedResource]) {
-    let schedules = declared.iter().filter_map(|one| {
-        if let Some(api::v1::resource::Kind::Schedule(it)) = &one.resource.kind { Some(it) } else { None }
+    let schedules = declared.iter().filter_map(|located| {
+        if let Some(api::v1::resource::Kind::Schedule(it)) = &located.resource.kind { Some(it) } else { None }
     });
     let scheduled: std::collections::BTreeSet<&String> = schedules.map(|it| &it.credential).collect();
     for change in changes.iter_mut().filter(|it| scheduled.contains(&it.name)) {
@@ -127,52 +131,56 @@ fn drop_answered_warnings(changes: &mut [Change], declared: &[LocatedResource]) 
 }
 
 fn parts(declared: &[LocatedResource], dry_run: bool) -> Result<Vec<&[LocatedResource]>, CommandError> {
-    let (most, room) = if dry_run { (caps::RESOURCES, api::REQUEST_BYTES) } else { (PART, PART_BYTES) };
-    let (mut parts, mut begin, mut size) = (Vec::new(), 0, 0);
-    for (at, one) in declared.iter().enumerate() {
-        let own = api::wire_size(&one.resource) + FRAME_BYTES;
-        if own > api::REQUEST_BYTES {
-            let message = format!("{}: it takes more than {} MiB", one.place, api::REQUEST_BYTES >> 20);
-            return Err(CommandError::refused(message, "declare less in one resource"));
+    let (max_count, max_bytes) =
+        if dry_run { (caps::RESOURCES, api::REQUEST_BYTES) } else { (PART, PART_BYTES) };
+    let (mut batches, mut start, mut size) = (Vec::new(), 0, 0);
+    for (index, located) in declared.iter().enumerate() {
+        let resource_bytes = api::wire_size(&located.resource) + FRAME_BYTES;
+        if resource_bytes > api::REQUEST_BYTES {
+            let message =
+                format!("{}: the resource is larger than {} MiB", located.place, api::REQUEST_BYTES >> 20);
+            return Err(CommandError::refused(message, "make the resource smaller"));
         }
-        if at > begin && (at - begin == most || size + own > room) {
-            parts.push(&declared[begin..at]);
-            (begin, size) = (at, 0);
+        if index > start && (index - start == max_count || size + resource_bytes > max_bytes) {
+            batches.push(&declared[start..index]);
+            (start, size) = (index, 0);
         }
-        size += own;
+        size += resource_bytes;
     }
-    parts.push(&declared[begin..]);
-    if dry_run && parts.len() > 1 {
-        let message = format!("{} resources are too many to be tried at once", declared.len());
-        return Err(CommandError::refused(message, "plan them in several files; `apply` takes all of them"));
+    batches.push(&declared[start..]);
+    if dry_run && batches.len() > 1 {
+        let message = format!("{} resources are too many for one dry run", declared.len());
+        return Err(CommandError::refused(message, "plan them in several files; `apply` has no such limit"));
     }
-    Ok(parts)
+    Ok(batches)
 }
 
-/// A refusal names the file and the line, and says what was declared before.
-fn refused(error: client::Error, part: &[LocatedResource], done: usize, all: usize) -> CommandError {
+/// Adds the file and line to a refusal, and the number of resources that earlier batches applied.
+fn refused(error: client::Error, batch: &[LocatedResource], applied: usize, total: usize) -> CommandError {
     let client::Error::Refused(mut refused) = error else { return error.into() };
-    let place = refused.message.strip_prefix("resources[").and_then(|rest| {
+    let culprit = refused.message.strip_prefix("resources[").and_then(|rest| {
         let (number, rest) = rest.split_once(']')?;
-        Some((part.get(number.parse::<usize>().ok()?)?, rest.trim_start().to_owned()))
+        Some((batch.get(number.parse::<usize>().ok()?)?, rest.trim_start().to_owned()))
     });
-    if let Some((one, rest)) = place {
-        refused.message = format!("{}: {}", one.place, as_written(&rest));
+    if let Some((located, rest)) = culprit {
+        refused.message = format!("{}: {}", located.place, as_written(&rest));
     }
-    if done > 0 {
-        refused.message =
-            format!("{}; {done} of {all} were declared before it, and stay so", refused.message);
+    if applied > 0 {
+        refused.message = format!(
+            "{}; {applied} of {total} resources were already applied and are not rolled back",
+            refused.message
+        );
     }
     client::Error::Refused(refused).into()
 }
 
-/// Fields as they are written in a file: `timing.every` for `timing.every_ms`.
+/// Rewrites the field names in a message to their YAML form: `timing.every_ms` becomes `timing.every`.
 fn as_written(message: &str) -> String {
     let fields = document::fields();
-    // Every second part stands between backticks; it may be a name as well, which stays as it is.
-    let parts = message.split('`').enumerate().map(|(at, part)| {
+    // Every second part is between backticks. It may also be a resource name, which must not change.
+    let parts = message.split('`').enumerate().map(|(index, part)| {
         let written: Vec<String> = part.split('.').map(camel_case).collect();
-        let is_field = at % 2 == 1 && written.last().is_some_and(|last| fields.contains(last));
+        let is_field = index % 2 == 1 && written.last().is_some_and(|last| fields.contains(last));
         if is_field { written.join(".") } else { part.to_owned() }
     });
     parts.collect::<Vec<_>>().join("`")
@@ -200,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn any_number_is_sent_in_parts_and_tried_in_one() {
+    fn apply_is_batched_and_a_dry_run_is_one_request() {
         let many = declared(3 * PART + 1);
         let sizes: Vec<usize> = parts(&many, false).unwrap().iter().map(|part| part.len()).collect();
         assert_eq!(sizes, [PART, PART, PART, 1]);
@@ -209,15 +217,15 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_line_and_the_field_as_written_and_what_is_done() {
+    fn a_refusal_names_the_line_the_yaml_field_and_the_applied_count() {
         let message =
             "resources[1] (schedule `x`): `policy.on_overlap_end`: `every_ms` of `my_name` is 0".to_owned();
         let error = client::Refused { code: "c".into(), message, remedy: String::new() };
         let failure = refused(client::Error::Refused(error), &declared(3), 500, 900);
         assert_eq!(
             failure.to_string(),
-            "f.yaml:1: (schedule `x`): `policy.onOverlapEnd`: `every` of `my_name` is 0; 500 of 900 were declared before it, \
-             and stay so"
+            "f.yaml:1: (schedule `x`): `policy.onOverlapEnd`: `every` of `my_name` is 0; 500 of 900 resources were \
+             already applied and are not rolled back"
         );
     }
 }

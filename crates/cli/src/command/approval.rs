@@ -1,4 +1,4 @@
-//! `revolve approval`: a person decides on one call at a gate.
+//! `revolve approval`: approves or denies individual calls at a gate.
 
 use api::{
     document::approval::Approval,
@@ -17,19 +17,19 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show the calls that wait, are approved or were denied
+    /// List pending, approved and denied calls
     List,
-    /// Show a call, and let it pass once when it is repeated
+    /// Show a call and approve it, so that it is allowed once when retried
     Approve {
-        /// Such as call-1797822000123
+        /// Approval id, such as call-1797822000123
         id: ApprovalId,
-        /// Do not ask for confirmation
+        /// Skip confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Refuse a call, or withdraw an approval that is not used yet
+    /// Deny a call, or withdraw an unused approval
     Deny {
-        /// Such as call-1797822000123
+        /// Approval id, such as call-1797822000123
         id: ApprovalId,
         /// Reason, for the caller and the audit log
         #[arg(long, value_parser = text())]
@@ -42,8 +42,8 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
     match verb {
         Verb::List => {
             let all = open(app).await?;
-            let shown: Vec<String> = all.iter().map(|it| shown(it, now)).collect();
-            app.output.text_or_names(&all, |approval| &approval.id, &shown.join("\n"))?;
+            let rendered: Vec<String> = all.iter().map(|it| shown(it, now)).collect();
+            app.output.text_or_names(&all, |approval| &approval.id, &rendered.join("\n"))?;
             if all.is_empty() {
                 app.output.note("no call waits for approval");
             }
@@ -80,20 +80,21 @@ async fn open(app: &App) -> Result<Vec<Approval>, CommandError> {
     }
 }
 
-/// Each line of the call stands behind a bar, so that it cannot pass for one of ours.
+/// Prefixes each line of the call with `|`, so that caller-supplied text cannot imitate our own output.
 fn shown(approval: &Approval, now: Time) -> String {
     let Approval { id, state, identity, task, gate, listener, target, what, call, .. } = approval;
-    let behind =
-        |word: &str, text: &Option<String>| text.as_ref().map(|it| format!("{word}{it}")).unwrap_or_default();
-    let (by, reason) = (behind(" by ", &approval.decided_by), behind(": ", &approval.reason));
-    let ours = [
+    let prefixed = |prefix: &str, text: &Option<String>| {
+        text.as_ref().map(|it| format!("{prefix}{it}")).unwrap_or_default()
+    };
+    let (by, reason) = (prefixed(" by ", &approval.decided_by), prefixed(": ", &approval.reason));
+    let summary = [
         format!("{id} is {state}{by}{reason}"),
-        format!("  caller   {identity}, task {task}{}", behind(", for ", &approval.on_behalf_of)),
+        format!("  caller   {identity}, task {task}{}", prefixed(", for ", &approval.on_behalf_of)),
         format!("  at       listener {listener} of {gate}, target {target}"),
         format!("  expires  {}", when::cell(approval.expires.0, now)),
         format!("  call     {what}"),
     ];
-    let lines = ours.into_iter().chain(call.split('\n').map(|line| format!("  | {line}")));
+    let lines = summary.into_iter().chain(call.split('\n').map(|line| format!("  | {line}")));
     lines.map(|line| format!("{}\n", in_line(&line))).collect()
 }
 
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_shown_whole_and_what_a_caller_wrote_stays_text() {
+    fn a_call_is_shown_in_full_and_caller_text_is_escaped() {
         let long = "x".repeat(8_000);
         let approval = api::v1::Approval {
             id: "call-1".into(),

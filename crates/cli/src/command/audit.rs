@@ -32,7 +32,7 @@ pub enum Verb {
         #[arg(short = 'n', long, default_value_t = 1_000)]
         limit: usize,
     },
-    /// Check that no record was changed, removed or reordered; exit 1 when one was
+    /// Check that no record was changed, removed or reordered; exit 1 otherwise
     Verify,
 }
 
@@ -42,8 +42,8 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         Verb::Tail { lines, follow } => {
             let request = WatchAuditRequest { after_sequence: 0, last: lines, follow };
             let mut records = client.watch_audit(request).await?;
-            while let Some(answer) = records.message().await.map_err(broken)? {
-                if let Some(record) = &answer.record {
+            while let Some(response) = records.message().await.map_err(broken)? {
+                if let Some(record) = &response.record {
                     app.output.next(&AuditRecord::from(record))?;
                 }
             }
@@ -53,27 +53,27 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
             let mut records = client.watch_audit(request).await?;
             let mut found = Vec::new();
             while found.len() < limit
-                && let Some(answer) = records.message().await.map_err(broken)?
+                && let Some(response) = records.message().await.map_err(broken)?
             {
-                found.extend(answer.record.as_ref().map(AuditRecord::from));
+                found.extend(response.record.as_ref().map(AuditRecord::from));
             }
             app.output.list(&found)?;
         }
         Verb::Verify => {
-            let answer = client.verify_audit(VerifyAuditRequest {}).await?;
-            app.output.screen(&AuditChain::from(&answer))?;
-            return Ok(if answer.intact { Exit::Done } else { Exit::Failed });
+            let response = client.verify_audit(VerifyAuditRequest {}).await?;
+            app.output.screen(&AuditChain::from(&response))?;
+            return Ok(if response.intact { Exit::Done } else { Exit::Failed });
         }
     }
     Ok(Exit::Done)
 }
 
-/// The stream ended in the middle.
-#[expect(clippy::needless_pass_by_value, reason = "the shape that map_err asks for")]
+/// Converts the status of a stream that ended prematurely.
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the status by value")]
 fn broken(status: tonic::Status) -> Error {
     let error = Error::of_stream(&status);
     if let Error::Unknown { message } = error {
-        return Error::Failed { message: format!("the records stopped coming: {message}") };
+        return Error::Failed { message: format!("the audit stream was interrupted: {message}") };
     }
     error
 }

@@ -18,7 +18,7 @@ use crate::{
     wait::{self, Poll},
 };
 
-/// Longest wait for a login that was approved.
+/// Maximum time to wait for the login of an approved grant to be created.
 const MADE_WITHIN: Span = Span(60_000);
 
 #[derive(Debug, Subcommand)]
@@ -49,7 +49,7 @@ pub enum Verb {
     },
     /// Deny a request
     Deny {
-        /// Id, as `list` shows it
+        /// Grant id, such as bg-7
         #[arg(value_parser = text())]
         id: String,
         /// Reason, for the audit log
@@ -58,7 +58,7 @@ pub enum Verb {
     },
     /// End a grant early
     End {
-        /// Id, as `list` shows it
+        /// Grant id, such as bg-7
         #[arg(value_parser = text())]
         id: String,
         /// Reason, for the audit log
@@ -68,9 +68,9 @@ pub enum Verb {
         #[arg(long)]
         yes: bool,
     },
-    /// List, newest first
+    /// List grants, newest first
     List {
-        /// Only open ones
+        /// Only open grants
         #[arg(long)]
         open: bool,
         /// Maximum number to show
@@ -79,42 +79,42 @@ pub enum Verb {
     },
     /// Show a grant
     Get {
-        /// Id, as `list` shows it
+        /// Grant id, such as bg-7
         #[arg(value_parser = text())]
         id: String,
     },
     /// Show the login to the requester, once
     Reveal {
-        /// Id, as `list` shows it
+        /// Grant id, such as bg-7
         #[arg(value_parser = text())]
         id: String,
     },
     /// Review someone else's grant after it ends
     Review {
-        /// Id, as `list` shows it
+        /// Grant id, such as bg-7
         #[arg(value_parser = text())]
         id: String,
         /// Result of the review
         #[arg(long, value_parser = text())]
         note: String,
     },
-    /// Ask for an envelope: a login that holders open together, without the cluster
+    /// Request an envelope: a login that holders open together, without the cluster
     Seal(envelope::Seal),
-    /// Write an envelope out, for paper or a stick
+    /// Print an envelope, to keep on paper or removable media
     Print {
-        /// Id, as `list` shows it
+        /// Grant id, such as bg-7
         #[arg(value_parser = text())]
         id: String,
     },
-    /// Decrypt your share of an envelope, for whoever opens or drills it
+    /// Decrypt your share of an envelope, for the person who opens or drills it
     Share(envelope::Share),
-    /// Open an envelope; needs no node
+    /// Open an envelope; works without the cluster
     Open(envelope::Open),
-    /// Try an envelope, its holders' keys and its login, without opening it
+    /// Test an envelope, its holders' keys and its login, without opening it
     Drill(envelope::Gathering),
 }
 
-/// Waits while the login of an approved grant is being made: that takes a moment.
+/// Waits until the login of an approved grant has been created.
 pub(super) async fn ready(app: &App, client: &Client, verb: &str, id: &str) -> Result<(), CommandError> {
     let resume = format!("revolve breakglass {verb} {id}");
     wait::until(&app.output, MADE_WITHIN, &resume, async || {

@@ -37,7 +37,7 @@ pub const DEFAULT_TTL: Span = Span::days(90);
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Issue a client certificate; the key stays on this machine
+    /// Issue a client certificate; the private key stays on this host
     Issue(Issue),
     /// Renew the certificate in --client-cert, with the same key
     Renew {
@@ -70,7 +70,7 @@ pub struct Issue {
     /// Client name
     #[arg(value_parser = text())]
     name: String,
-    /// Folder for NAME.pem, NAME.key and ca.pem; created if missing
+    /// Directory for NAME.pem, NAME.key and ca.pem; created if missing
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// Lifetime, at most 398d [default: 90d]
@@ -81,8 +81,8 @@ pub struct Issue {
 }
 
 fn codes() -> impl Iterator<Item = &'static str> {
-    let fits = |code: &ReasonCode| !matches!(code, ReasonCode::Hold | ReasonCode::BreakGlassEnded);
-    ReasonCode::ALL.into_iter().filter(fits).map(ReasonCode::as_str)
+    let applies = |code: &ReasonCode| !matches!(code, ReasonCode::Hold | ReasonCode::BreakGlassEnded);
+    ReasonCode::ALL.into_iter().filter(applies).map(ReasonCode::as_str)
 }
 
 pub async fn run(app: &App, verb: Verb) -> Outcome {
@@ -100,12 +100,12 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
             Ok(Exit::Done)
         }
         Verb::Revoke { party, reason_code, reason, yes } => {
-            let asked = read_party(&party)?;
+            let parsed = read_party(&party)?;
             confirm(&app.output, yes, &format!("revoking {party} permanently"), &party)?;
-            let request = RevokeCertificateRequest { party: Some(asked), reason_code, reason };
-            let answer = app.client()?.revoke_certificate(request).await?;
+            let request = RevokeCertificateRequest { party: Some(parsed), reason_code, reason };
+            let response = app.client()?.revoke_certificate(request).await?;
             app.output.note(&format!("{party} is revoked, and its connections are cut"));
-            if !answer.recorded {
+            if !response.recorded {
                 app.output.note("the cluster did not issue it, but will refuse it from now on");
             }
             Ok(Exit::Done)
@@ -121,8 +121,8 @@ fn read_party(text: &str) -> Result<Party, CommandError> {
     }
     let serial: Serial = text.parse().map_err(|_| {
         CommandError::usage(
-            format!("`{text}` is neither a serial nor a node"),
-            "`revolve certificate list` has the serials, `revolve cluster members` the nodes",
+            format!("`{text}` is neither a serial number nor a node"),
+            "see `revolve certificate list` for serial numbers, or `revolve cluster members` for nodes",
         )
     })?;
     Ok(Party::Serial(serial.to_string()))
@@ -130,24 +130,26 @@ fn read_party(text: &str) -> Result<Party, CommandError> {
 
 async fn renew(app: &App, before: Option<document::Span>) -> Outcome {
     let settings = &app.settings;
-    let (Some(own), Some(path)) = (settings.client_certificate()?, settings.client_certificate_file()) else {
+    let (Some(current), Some(path)) = (settings.client_certificate()?, settings.client_certificate_file())
+    else {
         return Err(CommandError::usage(
-            "no client certificate is named",
-            "name it in --client-cert and --client-key",
+            "no client certificate is configured",
+            "set --client-cert and --client-key",
         ));
     };
-    let facts = facts_of(&own.certificate)?;
-    let left = Time(u64::try_from(facts.not_after.as_millis()).unwrap_or(u64::MAX)).since(app.output.now());
-    if before.is_some_and(|before| left.0 > before.0) {
-        app.output.note(&format!("`{}` is good for {left}, and stays", path.display()));
+    let facts = facts_of(&current.certificate)?;
+    let remaining =
+        Time(u64::try_from(facts.not_after.as_millis()).unwrap_or(u64::MAX)).since(app.output.now());
+    if before.is_some_and(|before| remaining.0 > before.0) {
+        app.output.note(&format!("`{}` is good for {remaining}, and stays", path.display()));
         return Ok(Exit::Done);
     }
-    let until = renew_into(app, &own, path).await?;
+    let until = renew_into(app, &current, path).await?;
     app.output.note(&format!("`{}` is good until {}", path.display(), when::seconds(until)));
     Ok(Exit::Done)
 }
 
-/// Writes a new key, its certificate and the authorities into `out`.
+/// Issues a certificate, and writes it to `out` together with its new key and the CA certificates.
 pub async fn issue_into(
     app: &App,
     client: &Client,
@@ -155,22 +157,23 @@ pub async fn issue_into(
     out: &Path,
     ttl: Span,
 ) -> Result<IssuedCertificate, CommandError> {
-    fs::create_dir_all(out).with_context(|| format!("cannot make `{}`", out.display()))?;
-    let at = |ending: &str| out.join(format!("{name}.{ending}"));
-    let (certificate, key) = (at("pem"), at("key"));
+    fs::create_dir_all(out).with_context(|| format!("failed to create `{}`", out.display()))?;
+    let path_for = |extension: &str| out.join(format!("{name}.{extension}"));
+    let (certificate, key) = (path_for("pem"), path_for("key"));
     // Create the files first, so that no certificate is issued that cannot be saved.
     let mut files = [create(&certificate, 0o644)?, create(&key, 0o600)?];
-    match ask(client, name, ttl).await.and_then(|(answer, pem)| {
-        files[0].write_all(answer.certificate_pem.as_bytes())?;
+    match ask(client, name, ttl).await.and_then(|(response, pem)| {
+        files[0].write_all(response.certificate_pem.as_bytes())?;
         files[1].write_all(pem.as_bytes())?;
-        Ok(answer)
+        Ok(response)
     }) {
-        Ok(answer) => {
+        Ok(response) => {
             let ca = out.join("ca.pem");
-            fs::write(&ca, &answer.ca_pem).with_context(|| format!("cannot write `{}`", ca.display()))?;
+            fs::write(&ca, &response.ca_pem)
+                .with_context(|| format!("failed to write `{}`", ca.display()))?;
             let issued = IssuedCertificate {
-                serial: answer.serial,
-                expires: Timestamp(answer.expires_ms),
+                serial: response.serial,
+                expires: Timestamp(response.expires_ms),
                 ca: ca.display().to_string(),
                 certificate: certificate.display().to_string(),
                 key: key.display().to_string(),
@@ -180,7 +183,8 @@ pub async fn issue_into(
         Err(failure) => {
             for path in [certificate, key] {
                 if let Err(error) = fs::remove_file(&path) {
-                    app.output.note(&format!("the empty file `{}` is left behind: {error}", path.display()));
+                    app.output
+                        .note(&format!("failed to remove the empty file `{}`: {error}", path.display()));
                 }
             }
             Err(failure)
@@ -188,18 +192,18 @@ pub async fn issue_into(
     }
 }
 
-/// Makes a key and asks for its certificate.
+/// Generates a key and requests a certificate for it.
 async fn ask(
     client: &Client,
     name: &str,
     ttl: Span,
 ) -> Result<(IssueCertificateResponse, Zeroizing<String>), CommandError> {
-    let made = || {
+    let generate = || {
         let key = KeyPair::generate()?;
         let request = CertificateParams::default().serialize_request(&key)?.pem()?;
         Ok::<_, rcgen::Error>((request, Zeroizing::new(key.serialize_pem())))
     };
-    let (request_pem, key) = made().context("cannot make a key")?;
+    let (request_pem, key) = generate().context("failed to generate a key")?;
     let request = IssueCertificateRequest { name: name.to_owned(), request_pem, ttl_ms: ttl.0 };
     Ok((client.issue_certificate(request).await?, key))
 }
@@ -208,8 +212,8 @@ fn create(path: &Path, mode: u32) -> Result<File, CommandError> {
     let opened = File::options().write(true).create_new(true).mode(mode).open(path);
     opened.map_err(|error| {
         CommandError::usage(
-            format!("the certificate cannot be written to `{}`: {error}", path.display()),
-            "name a folder that does not hold one yet; nothing is overwritten",
+            format!("failed to write the certificate to `{}`: {error}", path.display()),
+            "choose a directory without this certificate; existing files are never overwritten",
         )
     })
 }

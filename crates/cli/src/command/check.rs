@@ -19,18 +19,18 @@ use crate::{
 pub enum Target {
     #[command(flatten)]
     Resource(resource::Verb),
-    /// Check that it is ready for rotations and break-glass; exit 2 if not
+    /// Check that a target is ready for rotations and break-glass; exit 2 if not
     Check {
-        /// Name
+        /// Target name
         #[arg(value_parser = text())]
         name: String,
-        /// List only the places that accept its logins
+        /// List only its places: the servers, accounts or addresses that accept its logins
         #[arg(long)]
         places: bool,
     },
-    /// Stop ending its logins on the servers that it named before its address changed
+    /// Stop revoking logins on the servers that a target used before its address changed
     ForgetOldServers {
-        /// Name
+        /// Target name
         #[arg(value_parser = text())]
         name: String,
         /// Reason, for the audit log
@@ -58,7 +58,7 @@ pub enum Credential {
     Resource(resource::Verb),
     /// Test the current login and readiness for the next rotation; exit 2 on problems
     Check {
-        /// Name
+        /// Credential name
         #[arg(value_parser = text())]
         name: String,
     },
@@ -66,9 +66,9 @@ pub enum Credential {
     Import(import::Args),
     /// Give each consumer of a shared login its own, then revoke the shared one
     Split(split::Args),
-    /// Stop managing it and leave its login working; run `secret get` first
+    /// Stop managing a credential and leave its login working; run `secret get` first
     Release {
-        /// Name
+        /// Credential name
         #[arg(value_parser = text())]
         name: String,
         /// Reason, for the audit log
@@ -90,8 +90,8 @@ pub async fn target(app: &App, verb: Target) -> Outcome {
     match verb {
         Target::Resource(verb) => resource::run(app, Kind::Target, verb).await,
         Target::Check { name, places } => {
-            let shows = if places { Shows::PlacesAlone } else { Shows::Everything };
-            check(app, Kind::Target, name, shows).await
+            let view = if places { Shows::PlacesAlone } else { Shows::Everything };
+            check(app, Kind::Target, name, view).await
         }
         Target::ForgetOldServers { name, reason, yes } => {
             let question = format!(
@@ -127,30 +127,30 @@ pub async fn credential(app: &App, verb: Credential) -> Outcome {
     }
 }
 
-async fn check(app: &App, kind: Kind, name: String, shows: Shows) -> Outcome {
+async fn check(app: &App, kind: Kind, name: String, view: Shows) -> Outcome {
     let request = CheckRequest { kind: v1::ResourceKind::from(kind).into(), name: name.clone() };
-    let answer = app.client()?.check(request).await?;
-    let found: Vec<Obstacle> = answer.obstacles.iter().map(Obstacle::from).collect();
-    let places: Vec<Place> = answer.places.iter().map(Place::from).collect();
-    if let Shows::PlacesAlone = shows {
+    let response = app.client()?.check(request).await?;
+    let issues: Vec<Obstacle> = response.obstacles.iter().map(Obstacle::from).collect();
+    let places: Vec<Place> = response.places.iter().map(Place::from).collect();
+    if let Shows::PlacesAlone = view {
         app.output.list(&places)?;
         return Ok(Exit::Done);
     }
-    let away = places.iter().filter(|place| place.hindrance.is_some()).count();
-    let mut text = match (found.is_empty(), away) {
+    let unreachable = places.iter().filter(|place| place.hindrance.is_some()).count();
+    let mut text = match (issues.is_empty(), unreachable) {
         (true, 0) => format!("{kind} `{name}`: nothing is missing\n"),
         (true, _) => {
             format!(
-                "{kind} `{name}`: nothing is missing where it answers; {away} of {} places do not\n",
+                "{kind} `{name}`: nothing is missing where it answers; {unreachable} of {} places do not\n",
                 places.len()
             )
         }
-        (false, _) => found.iter().map(|it| it.screen(&app.output)).collect(),
+        (false, _) => issues.iter().map(|it| it.screen(&app.output)).collect(),
     };
     if !places.is_empty() {
         text.push('\n');
         text.push_str(&app.output.table(&places));
     }
-    app.output.text(&found, &text)?;
-    Ok(if found.iter().any(Obstacle::is_in_the_way) { Exit::Attention } else { Exit::Done })
+    app.output.text(&issues, &text)?;
+    Ok(if issues.iter().any(Obstacle::is_in_the_way) { Exit::Attention } else { Exit::Done })
 }

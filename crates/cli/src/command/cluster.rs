@@ -25,11 +25,11 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Leader, term, progress, digest and nodes; exit 2 when degraded
+    /// Show the leader, term, progress, digest and nodes; exit 2 when degraded
     Status,
     /// List the nodes
     Members,
-    /// Transfer leadership to a node, and wait until it leads
+    /// Transfer leadership to a node, and wait until it is the leader
     TransferLeader(Order),
     /// Readmit a node whose data was lost or rolled back, if `rejoin = "manual"`
     Rejoin(Order),
@@ -41,7 +41,7 @@ pub enum Verb {
     Invitations,
     /// Revoke an unused invitation
     RevokeInvitation(invite::Revoke),
-    /// Join this machine to a cluster, with the token in --token-file (- for stdin) or REVOLVE_JOIN_TOKEN
+    /// Join this host to a cluster, with the token in --token-file (- for stdin) or REVOLVE_JOIN_TOKEN
     Join(join::Join),
     /// Promote a learner to voter
     Promote(Order),
@@ -54,7 +54,7 @@ pub enum Verb {
     Snapshot(snapshot::Verb),
 }
 
-/// What is asked of a node.
+/// Arguments of a command that acts on one node.
 #[derive(Debug, clap::Args)]
 pub struct Order {
     /// The node, such as node-2
@@ -68,9 +68,9 @@ pub struct Order {
 }
 
 impl Order {
-    fn confirmed(self, app: &App, what: &str) -> Result<(NodeId, String), CommandError> {
+    fn confirmed(self, app: &App, action: &str) -> Result<(NodeId, String), CommandError> {
         let node = self.node.to_string();
-        confirm(&app.output, self.yes, &format!("{what} {node}"), &node)?;
+        confirm(&app.output, self.yes, &format!("{action} {node}"), &node)?;
         Ok((self.node, self.reason))
     }
 }
@@ -87,32 +87,32 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
             app.output.list(&look(app).await?.members)?;
             Ok(Exit::Done)
         }
-        Verb::TransferLeader(order) => {
-            let (node, reason) = order.confirmed(app, "transferring leadership to")?;
+        Verb::TransferLeader(args) => {
+            let (node, reason) = args.confirmed(app, "transferring leadership to")?;
             app.client()?.transfer_leader(TransferLeaderRequest { node: node.0, reason }).await?;
             app.output.note(&format!("{node} leads"));
             Ok(Exit::Done)
         }
-        Verb::Rejoin(order) => {
-            let (node, reason) = order.confirmed(app, "discarding the stored votes and log of")?;
+        Verb::Rejoin(args) => {
+            let (node, reason) = args.confirmed(app, "discarding the stored votes and log of")?;
             app.client()?.permit_rejoin(PermitRejoinRequest { node: node.0, reason }).await?;
             app.output.note(&format!("{node} comes back as a learner and votes when it has caught up"));
             Ok(Exit::Done)
         }
-        Verb::Recover(it) => recover::run(app, it).await,
-        Verb::Init(it) => init::run(app, &it),
-        Verb::Invite(it) => invite::invite(app, it).await,
+        Verb::Recover(args) => recover::run(app, args).await,
+        Verb::Init(args) => init::run(app, &args),
+        Verb::Invite(args) => invite::invite(app, args).await,
         Verb::Invitations => invite::list(app).await,
-        Verb::RevokeInvitation(it) => invite::revoke(app, it).await,
-        Verb::Join(it) => join::run(app, &it).await,
-        Verb::Promote(order) => {
-            let (node, reason) = order.confirmed(app, "promoting")?;
+        Verb::RevokeInvitation(args) => invite::revoke(app, args).await,
+        Verb::Join(args) => join::run(app, &args).await,
+        Verb::Promote(args) => {
+            let (node, reason) = args.confirmed(app, "promoting")?;
             app.client()?.promote_node(PromoteNodeRequest { node: node.0, reason }).await?;
             app.output.note(&format!("{node} votes"));
             Ok(Exit::Done)
         }
-        Verb::Remove(order) => {
-            let (node, reason) = order.confirmed(app, "permanently removing")?;
+        Verb::Remove(args) => {
+            let (node, reason) = args.confirmed(app, "permanently removing")?;
             app.client()?.remove_node(RemoveNodeRequest { node: node.0, reason }).await?;
             app.output.note(&format!("{node} is removed, and its id is never reused"));
             Ok(Exit::Done)

@@ -33,7 +33,7 @@ pub enum Verb {
         /// The consumer
         #[arg(value_parser = text())]
         name: String,
-        /// The revision of the event [default: all that is outstanding]
+        /// The revision of the event [default: all outstanding events]
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         revision: Option<u64>,
         /// Lifetime of the waiver [default: permanent with --revision, else 7d]
@@ -57,31 +57,31 @@ pub enum Verb {
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("subscription").required(true).multiple(true))]
 pub struct Register {
-    /// Name
+    /// Consumer name
     #[arg(value_parser = text())]
     name: String,
     /// Responsible person or team
     #[arg(long, value_parser = text())]
     owner: String,
-    /// Where it runs: it gets no credential of another environment or consumer
+    /// Environment it runs in; it gets no credentials of other environments or consumers
     #[arg(long, value_name = "NAME", value_parser = text())]
     environment: Option<String>,
-    /// It receives events, and no secret
+    /// Receive only events, never secrets
     #[arg(long)]
     listen_only: bool,
-    /// Events about this credential; may be repeated
+    /// Subscribe to events about this credential; may be repeated
     #[arg(long, group = "subscription", value_parser = text())]
     credential: Vec<String>,
-    /// Events about everything at this target; may be repeated
+    /// Subscribe to events about everything at this target; may be repeated
     #[arg(long, group = "subscription", value_parser = text())]
     target: Vec<String>,
-    /// All events
+    /// Subscribe to all events
     #[arg(long, group = "subscription", conflicts_with_all = ["credential", "target"])]
     all: bool,
     /// Number of instances that must acknowledge
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     instances: u32,
-    /// Rotations do not wait for it, and its silence is not escalated
+    /// Rotations do not wait for it, and missing acknowledgements are not escalated
     #[arg(long)]
     optional: bool,
     /// Post events to this URL; without it, a new consumer streams or polls
@@ -143,13 +143,13 @@ async fn declared(client: &Client, name: &str) -> Result<v1::Resource, Error> {
 
 impl Register {
     /// Applies the flags to a consumer and keeps its other fields.
-    fn over(&self, declared: v1::Resource) -> v1::Resource {
-        let before = match declared.kind {
+    fn over(&self, existing: v1::Resource) -> v1::Resource {
+        let before = match existing.kind {
             Some(Consumer(consumer)) => consumer,
             _ => v1::Consumer::default(),
         };
-        let signed_with = before.webhook.as_ref().map(|webhook| webhook.sign_with.clone());
-        let sign_with = self.sign_with.clone().or(signed_with).unwrap_or_default();
+        let previous_signer = before.webhook.as_ref().map(|webhook| webhook.sign_with.clone());
+        let sign_with = self.sign_with.clone().or(previous_signer).unwrap_or_default();
         let consumer = v1::Consumer {
             name: self.name.clone(),
             owner: self.owner.clone(),
@@ -169,7 +169,7 @@ impl Register {
             gate: before.gate,
             ..v1::Consumer::default()
         };
-        v1::Resource { kind: Some(Consumer(consumer)), labels: declared.labels }
+        v1::Resource { kind: Some(Consumer(consumer)), labels: existing.labels }
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_flag_names_stays_as_it_is_declared() {
+    fn fields_without_a_flag_keep_their_declared_value() {
         let words = ["register", "edge", "--owner", "team", "--all"];
         let matches = Register::augment_args(clap::Command::new("register")).get_matches_from(words);
         let register = Register::from_arg_matches(&matches).unwrap();
@@ -189,9 +189,9 @@ mod tests {
         let before = v1::Consumer { webhook: webhook.clone(), owner: "other".into(), ..Default::default() };
         let labels = [("team".to_owned(), "shop".to_owned())].into();
         let declared = v1::Resource { kind: Some(Consumer(before)), labels };
-        let made = register.over(declared.clone());
-        let Some(Consumer(consumer)) = made.kind else { panic!("it is a consumer") };
+        let merged = register.over(declared.clone());
+        let Some(Consumer(consumer)) = merged.kind else { panic!("it is a consumer") };
         assert_eq!((consumer.webhook, consumer.owner.as_str()), (webhook, "team"));
-        assert_eq!(made.labels, declared.labels);
+        assert_eq!(merged.labels, declared.labels);
     }
 }

@@ -18,7 +18,7 @@ use crate::{
 pub enum Verb {
     /// List contexts and mark the current one
     List,
-    /// Save this call's address, certificate and token file as the current context
+    /// Save the address, certificate and token file in use as a context, and switch to it
     Save {
         /// Context name, such as staging
         #[arg(value_parser = text())]
@@ -26,13 +26,13 @@ pub enum Verb {
     },
     /// Switch to a context; `-` for none
     Use {
-        /// Name
+        /// Context name
         #[arg(value_parser = text(), allow_hyphen_values = true)]
         name: String,
     },
     /// Remove a context, but keep the files it refers to
     Remove {
-        /// Name
+        /// Context name
         #[arg(value_parser = text())]
         name: String,
         /// Skip confirmation
@@ -65,11 +65,11 @@ pub fn run(app: &App, verb: Verb) -> Outcome {
     match verb {
         Verb::List => {
             let current = contexts::in_use();
-            let shown = contexts::all()?.into_iter().map(|name| {
+            let rows = contexts::all()?.into_iter().map(|name| {
                 let addresses = app.settings.addresses_of(&name)?;
                 Ok(Context { current: current.as_ref() == Some(&name), name, addresses })
             });
-            app.output.list(&shown.collect::<Result<Vec<_>, CommandError>>()?)?;
+            app.output.list(&rows.collect::<Result<Vec<_>, CommandError>>()?)?;
         }
         Verb::Save { name } => {
             // Validate before saving.
@@ -112,6 +112,6 @@ fn known(name: &str) -> Result<std::path::PathBuf, CommandError> {
     }
     Err(CommandError::usage(
         format!("there is no context `{name}`"),
-        "see `revolve context list`, or keep one with `revolve context save NAME`",
+        "see `revolve context list`, or create one with `revolve context save NAME`",
     ))
 }

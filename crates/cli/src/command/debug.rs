@@ -24,7 +24,7 @@ use crate::{
 };
 
 const FOLDER: &str = "revolve-debug";
-/// Most bytes taken from one node.
+/// Maximum number of bytes collected from one node.
 const NODE_BYTES: usize = 64 << 20;
 
 #[derive(Debug, Subcommand)]
@@ -68,8 +68,8 @@ struct MissingFile {
 pub async fn run(app: &App, verb: Verb) -> Outcome {
     let Verb::Bundle(args) = verb;
     let mut archive = Archive::create(&args.out)?;
-    let made = bundle(app, &args.reason, &mut archive).await.and_then(|()| Ok(archive.finish(app)?));
-    let manifest = match made {
+    let result = bundle(app, &args.reason, &mut archive).await.and_then(|()| Ok(archive.finish(app)?));
+    let manifest = match result {
         Ok(manifest) => manifest,
         Err(failure) => {
             // A partial archive is useless.
@@ -88,8 +88,8 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
 }
 
 async fn bundle(app: &App, reason: &str, archive: &mut Archive) -> Result<(), CommandError> {
-    let asked = nodes::ask_all(app).await?;
-    for node in &asked {
+    let queried = nodes::ask_all(app).await?;
+    for node in &queried {
         let collected = match &node.answer {
             Ok(it) => collect(&it.client, reason).await.map(|files| (it.cluster.node, files)),
             Err(error) => Err(Error::Failed { message: error.to_string() }),
@@ -104,22 +104,22 @@ async fn bundle(app: &App, reason: &str, archive: &mut Archive) -> Result<(), Co
             Err(error) => archive.missing(&node.address, error.to_string()),
         }
     }
-    let nodes = asked.into_iter().map(Node::from);
-    // The doctor's view of the cluster alone: what the status lists has names that people chose.
+    let nodes = queried.into_iter().map(Node::from);
+    // Diagnose only the nodes, because the cluster status contains user-chosen names.
     let report = examine(&Examination { nodes: nodes.collect(), ..Examination::default() });
-    let of = "Nodes, disks, clocks and versions alone: `revolve doctor` also tells of credentials, consumers and grants.\n\n";
-    archive.add("doctor.txt", (of.to_owned() + &report.screen(&app.output)).into_bytes())
+    let preamble = "Nodes, disks, clocks and versions alone: `revolve doctor` also tells of credentials, consumers and grants.\n\n";
+    archive.add("doctor.txt", (preamble.to_owned() + &report.screen(&app.output)).into_bytes())
 }
 
 async fn collect(client: &Client, reason: &str) -> Result<Vec<(String, Vec<u8>)>, Error> {
     let request = CollectDebugRequest { reason: reason.to_owned() };
     let mut stream = client.collect_debug(request).await?;
     let (mut files, mut bytes): (Vec<(String, Vec<u8>)>, usize) = (Vec::new(), 0);
-    let broken = |status: tonic::Status| Error::Failed { message: status.message().to_owned() };
-    while let Some(message) = stream.message().await.map_err(broken)? {
+    let stream_error = |status: tonic::Status| Error::Failed { message: status.message().to_owned() };
+    while let Some(message) = stream.message().await.map_err(stream_error)? {
         bytes += message.piece.len();
         if bytes > NODE_BYTES {
-            return Err(Error::Failed { message: format!("it sends more than {NODE_BYTES} bytes") });
+            return Err(Error::Failed { message: format!("the node sent more than {NODE_BYTES} bytes") });
         }
         match files.last_mut() {
             Some((name, content)) if *name == message.file => content.extend(message.piece),
@@ -129,7 +129,7 @@ async fn collect(client: &Client, reason: &str) -> Result<Vec<(String, Vec<u8>)>
     Ok(files)
 }
 
-/// A file name of a node, without anything that could lead out of its folder.
+/// Sanitizes a file name sent by a node, so that it cannot escape the node's directory in the archive.
 fn plain(name: &str) -> String {
     let allowed = |c: &char| c.is_ascii_alphanumeric() || ['.', '-', '_'].contains(c);
     name.chars().filter(allowed).collect::<String>().trim_start_matches('.').to_owned()
@@ -145,8 +145,8 @@ impl Archive {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
         let file = file.map_err(|error| {
             CommandError::usage(
-                format!("`{}` cannot be made: {error}", path.display()),
-                "name a file that does not exist",
+                format!("failed to create `{}`: {error}", path.display()),
+                "choose a file that does not exist yet",
             )
         })?;
         let tar = tar::Builder::new(GzEncoder::new(file, Compression::default()));
@@ -191,16 +191,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_a_node_stays_in_its_folder() {
+    fn a_file_name_cannot_escape_the_node_directory() {
         assert_eq!(plain("../../etc/passwd"), "etcpasswd");
         assert_eq!(plain("log.txt"), "log.txt");
         assert_eq!(plain("/absolute"), "absolute");
     }
 
     #[test]
-    fn an_archive_that_exists_is_not_touched() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("bundle.tar.gz");
+    fn an_existing_archive_is_not_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("bundle.tar.gz");
         std::fs::write(&path, "mine").unwrap();
         assert!(Archive::create(&path).is_err());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "mine");

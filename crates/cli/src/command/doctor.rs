@@ -1,4 +1,4 @@
-//! `revolve doctor`: diagnoses a running cluster or a stopped node's data folder.
+//! `revolve doctor`: diagnoses a running cluster or a stopped node's data directory.
 
 use std::{io, path::PathBuf, time::Duration};
 
@@ -15,13 +15,12 @@ use crate::{
     nodes,
 };
 
-/// How long the status may take: without a leader a node answers by itself after a while.
+/// Timeout of a status request. A node without a leader responds from its own state, but only after a delay.
 const PATIENCE: Duration = Duration::from_secs(6);
 
-/// What is looked at.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Inspect a stopped node's data folder instead of the cluster
+    /// Inspect a stopped node's data directory instead of the cluster
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }
@@ -41,54 +40,55 @@ pub async fn run(app: &App, args: Args) -> Outcome {
 }
 
 async fn folder(app: &App, data: PathBuf) -> Outcome {
-    let named = data.display().to_string();
+    let path = data.display().to_string();
     let examined = tokio::task::spawn_blocking(move || server::offline::examine(&data)).await;
     let parts = match examined.map_err(anyhow::Error::from)? {
         Ok(parts) => parts,
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            let next = "ask the nodes with `revolve doctor`, or stop this one first";
-            return Err(CommandError::refused(format!("a node uses `{named}`"), next));
+            let next = "run `revolve doctor` without --data, or stop the node first";
+            return Err(CommandError::refused(format!("`{path}` is in use by a running node"), next));
         }
         Err(error) => {
-            let next = "name the folder that `data` in the node's configuration names";
-            return Err(CommandError::usage(format!("cannot inspect `{named}`: {error}"), next));
+            let next = "pass the directory that is set as `data` in the node's configuration";
+            return Err(CommandError::usage(format!("failed to inspect `{path}`: {error}"), next));
         }
     };
-    let shown = |Part { name, found }: Part| {
+    let to_row = |Part { name, found }: Part| {
         let ok = found.is_ok();
         PartShown { part: name, ok, found: found.unwrap_or_else(|problem| problem) }
     };
-    let parts: Vec<PartShown> = parts.into_iter().map(shown).collect();
+    let parts: Vec<PartShown> = parts.into_iter().map(to_row).collect();
     let line = |part: &PartShown| {
         format!("{:<10}  {:<3}  {}\n", part.part, if part.ok { "ok" } else { "BAD" }, part.found)
     };
     let mut text: String = parts.iter().map(line).collect();
-    let is_well = parts.iter().all(|part| part.ok);
-    if !is_well {
+    let is_healthy = parts.iter().all(|part| part.ok);
+    if !is_healthy {
         text.push_str("\nnext  copy the folder, then start the node: it repairs itself from its peers and logs the repair\n");
     }
     app.output.text(&parts, &text)?;
-    Ok(if is_well { Exit::Done } else { Exit::Attention })
+    Ok(if is_healthy { Exit::Done } else { Exit::Attention })
 }
 
 async fn cluster(app: &App) -> Outcome {
-    let asked = nodes::ask_all(app).await?;
+    let queried = nodes::ask_all(app).await?;
     let (mut status, mut keys) = (None, None);
-    for node in asked.iter().filter_map(|node| node.answer.as_ref().ok()) {
-        let answer = tokio::time::timeout(PATIENCE, node.client.get_status(GetStatusRequest {})).await;
-        if let Ok(Ok(answer)) = answer {
-            status = Some(answer);
+    for node in queried.iter().filter_map(|node| node.answer.as_ref().ok()) {
+        let response = tokio::time::timeout(PATIENCE, node.client.get_status(GetStatusRequest {})).await;
+        if let Ok(Ok(response)) = response {
+            status = Some(response);
             // Skip the key checks if the role may not read keys.
-            let answer =
+            let response =
                 tokio::time::timeout(PATIENCE, node.client.get_key_status(GetKeyStatusRequest {})).await;
-            keys = answer.ok().and_then(Result::ok);
+            keys = response.ok().and_then(Result::ok);
             break;
         }
     }
-    let own = app.settings.client_certificate()?.map(|own| facts_of(&own.certificate)).transpose()?;
+    let certificate =
+        app.settings.client_certificate()?.map(|pair| facts_of(&pair.certificate)).transpose()?;
     let own_certificate_left =
-        own.map(|it| Time(it.not_after.as_secs().saturating_mul(1_000)).since(app.output.now()));
-    let nodes = asked.into_iter().map(Node::from);
+        certificate.map(|it| Time(it.not_after.as_secs().saturating_mul(1_000)).since(app.output.now()));
+    let nodes = queried.into_iter().map(Node::from);
     let report = examine(&Examination { nodes: nodes.collect(), status, keys, own_certificate_left });
     app.output.screen(&report)?;
     Ok(match report.answered {

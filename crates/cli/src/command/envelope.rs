@@ -1,4 +1,4 @@
-//! The verbs of `revolve breakglass` for envelopes. `share` and `open` need no node.
+//! The `revolve breakglass` commands for envelopes. `share` and `open` work without the cluster.
 
 use std::{
     collections::BTreeMap,
@@ -34,10 +34,10 @@ pub struct Seal {
     /// A role listed under breakGlassRoles of the target
     #[arg(long, value_parser = text())]
     role: String,
-    /// A person, and the file with their age recipient or armored OpenPGP key; repeat it
+    /// A holder and the file with their age recipient or armored OpenPGP key; repeat for each holder
     #[arg(long = "holder", value_name = "NAME=FILE", value_parser = pair, required = true)]
     holders: Vec<(String, String)>,
-    /// How many holders open it together
+    /// Number of holders needed to open the envelope
     #[arg(long, value_name = "COUNT", default_value_t = 2)]
     threshold: u32,
     /// Lifetime from approval, at most 5 years [default: 2 years]
@@ -50,24 +50,24 @@ pub struct Seal {
 
 #[derive(Debug, Args)]
 pub struct Share {
-    /// The envelope, as saved or typed back
+    /// The envelope file, as saved or retyped from paper
     file: PathBuf,
-    /// You; KEY is an age identity file, or a GnuPG folder other than the usual one
+    /// Your holder name; KEY is an age identity file or a non-default GnuPG directory
     #[arg(long, value_name = "NAME[=KEY]")]
     holder: String,
-    /// Make a share that serves a drill, and opens nothing
+    /// Create a share that is valid only for a drill and cannot open the envelope
     #[arg(long)]
     drill: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Gathering {
-    /// The envelope, as saved or typed back
+    /// The envelope file, as saved or retyped from paper
     file: PathBuf,
-    /// A holder who is here; KEY is an age identity file, or a GnuPG folder other than the usual one
+    /// A holder who is present; KEY is an age identity file or a non-default GnuPG directory
     #[arg(long = "holder", value_name = "NAME[=KEY]")]
     holders: Vec<String>,
-    /// What a holder elsewhere got from `share`
+    /// File with the output of `share` from a remote holder
     #[arg(long = "share", value_name = "FILE")]
     shares: Vec<PathBuf>,
 }
@@ -76,17 +76,17 @@ pub struct Gathering {
 pub struct Open {
     #[command(flatten)]
     gathering: Gathering,
-    /// A parameter of the target that differs from here, such as host or ca_file; an empty one is removed
+    /// Override a target parameter, such as host or ca_file; an empty value removes it
     #[arg(long = "param", value_name = "NAME=VALUE", value_parser = pair)]
     params: Vec<(String, String)>,
-    /// What the target wants beside the password: client_certificate and client_key
+    /// Secrets that the target needs besides the password: client_certificate and client_key
     #[arg(long, value_name = "NAME=FILE", value_parser = pair)]
     access: Vec<(String, String)>,
 }
 
 pub async fn seal(app: &App, args: Seal) -> Result<(), CommandError> {
     let Seal { target, role, holders, threshold, ttl, reason } = args;
-    // Read here too, so that a secret key given by mistake is never sent.
+    // Parse the keys locally too, so that a private key passed by mistake is never sent.
     let holder = |(name, file): (String, String)| {
         let key = parse(Path::new(&file), PublicKey::parse)?.as_str().to_owned();
         Ok::<_, CommandError>(v1::EnvelopeHolder { name, key })
@@ -129,16 +129,19 @@ pub async fn open(app: &App, args: Open) -> Result<(), CommandError> {
     }
     let opened = envelope::open_at_target(header, password, args.params, &Material::new(access)).await;
     let opened = opened.map_err(|fault| {
-        let (id, why) = (header.id, fault.message);
+        let (id, reason) = (header.id, fault.message);
         if fault.class == FailureClass::WrongCredential {
-            let next = "it has expired, or was ended or replaced: use the newest envelope";
-            return CommandError::refused(format!("the target refuses the login of {id}: {why}"), next);
+            let next = "the envelope has expired, or was ended or replaced: use the newest envelope";
+            return CommandError::refused(format!("the target refused the login of {id}: {reason}"), next);
         }
-        let next = "open it on a machine that reaches the target, or correct the way with --param";
-        CommandError::failed(format!("the opening of {id} cannot be marked at the target: {why}"), next)
+        let next =
+            "open it on a host that can reach the target, or fix the connection parameters with --param";
+        CommandError::failed(format!("failed to record the opening of {id} at the target: {reason}"), next)
     })?;
-    if let Some(why) = &opened.unmarked {
-        app.output.note(&format!("warning: the opening has left no mark at the target, so report it: {why}"));
+    if let Some(reason) = &opened.unmarked {
+        app.output.note(&format!(
+            "warning: the opening was not recorded at the target, so report it yourself: {reason}"
+        ));
     }
     app.output
         .note("the cluster raises an alarm when it sees the opening, and ends this login an hour later");
@@ -164,9 +167,9 @@ pub async fn drill(app: &App, args: &Gathering) -> Result<(), CommandError> {
 impl Gathering {
     fn gather(&self, purpose: Purpose) -> Result<(Printing, Vec<envelope::Share>), CommandError> {
         let printing = parse(&self.file, Printing::read)?;
-        let sent = self.shares.iter().map(|file| parse(file, envelope::Share::read));
-        let here = self.holders.iter().map(|holder| decrypt(&printing, holder, purpose));
-        let shares = sent.chain(here).collect::<Result<_, _>>()?;
+        let remote = self.shares.iter().map(|file| parse(file, envelope::Share::read));
+        let local = self.holders.iter().map(|holder| decrypt(&printing, holder, purpose));
+        let shares = remote.chain(local).collect::<Result<_, _>>()?;
         Ok((printing, shares))
     }
 }
@@ -180,12 +183,12 @@ fn decrypt(printing: &Printing, holder: &str, purpose: Purpose) -> Result<envelo
 fn too_few(error: EnvelopeError) -> CommandError {
     CommandError::refused(
         error.to_string(),
-        "give --holder or --share once for each person; a drill takes shares made with --drill, an opening those without",
+        "pass --holder or --share once per person; `drill` needs shares created with --drill, and `open` needs shares created without it",
     )
 }
 
 fn parse<T>(file: &Path, parse: impl Fn(&str) -> Result<T, EnvelopeError>) -> Result<T, CommandError> {
-    let unusable = |why: String| CommandError::failed(format!("`{}`: {why}", file.display()), "");
+    let unusable = |reason: String| CommandError::failed(format!("`{}`: {reason}", file.display()), "");
     let mut bytes = Zeroizing::new(Vec::new());
     let read = File::open(file).and_then(|file| file.take(FILE_BYTES).read_to_end(&mut bytes));
     read.map_err(|error| unusable(error.to_string()))?;
@@ -201,5 +204,5 @@ fn parse<T>(file: &Path, parse: impl Fn(&str) -> Result<T, EnvelopeError>) -> Re
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("it has no `=`")
+    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("missing `=`")
 }

@@ -1,4 +1,4 @@
-//! `revolve target test`: the examination that every kind of target passes, run from here, without a cluster.
+//! `revolve target test`: runs the provider conformance suite against a target, locally and without a cluster.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -21,19 +21,19 @@ use crate::{
     show::exam::Row,
 };
 
-/// Longest time for one step, as the policy of a schedule has it.
+/// Timeout of one step, as in a schedule's policy.
 const WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// YAML file that declares the target, and nothing else
+    /// YAML file that declares only the target
     #[arg(short = 'f', long, value_name = "FILE")]
     file: PathBuf,
     /// A test account, left without a working login; give two to test alternating users
     #[arg(long = "account", value_name = "ACCOUNT", required = true, value_parser = NonEmptyStringValueParser::new())]
     accounts: Vec<String>,
-    /// The folder of the programs, for targets of kind `exec`
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory with the executables for targets of kind `exec`
+    #[arg(long, value_name = "DIR")]
     exec_folder: Option<PathBuf>,
     /// Skip confirmation
     #[arg(long)]
@@ -45,8 +45,8 @@ pub async fn run(app: &App, args: Args) -> Outcome {
     let kind = provider_sdk::target::kind(&target.provider);
     let kind =
         kind.map_err(|error| CommandError::refused(error.to_string(), "see `revolve target kinds`"))?;
-    let see = format!("see `revolve target explain {}`", target.provider);
-    kind.check(&target).map_err(|error| CommandError::refused(error.to_string(), see.clone()))?;
+    let hint = format!("see `revolve target explain {}`", target.provider);
+    kind.check(&target).map_err(|error| CommandError::refused(error.to_string(), hint.clone()))?;
     let strategy = strategy(kind, &target, args.accounts)?;
     let question = format!(
         "rotating and then disabling the logins of `{}` at target `{}`",
@@ -54,7 +54,7 @@ pub async fn run(app: &App, args: Args) -> Outcome {
         target.name
     );
     confirm(&app.output, args.yes, &question, target.name.as_str())?;
-    let exam = ConformanceSuite {
+    let suite = ConformanceSuite {
         target,
         access,
         strategy,
@@ -66,7 +66,7 @@ pub async fn run(app: &App, args: Args) -> Outcome {
         within: WITHIN,
     };
     let mut written = Ok(());
-    let found = exam
+    let findings = suite
         .run(&mut |finding| {
             if written.is_ok() {
                 written = app.output.next(&Row(finding));
@@ -75,16 +75,19 @@ pub async fn run(app: &App, args: Args) -> Outcome {
         .await;
     written?;
     let failed = |finding: &Finding| matches!(finding.verdict, Verdict::Failed(_));
-    Ok(if found.iter().any(failed) { Exit::Attention } else { Exit::Done })
+    Ok(if findings.iter().any(failed) { Exit::Attention } else { Exit::Done })
 }
 
-/// The one target of a file, with the secrets that it refers to.
+/// Loads the file's only target and the secrets that it refers to.
 fn declared(file: &PathBuf) -> Result<(Target, Option<Material>), CommandError> {
     let declared = source::read_all(std::slice::from_ref(file))?;
     let one = <[_; 1]>::try_from(declared).ok().and_then(|[one]| one.resource.kind);
     let Some(Wire::Target(mut wire)) = one else {
-        let message = format!("`{}` must declare one target, and nothing else", file.display());
-        return Err(CommandError::usage(message, "keep what belongs to the target's credentials elsewhere"));
+        let message = format!("`{}` must declare exactly one target and nothing else", file.display());
+        return Err(CommandError::usage(
+            message,
+            "move the other resources, such as credentials, to another file",
+        ));
     };
     let mut secrets: Vec<(String, SecretString)> =
         std::mem::take(&mut wire.access).into_iter().map(|(name, secret)| (name, secret.into())).collect();
@@ -97,27 +100,27 @@ fn declared(file: &PathBuf) -> Result<(Target, Option<Material>), CommandError> 
     Ok((put, access))
 }
 
-/// Two accounts take turns; of one, several values live at a time where the target can do that.
+/// Chooses alternating users for two accounts. For one account, prefers overlapping values if the target supports them.
 fn strategy(
     kind: &dyn provider_sdk::target::TargetKind,
     target: &Target,
     accounts: Vec<String>,
 ) -> Result<Strategy, CommandError> {
-    let several = match <[String; 2]>::try_from(accounts) {
+    let candidates = match <[String; 2]>::try_from(accounts) {
         Ok(usernames) => vec![Strategy::AlternatingUsers { usernames }],
         Err(accounts) => match <[String; 1]>::try_from(accounts) {
             Ok([username]) => {
                 vec![Strategy::Overlapping { username: username.clone() }, Strategy::SingleUser { username }]
             }
-            Err(_) => return Err(CommandError::usage("at most two accounts take turns", "")),
+            Err(_) => return Err(CommandError::usage("at most two accounts are allowed", "")),
         },
     };
-    let mut refused = String::new();
-    for strategy in several {
+    let mut last_reason = String::new();
+    for strategy in candidates {
         match kind.supports(target, &strategy) {
             Ok(()) => return Ok(strategy),
-            Err(why) => refused = why,
+            Err(reason) => last_reason = reason,
         }
     }
-    Err(CommandError::refused(refused, ""))
+    Err(CommandError::refused(last_reason, ""))
 }

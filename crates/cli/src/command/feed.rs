@@ -23,7 +23,7 @@ use crate::{
     show,
 };
 
-/// How long `feed watch` goes on without reaching any address.
+/// How long `feed watch` retries while no node is reachable.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
@@ -42,10 +42,10 @@ pub struct Watch {
     /// Also append to this JSON Lines file and resume from its end; a restore can use it
     #[arg(long, value_name = "FILE", conflicts_with = "after")]
     keep: Option<PathBuf>,
-    /// Every event, for roles that may see them
+    /// Watch all events, if your role allows it
     #[arg(long, conflicts_with = "consumer")]
     all: bool,
-    /// This consumer's events, for roles that may see them
+    /// Watch this consumer's events, if your role allows it
     #[arg(long, value_name = "NAME", value_parser = text())]
     consumer: Option<String>,
     /// Stop after this many events
@@ -102,9 +102,9 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
 
 async fn follow(app: &App, watch: Watch) -> Outcome {
     let Watch { after, keep, all, consumer, count, heartbeats } = watch;
-    let mut keeper = keep.as_deref().map(EventFile::open).transpose()?;
-    let after = keeper.as_ref().map_or(after, |keeper| keeper.revision);
-    let whose = match (&consumer, all) {
+    let mut event_file = keep.as_deref().map(EventFile::open).transpose()?;
+    let after = event_file.as_ref().map_or(after, |event_file| event_file.revision);
+    let scope_flag = match (&consumer, all) {
         (Some(name), _) => format!(" --consumer {name}"),
         (None, true) => " --all".to_owned(),
         (None, false) => String::new(),
@@ -112,22 +112,22 @@ async fn follow(app: &App, watch: Watch) -> Outcome {
     let options =
         SubscribeOptions { after, all, consumer, patience: Some(PATIENCE), ..SubscribeOptions::default() };
     let mut feed = app.client()?.subscribe(options);
-    let mut left = count.unwrap_or(u64::MAX);
-    while left > 0 {
+    let mut remaining = count.unwrap_or(u64::MAX);
+    while remaining > 0 {
         let update = feed.next().await?;
-        if let Some(keeper) = &mut keeper {
-            keeper.keep(&update)?;
+        if let Some(event_file) = &mut event_file {
+            event_file.keep(&update)?;
         }
-        let from = match &keep {
+        let resume_flag = match &keep {
             Some(path) => format!("--keep {}", path.display()),
             None => format!("--after {}", feed.progress().position()),
         };
-        app::on_interrupt_say(Some(format!("resume with `revolve feed watch{whose} {from}`")));
+        app::on_interrupt_say(Some(format!("resume with `revolve feed watch{scope_flag} {resume_flag}`")));
         if heartbeats || !matches!(update, Update::CaughtUp { .. }) {
             app.output.next(&show::event::message(&update))?;
         }
         if matches!(update, Update::Event(_)) {
-            left -= 1;
+            remaining -= 1;
         }
     }
     Ok(Exit::Done)
@@ -135,44 +135,46 @@ async fn follow(app: &App, watch: Watch) -> Outcome {
 
 struct EventFile {
     file: File,
-    /// The last revision in it.
+    /// The last revision in the file.
     revision: u64,
 }
 
 impl EventFile {
     /// Opens or creates the file for appending.
     fn open(path: &Path) -> Result<Self, CommandError> {
-        let unusable = || format!("`{}` cannot be used", path.display());
+        let unusable = || format!("failed to open `{}`", path.display());
         let mut revision = 0;
         if path.exists() {
-            let stays = || format!("`{}` is no record of the feed, and stays as it is", path.display());
-            revision = consumer_file::read(path).with_context(stays)?.revision();
+            let not_a_feed_file =
+                || format!("`{}` is not a feed event file and was left unchanged", path.display());
+            revision = consumer_file::read(path).with_context(not_a_feed_file)?.revision();
             // An event truncated by a crash is received again.
-            Lines::of(path).with_context(unusable)?.cut_torn("{\"type\":").with_context(stays)?;
+            Lines::of(path).with_context(unusable)?.cut_torn("{\"type\":").with_context(not_a_feed_file)?;
         }
         let file = File::options().append(true).create(true).mode(0o600).open(path).with_context(unusable)?;
         Ok(Self { file, revision })
     }
 
-    /// Syncs before printing, so that every event acted on is on record.
+    /// Appends the update and syncs it before it is printed, so that every event acted on is on disk.
     fn keep(&mut self, update: &Update) -> Result<(), CommandError> {
         if matches!(update, Update::CaughtUp { .. }) {
             return Ok(());
         }
-        let line = output::json_line(&show::event::message(update)).context("an update cannot be written")?;
+        let line =
+            output::json_line(&show::event::message(update)).context("failed to serialize the event")?;
         self.file
             .write_all(line.as_bytes())
             .and_then(|()| self.file.sync_data())
-            .context("cannot save the event")?;
+            .context("failed to save the event")?;
         Ok(())
     }
 }
 
-fn range(text: &str) -> Result<RangeInclusive<u64>, String> {
+fn range(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let number = |text: &str| text.trim().parse::<u64>().ok().filter(|number| *number > 0);
     match (number(first), number(last)) {
         (Some(first), Some(last)) if first <= last => Ok(first..=last),
-        (_, _) => Err("write a revision such as 7, or a range such as 3-9".to_owned()),
+        (_, _) => anyhow::bail!("expected a revision such as 7, or a range such as 3-9"),
     }
 }

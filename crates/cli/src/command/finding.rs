@@ -15,9 +15,9 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Everything that needs a person; exit 2 unless all are notices
+    /// List the findings that need attention; exit 2 unless all are notices
     List {
-        /// Only of one kind
+        /// Only findings of this kind
         #[arg(long, value_parser = PossibleValuesParser::new(Kind::ALL.map(Kind::as_str)), hide_possible_values = true)]
         kind: Option<String>,
     },

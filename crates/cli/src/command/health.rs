@@ -18,10 +18,9 @@ use crate::{
     exit::{CommandError, Exit, Outcome},
 };
 
-/// The name in the certificate that it shows.
+/// The name in the client certificate that the probe presents.
 const PROBE: &str = "health";
 
-/// What is asked of which node.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Readiness (default): the node participates and knows a leader
@@ -35,73 +34,79 @@ pub struct Args {
     config: Option<PathBuf>,
 }
 
-/// Asks one node, without a token, and says in a line what is wrong.
+/// Probes one node without a token, and prints the result on one line.
 pub async fn run(app: &App, args: Args) -> Outcome {
-    let (probe, word) = if args.live { (Probe::Live, "live") } else { (Probe::Ready, "ready") };
-    let ways = match &args.config {
+    let (probe, probe_name) = if args.live { (Probe::Live, "live") } else { (Probe::Ready, "ready") };
+    let candidates = match &args.config {
         Some(path) => of_node(app, path)?,
         None => vec![Options { token: None, ..app.options(&app.settings.addresses[..1])? }],
     };
-    let mut wrong = Vec::new();
-    for options in ways {
+    let mut problems = Vec::new();
+    for options in candidates {
         match Client::connect(options)?.health(probe).await {
             Ok(reasons) => {
-                wrong = reasons;
+                problems = reasons;
                 break;
             }
-            Err(error) => wrong.push(error.to_string()),
+            Err(error) => problems.push(error.to_string()),
         }
     }
-    let is_well = wrong.is_empty();
-    let line = if is_well { word.to_owned() } else { format!("not {word}: {}", wrong.join("; ")) };
-    app.output.text(&Health { ok: is_well, probe: word, wrong }, &(line + "\n"))?;
-    Ok(if is_well { Exit::Done } else { Exit::Failed })
+    let is_healthy = problems.is_empty();
+    let line =
+        if is_healthy { probe_name.to_owned() } else { format!("not {probe_name}: {}", problems.join("; ")) };
+    app.output.text(&Health { ok: is_healthy, probe: probe_name, wrong: problems }, &(line + "\n"))?;
+    Ok(if is_healthy { Exit::Done } else { Exit::Failed })
 }
 
-/// Local connections to the node, in fallback order. Unless the settings name a CA, trusts the root key's CA or the node's own
-/// files.
+/// Returns the options for connecting to the local node, in fallback order. Unless the settings name a CA, trusts the
+/// root key's CA or the node's own certificate file.
 fn of_node(app: &App, path: &Path) -> Result<Vec<Options>, CommandError> {
-    let unusable =
-        |problem: String| CommandError::usage(problem, "give the file that the node was started with");
+    let unusable = |problem: String| {
+        CommandError::usage(problem, "pass the configuration file that the node was started with")
+    };
     let config = Config::load(path).map_err(|error| unusable(error.to_string()))?;
-    let mut listens = config.listen.client;
-    if listens.ip().is_unspecified() {
+    let mut address = config.listen.client;
+    if address.ip().is_unspecified() {
         let loopback: IpAddr =
-            if listens.is_ipv4() { [127, 0, 0, 1].into() } else { std::net::Ipv6Addr::LOCALHOST.into() };
-        listens.set_ip(loopback);
+            if address.is_ipv4() { [127, 0, 0, 1].into() } else { std::net::Ipv6Addr::LOCALHOST.into() };
+        address.set_ip(loopback);
     }
-    let at =
-        |scheme| Options { timeout: app.settings.timeout, ..Options::new([format!("{scheme}://{listens}")]) };
+    let options_for =
+        |scheme| Options { timeout: app.settings.timeout, ..Options::new([format!("{scheme}://{address}")]) };
     if config.listen.client_tls == ClientTls::Off {
-        return Ok(vec![at("http")]);
+        return Ok(vec![options_for("http")]);
     }
     let configured_ca = app.settings.ca()?;
-    let own_files = config.tls.as_ref().map(|tls| {
+    let node_certificate = config.tls.as_ref().map(|tls| {
         let read = fs::read_to_string(&tls.cert_file);
         read.map_err(|error| unusable(format!("`{}`: {error}", tls.cert_file.display())))
     });
-    let (ca, name) = match own_files.transpose()? {
-        Some(own) => (Some(configured_ca.unwrap_or(own)), advertised(&config)),
+    let (ca, name) = match node_certificate.transpose()? {
+        Some(pem) => (Some(configured_ca.unwrap_or(pem)), advertised(&config)),
         None => (configured_ca, pki::server_certificate_name(&config).or_else(|| advertised(&config))),
     };
     let is_mutual = config.listen.client_tls == ClientTls::Mutual;
     if let (Some(ca), false) = (&ca, is_mutual) {
-        return Ok(vec![Options { server_name: name, ..at("https").ca(ca) }]);
+        return Ok(vec![Options { server_name: name, ..options_for("https").ca(ca) }]);
     }
     let certificates = pki::temporary_certificates(&config, PROBE).map_err(|error| {
-        let source = std::error::Error::source(&error).map_or_else(String::new, |why| format!(": {why}"));
-        let next = "run it as a user that may read the root key of the node: the certificate to ask with is made from it";
+        let source = std::error::Error::source(&error).map_or_else(String::new, |cause| format!(": {cause}"));
+        let next =
+            "run it as a user that can read the node's root key: the probe's certificate is derived from it";
         CommandError::usage(format!("{error}{source}"), next)
     })?;
-    let options = certificates.into_iter().map(|own| {
-        let options = Options { server_name: name.clone(), ..at("https").ca(ca.clone().unwrap_or(own.ca)) };
-        if is_mutual { options.certificate(own.certificate, own.key) } else { options }
+    let options = certificates.into_iter().map(|derived| {
+        let options = Options {
+            server_name: name.clone(),
+            ..options_for("https").ca(ca.clone().unwrap_or(derived.ca))
+        };
+        if is_mutual { options.certificate(derived.certificate, derived.key) } else { options }
     });
     Ok(options.collect())
 }
 
-/// The name under which others reach the node.
+/// Returns the host part of the node's advertised address.
 fn advertised(config: &Config) -> Option<String> {
-    let named = config.listen.advertise.as_deref().and_then(|address| address.rsplit_once(':'));
-    named.map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
+    let host_and_port = config.listen.advertise.as_deref().and_then(|address| address.rsplit_once(':'));
+    host_and_port.map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
 }

@@ -1,4 +1,4 @@
-//! `revolve help`: commands, and topics that belong to none.
+//! `revolve help`: help on commands and on general topics.
 
 use std::{fs, path::Path};
 
@@ -19,20 +19,20 @@ pub struct Args {
 
 const EXIT_CODES: &str = "\
 Exit codes
-    0  done
-    1  failed
-    2  done, and something needs attention: acks outstanding, degraded, plan has changes
-    3  no leader, or nobody to reach
+    0  success
+    1  failure
+    2  success, but something needs attention: acks outstanding, degraded, plan has changes
+    3  no leader, or no node is reachable
     4  not authenticated or not authorised
     5  refused: precondition, policy, conflict
     6  a node has stopped to protect its data; read its log before you restart it
-   64  usage: the command, a setting or a file makes no sense as written
-  124  waiting took too long; the work goes on
+   64  usage: the command, a setting or a file is invalid
+  124  timed out waiting; the operation continues
   130  interrupted
 ";
 
 const ENVIRONMENT: &str = "\
-Settings: flag, then environment, then file, then default
+Settings, in order of precedence: flag, environment variable, file, default
   flag                variable             file         default
   --addr              REVOLVE_ADDR         addr         http://127.0.0.1:7800
                       REVOLVE_TOKEN
@@ -46,9 +46,9 @@ Settings: flag, then environment, then file, then default
                       REVOLVE_LOG_FORMAT                text, or json
 
 The file is $XDG_CONFIG_HOME/revolve/config.toml, or ~/.config/revolve/config.toml.
-REVOLVE_ADDR may list several addresses with commas; they are tried in turn.
-REVOLVE_JOIN_TOKEN holds the token for `revolve cluster join`, where no --token-file is given.
-A token is never given as a flag. NO_COLOR and TERM=dumb switch colour off.
+REVOLVE_ADDR may list several comma-separated addresses, which are tried in order.
+REVOLVE_JOIN_TOKEN holds the token for `revolve cluster join` if --token-file is not given.
+A token cannot be passed as a flag. NO_COLOR and TERM=dumb disable colour.
 ";
 
 pub fn run(args: &Args) -> Outcome {
@@ -57,7 +57,7 @@ pub fn run(args: &Args) -> Outcome {
         ["exit-codes"] => EXIT_CODES.to_owned(),
         ["environment"] => ENVIRONMENT.to_owned(),
         ["manual"] => manual::contents(),
-        // Its flags are few, and `--help` shows them; the errors of its configuration lead here.
+        // Show the guide, because gate configuration errors refer to this topic. `--help` shows the few flags.
         ["gate"] => manual::find("guides/gate").map_or_else(|| command(&words), Ok)?,
         [topic] => command(&words).or_else(|error| manual::find(topic).ok_or(error))?,
         words => command(words)?,
@@ -66,11 +66,11 @@ pub fn run(args: &Args) -> Outcome {
     Ok(Exit::Done)
 }
 
-pub fn write_man_pages(folder: &Path) -> Outcome {
+pub fn write_man_pages(dir: &Path) -> Outcome {
     let all = Cli::command().mut_subcommands(|command| command.hide(false));
-    fs::create_dir_all(folder)
-        .and_then(|()| clap_mangen::generate_to(all, folder))
-        .with_context(|| format!("cannot write into `{}`", folder.display()))?;
+    fs::create_dir_all(dir)
+        .and_then(|()| clap_mangen::generate_to(all, dir))
+        .with_context(|| format!("failed to write to `{}`", dir.display()))?;
     Ok(Exit::Done)
 }
 

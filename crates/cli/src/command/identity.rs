@@ -26,27 +26,27 @@ use crate::{
 pub enum Verb {
     #[command(flatten)]
     Resource(resource::Verb),
-    /// Compare a workload's token with the identities; exit 2 unless exactly one fits
+    /// Compare a workload's token with the identities; exit 2 unless exactly one matches
     Explain {
         /// File with the JWT, or - for standard input; it is not sent anywhere
         #[arg(value_name = "FILE")]
         token: PathBuf,
-        /// Compare with this identity alone
+        /// Compare only with this identity
         #[arg(long, value_name = "NAME", value_parser = text())]
         identity: Option<String>,
     },
-    /// Show what it is granted beside what it has used
+    /// Compare the rights granted to an identity with those it has used
     Reach {
-        /// Name
+        /// Identity name
         #[arg(value_parser = text())]
         name: String,
         /// How far to look back; 90d by default and at most
         #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
         window: Option<Span>,
     },
-    /// Revoke all its access and issue nothing until it is unlocked
+    /// Revoke all of an identity's access and issue nothing until it is unlocked
     Lock {
-        /// Name
+        /// Identity name
         #[arg(value_parser = text())]
         name: String,
         /// Reason, for the audit log
@@ -56,9 +56,9 @@ pub enum Verb {
         #[arg(long)]
         yes: bool,
     },
-    /// Lift the lock; its credentials get new values
+    /// Unlock an identity; its credentials get new values
     Unlock {
-        /// Name
+        /// Identity name
         #[arg(value_parser = text())]
         name: String,
         /// Why the lock is no longer needed
@@ -67,9 +67,9 @@ pub enum Verb {
     },
     /// Record an access review and set the next review date
     Review(Review),
-    /// Set its risk level, for use in policies
+    /// Set an identity's risk level, for use in policies
     Risk {
-        /// Name
+        /// Identity name
         #[arg(value_parser = text())]
         name: String,
         /// Risk level
@@ -83,7 +83,7 @@ pub enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub struct Review {
-    /// Name
+    /// Identity name
     #[arg(value_parser = text())]
     name: String,
     /// What the identity may do
@@ -158,13 +158,13 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         Verb::Explain { token, identity } => return explain::run(app, &token, identity.as_deref()).await,
         Verb::Reach { name, window } => return reach::run(app, name, window).await,
         Verb::Lock { name, reason, yes } => {
-            let what = format!(
+            let action = format!(
                 "locking identity `{name}` (all its logins end; its credentials get new values at unlock)"
             );
-            confirm(&app.output, yes, &what, &name)?;
-            let made =
+            confirm(&app.output, yes, &action, &name)?;
+            let response =
                 app.client()?.lock_identity(LockIdentityRequest { name: name.clone(), reason }).await?;
-            app.output.brief(&RevocationResult { id: made.id.clone(), revisions: made.revisions })?;
+            app.output.brief(&RevocationResult { id: response.id.clone(), revisions: response.revisions })?;
             app.output.note(&format!(
                 "locked until `revolve identity unlock {name}`; its leases: `revolve lease list`"
             ));
@@ -210,9 +210,9 @@ pub async fn owner(app: &App, verb: Owner) -> Outcome {
     }
     let all = list::all(&client, Kind::Identity).await?.into_iter().filter_map(|it| it.kind);
     let is_theirs = |it: &Wire| matches!(it, Wire::Identity(identity) if identity.owner.to_lowercase() == owner.to_lowercase());
-    let own = all.filter(is_theirs).count();
+    let owned = all.filter(is_theirs).count();
     let next =
         if returned { "" } else { "; `revolve finding list` shows what has ended and what is left to do" };
-    app.output.note(&format!("`{owner}` is the owner of {own} identities{next}"));
+    app.output.note(&format!("`{owner}` is the owner of {owned} identities{next}"));
     Ok(Exit::Done)
 }

@@ -1,4 +1,4 @@
-//! `revolve credential import`: takes over the logins that a target has already.
+//! `revolve credential import`: adopts the existing logins of a target.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -11,7 +11,7 @@ use crate::{
     exit::{CommandError, Exit, Outcome},
 };
 
-/// How long the new identities go without a review.
+/// Time until the first review of the new identities.
 const REVIEW_AFTER: Span = Span::days(365);
 
 #[derive(Debug, clap::Args)]
@@ -36,18 +36,18 @@ pub async fn run(app: &App, args: Args) -> Outcome {
     let found: Vec<ExistingLogin> = found.iter().map(ExistingLogin::from).collect();
     if args.logins.is_empty() {
         app.output.list(&found)?;
-        let free = found.iter().filter(|login| login.credential.is_none()).count();
-        app.output.note(&format!("{free} of {} belong to no credential", found.len()));
+        let unmanaged = found.iter().filter(|login| login.credential.is_none()).count();
+        app.output.note(&format!("{unmanaged} of {} belong to no credential", found.len()));
         return Ok(Exit::Done);
     }
     for login in &args.logins {
-        let known = found.iter().find(|one| one.name == *login);
-        let known = known.ok_or_else(|| {
-            let next = format!("`revolve credential import {}` lists those there are", args.target);
+        let existing = found.iter().find(|one| one.name == *login);
+        let existing = existing.ok_or_else(|| {
+            let next = format!("`revolve credential import {}` lists its logins", args.target);
             CommandError::refused(format!("target `{}` has no login `{login}`", args.target), next)
         })?;
-        if let Some(credential) = &known.credential {
-            let message = format!("`{login}` belongs to credential `{credential}` already");
+        if let Some(credential) = &existing.credential {
+            let message = format!("`{login}` already belongs to credential `{credential}`");
             return Err(CommandError::refused(message, "leave it out"));
         }
     }
@@ -107,25 +107,26 @@ spec:
 ",
             purpose = quoted(&format!("taken over from {}", args.target)),
         )
-        .expect("a string can be written to");
+        .expect("writing to a string cannot fail");
     }
     text.truncate(text.len() - "---\n".len());
     text
 }
 
-/// A text as YAML reads it back, whatever is in it.
+/// Quotes an arbitrary string for YAML.
 fn quoted(text: &str) -> String {
-    serde_json::to_string(text).expect("a text can be written as JSON")
+    serde_json::to_string(text).expect("serializing a string cannot fail")
 }
 
-/// A name for a resource after that of a login, which may hold anything.
+/// Derives a valid, unused resource name from a login name, which may contain any characters.
 fn name_of(login: &str, taken: &mut BTreeSet<String>) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = login.chars().map(plain).take(50).collect();
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let name: String = login.chars().map(sanitize).take(50).collect();
     let name = name.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-");
     let name = if name.is_empty() { "login".to_owned() } else { name };
-    let free = (1..).map(|at| if at == 1 { name.clone() } else { format!("{name}-{at}") });
-    let name = free.into_iter().find(|name| !taken.contains(name)).expect("there is always a next number");
+    let candidates = (1..).map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
+    let name =
+        candidates.into_iter().find(|name| !taken.contains(name)).expect("there is always a next number");
     taken.insert(name.clone());
     name
 }
@@ -136,7 +137,7 @@ mod tests {
     use crate::resource::document;
 
     #[test]
-    fn what_is_printed_can_be_declared_whatever_the_login_is_called() {
+    fn the_generated_yaml_is_valid_for_any_login_name() {
         let logins = ["orders_app", "Orders App", "ü'\"\n: {x}", "-"].map(str::to_owned).to_vec();
         let args =
             Args { target: "pg-main".into(), logins, owner: "a: b".into(), environment: "production".into() };

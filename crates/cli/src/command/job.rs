@@ -1,4 +1,4 @@
-//! `revolve job`: work that must not lose its login, and for which rotations wait.
+//! `revolve job`: registers work that must not lose its login, so that rotations wait for it.
 
 use api::{
     document::{ConsumerJob, Span},
@@ -15,17 +15,17 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Make rotations wait for a job; read the login after this
+    /// Start a job, which rotations wait for; read the login only after starting it
     Start {
         #[command(flatten)]
         job: Named,
-        /// The job counts as dead when it is neither renewed nor ended for this long [default: 1h]
+        /// The job expires if it is not renewed or ended within this time [default: 1h]
         #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
         ttl: Option<Span>,
     },
-    /// Say that a job still runs
+    /// Report that a job is still running
     Renew(Named),
-    /// End a job, so that rotations go on
+    /// End a job, so that rotations continue
     End {
         #[command(flatten)]
         job: Named,
@@ -35,7 +35,7 @@ pub enum Verb {
     },
     /// List running jobs
     List {
-        /// Only of this credential
+        /// Only jobs that use this credential
         #[arg(long, value_parser = text())]
         credential: Option<String>,
     },
@@ -43,10 +43,10 @@ pub enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub struct Named {
-    /// Name of the job; runs at the same time need different names
+    /// Job name; concurrent runs need different names
     #[arg(value_parser = text())]
     name: String,
-    /// The credential that it uses
+    /// The credential that the job uses
     #[arg(long, value_name = "NAME", value_parser = text())]
     credential: String,
 }

@@ -73,7 +73,6 @@ pub enum RootOnly {
     Root,
 }
 
-/// What ends a replacement.
 #[derive(Debug, clap::Args)]
 pub struct Finish {
     /// Which key
@@ -107,7 +106,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         Verb::Rotate(args) => match args.kind {
             Kind::Signing => rotate_signing(app, args).await,
             Kind::Data | Kind::Root if args.immediately => {
-                Err(CommandError::usage("`--immediately` is for the signing key", "leave it out"))
+                Err(CommandError::usage("`--immediately` applies only to the signing key", "remove the flag"))
             }
             Kind::Data => rotate_data(app, args).await,
             Kind::Root => rotate_root(app, args).await,
@@ -117,7 +116,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
     }
 }
 
-/// Makes a root key; needs no cluster.
+/// Generates a root key. Works without a cluster.
 pub fn generate(args: &Generate) -> Outcome {
     let id = server::init::generate_root_key(&args.to).map_err(anyhow::Error::from)?;
     output::write(&format!("{id}\n"))?;
@@ -131,32 +130,35 @@ pub fn generate(args: &Generate) -> Outcome {
 
 async fn rotate_data(app: &App, args: Rotate) -> Outcome {
     confirm(&app.output, args.yes, "rotating the data key and resealing every secret", "data")?;
-    let done = app.client()?.rotate_data_key(RotateDataKeyRequest { reason: args.reason }).await?;
-    app.output
-        .note(&format!("data key {} seals from now on; data key {} is retiring", done.id, done.retiring));
+    let response = app.client()?.rotate_data_key(RotateDataKeyRequest { reason: args.reason }).await?;
+    app.output.note(&format!(
+        "data key {} seals from now on; data key {} is retiring",
+        response.id, response.retiring
+    ));
     if !args.wait {
         app.output.note(&format!("watch it with `{RESUME}`"));
         return Ok(Exit::Done);
     }
     wait::until(&app.output, args.timeout, RESUME, async || {
         let keys = look(app).await?;
-        Ok(match keys.values_left(done.retiring) {
+        Ok(match keys.values_left(response.retiring) {
             None => Poll::Done(()),
-            Some(0) => Poll::Pending(format!("nothing is sealed under data key {} any more", done.retiring)),
-            Some(left) => Poll::Pending(format!("{left} values are left under data key {}", done.retiring)),
+            Some(0) => {
+                Poll::Pending(format!("nothing is sealed under data key {} any more", response.retiring))
+            }
+            Some(left) => {
+                Poll::Pending(format!("{left} values are left under data key {}", response.retiring))
+            }
         })
     })
     .await?;
-    app.output.note(&format!("data key {} is destroyed", done.retiring));
+    app.output.note(&format!("data key {} is destroyed", response.retiring));
     Ok(Exit::Done)
 }
 
 async fn rotate_root(app: &App, args: Rotate) -> Outcome {
     if args.wait {
-        return Err(CommandError::usage(
-            "there is nothing to wait for with the root key",
-            "leave `--wait` out",
-        ));
+        return Err(CommandError::usage("`--wait` does not apply to the root key", "remove the flag"));
     }
     let certificates =
         app.client()?.certificates(api::v1::ListCertificatesRequest::default()).await?.certificates;
@@ -170,8 +172,9 @@ async fn rotate_root(app: &App, args: Rotate) -> Outcome {
         ));
     }
     confirm(&app.output, args.yes, "activating the next root key", "root")?;
-    let done = app.client()?.rotate_root_key(RotateRootKeyRequest { reason: args.reason }).await?;
-    app.output.note(&format!("root key {} wraps the data keys now, in place of {}", done.id, done.former));
+    let response = app.client()?.rotate_root_key(RotateRootKeyRequest { reason: args.reason }).await?;
+    app.output
+        .note(&format!("root key {} wraps the data keys now, in place of {}", response.id, response.former));
     app.output.note("next: revolve key finish root --reason … --yes, once `revolve key status` says so");
     Ok(Exit::Done)
 }
@@ -179,30 +182,30 @@ async fn rotate_root(app: &App, args: Rotate) -> Outcome {
 async fn rotate_signing(app: &App, args: Rotate) -> Outcome {
     confirm(&app.output, args.yes, "rotating the signing key", "signing")?;
     let request = RotateSigningKeyRequest { reason: args.reason, immediately: args.immediately };
-    let done = app.client()?.rotate_signing_key(request).await?;
-    let from = when::seconds(Time(done.signs_from_ms));
-    app.output.note(&format!("signing key {} is published, and signs from {from}", done.id));
+    let response = app.client()?.rotate_signing_key(request).await?;
+    let from = when::seconds(Time(response.signs_from_ms));
+    app.output.note(&format!("signing key {} is published, and signs from {from}", response.id));
     Ok(Exit::Done)
 }
 
 async fn finish(app: &App, args: Finish) -> Outcome {
     let mut outdated = look(app).await?.outdated_clients;
-    // Older nodes lack the call.
+    // Ignore errors: older nodes do not have this RPC.
     if app.client()?.get_authorities(GetAuthoritiesRequest {}).await.is_ok_and(|it| it.must_renew) {
         outdated.push("you".to_owned());
     }
     if !outdated.is_empty() {
         app.output.note(&format!(
-            "warning: this shuts out clients that have no new certificate: {}",
+            "warning: this locks out clients that have no new certificate: {}",
             outdated.join(", ")
         ));
     }
     confirm(&app.output, args.yes, "retiring the old root key", "root")?;
-    let done = app.client()?.finish_root_key(FinishRootKeyRequest { reason: args.reason }).await?;
-    app.output.note(&format!("root key {} is retired", done.retired));
+    let response = app.client()?.finish_root_key(FinishRootKeyRequest { reason: args.reason }).await?;
+    app.output.note(&format!("root key {} is retired", response.retired));
     app.output.note(&format!(
         "older backups need it: keep the former key as root.key.{}, apart from them",
-        done.retired
+        response.retired
     ));
     app.output
         .note("next: take a backup, then on each node `mv root.key.next root.key`; no restart is needed");

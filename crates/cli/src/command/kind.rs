@@ -1,4 +1,4 @@
-//! The kinds of targets, stores and notifications, as this program knows them: nothing is asked of a cluster.
+//! Lists and explains the kinds of targets, stores and notifications that are built into this binary, offline.
 
 use api::{document::NotificationTest, resource::Kind, v1::TestNotificationRequest};
 use clap::{Subcommand, builder::PossibleValuesParser};
@@ -29,9 +29,9 @@ pub enum Store {
 pub enum Notification {
     #[command(flatten)]
     Resource(resource::Verb),
-    /// Send a message now, and show what the server answers; exit 2 when it does not arrive
+    /// Send a test message and show the server's response; exit 2 if it is not delivered
     Test {
-        /// Name
+        /// Notification name
         #[arg(value_parser = text())]
         name: String,
     },
@@ -55,10 +55,10 @@ pub async fn notification(app: &App, verb: Notification) -> Outcome {
 }
 
 async fn test(app: &App, name: String) -> Outcome {
-    let tested =
+    let result =
         NotificationTest::from(&app.client()?.test_notification(TestNotificationRequest { name }).await?);
-    app.output.screen(&tested)?;
-    Ok(if tested.delivered { Exit::Done } else { Exit::Attention })
+    app.output.screen(&result)?;
+    Ok(if result.delivered { Exit::Done } else { Exit::Attention })
 }
 
 pub async fn store(app: &App, verb: Store) -> Outcome {
@@ -90,11 +90,14 @@ pub fn list(app: &App, kinds: &[&'static Description]) -> Outcome {
     Ok(Exit::Done)
 }
 
-pub fn explain(app: &App, of: Kind, kinds: &[&'static Description], name: &str) -> Outcome {
+pub fn explain(app: &App, resource_kind: Kind, kinds: &[&'static Description], name: &str) -> Outcome {
     let kind = kinds.iter().find(|kind| kind.name == name);
     let kind = kind.ok_or_else(|| {
-        CommandError::usage(format!("there is no {of} of kind `{name}`"), format!("see `revolve {of} kinds`"))
+        CommandError::usage(
+            format!("there is no {resource_kind} of kind `{name}`"),
+            format!("see `revolve {resource_kind} kinds`"),
+        )
     })?;
-    app.output.screen(&KindDetails { of, kind })?;
+    app.output.screen(&KindDetails { of: resource_kind, kind })?;
     Ok(Exit::Done)
 }

@@ -14,7 +14,7 @@ use crate::{
 pub enum Verb {
     /// Create a temporary login and show it once
     Issue(Issue),
-    /// Extend a lease, if it would still be issued
+    /// Extend a lease, provided that it could still be issued now
     Renew {
         /// Lease id, such as lease-7
         #[arg(value_parser = text())]
@@ -42,9 +42,9 @@ pub enum Verb {
         #[arg(long, default_value = "done", value_parser = text())]
         reason: String,
     },
-    /// List, newest first
+    /// List leases, newest first
     List {
-        /// Only those that have not ended
+        /// Only leases that have not ended
         #[arg(long)]
         open: bool,
         /// Maximum number to show
@@ -68,7 +68,7 @@ pub struct Issue {
     wanted: LeaseOptions,
 }
 
-/// What a lease may be given beside target, role and task.
+/// Optional flags of a lease request.
 #[derive(Debug, clap::Args)]
 pub struct LeaseOptions {
     /// Identity that holds the lease [default: your token's]
@@ -98,8 +98,8 @@ impl LeaseOptions {
 pub async fn run(app: &App, verb: Verb) -> Outcome {
     let client = app.client()?;
     match verb {
-        Verb::Issue(Issue { target, role, task, wanted }) => {
-            let issued = client.issue_lease(wanted.request(target, role, task)).await?;
+        Verb::Issue(Issue { target, role, task, wanted: options }) => {
+            let issued = client.issue_lease(options.request(target, role, task)).await?;
             app.output.note("this login is shown once, now; it ends by itself");
             app.output.screen(&LeaseIssued::from(issued))?;
         }

@@ -26,9 +26,9 @@ use crate::{
 pub enum Verb {
     /// Export the ledger as JSON Lines; appends to an existing file
     Export(Export),
-    /// Check an exported ledger, or that in the data folder of a node; exit 1 when it is broken
+    /// Verify an exported ledger or the one in a node's data directory; exit 1 if it is broken
     Verify {
-        /// The file or folder
+        /// The file or directory
         path: PathBuf,
         /// The cluster's public key, from `revolve ledger head`: also check that the cluster wrote the file
         #[arg(long, allow_hyphen_values = true)]
@@ -56,18 +56,18 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         Verb::Export(args) => export(app, args).await,
         Verb::Verify { path, key } => verify(app, &path, key.as_ref()),
         Verb::Head => {
-            let answer = app.client()?.get_ledger(GetLedgerRequest {}).await?;
-            app.output.screen(&ShownHead::from(&answer))?;
+            let response = app.client()?.get_ledger(GetLedgerRequest {}).await?;
+            app.output.screen(&ShownHead::from(&response))?;
             Ok(Exit::Done)
         }
     }
 }
 
 async fn export(app: &App, args: Export) -> Outcome {
-    let (mut sink, held) = Sink::open(&args.file)?;
-    let mut last = held.filter(|head| args.after.is_none_or(|after| after == head.sequence));
-    let after = args.after.or(held.map(|head| head.sequence)).unwrap_or_default();
-    if held.is_some() && last.is_none() {
+    let (mut sink, file_head) = Sink::open(&args.file)?;
+    let mut last = file_head.filter(|head| args.after.is_none_or(|after| after == head.sequence));
+    let after = args.after.or(file_head.map(|head| head.sequence)).unwrap_or_default();
+    if file_head.is_some() && last.is_none() {
         return Err(CommandError::refused(
             format!("`{}` does not end with entry {after}", args.file.display()),
             "omit `--after` to resume at the end of the file",
@@ -77,25 +77,27 @@ async fn export(app: &App, args: Export) -> Outcome {
     let mut stream = app.client()?.watch_ledger(request).await?;
     loop {
         let message = stream.message().await;
-        let Some(answer) = message.map_err(|status| anyhow::anyhow!("the ledger broke off: {status}"))?
+        let Some(response) =
+            message.map_err(|status| anyhow::anyhow!("the ledger stream was interrupted: {status}"))?
         else {
             return Ok(Exit::Done);
         };
-        let Some(entry) = answer.entry else { continue };
-        let read = api::document::ledger::from_wire(&entry).context("a malformed entry was sent")?;
+        let Some(entry) = response.entry else { continue };
+        let parsed =
+            api::document::ledger::from_wire(&entry).context("the cluster sent a malformed entry")?;
         // Verify before writing, so that an export is always a valid chain.
         match last {
-            Some(last) => read.check_behind(last),
-            None => read.check(),
+            Some(last) => parsed.check_behind(last),
+            None => parsed.check(),
         }
-        .context("the cluster sent an entry that does not follow")?;
-        last = Some(read.head());
+        .context("the cluster sent an entry that does not continue the hash chain")?;
+        last = Some(parsed.head());
         sink.line(&Line::from(entry))?;
     }
 }
 
 fn verify(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
-    let unreadable = || format!("`{}` cannot be read", path.display());
+    let unreadable = || format!("failed to read `{}`", path.display());
     let (head, problem) = last_sound(ledger_file::read(path).with_context(unreadable)?);
     let head = head.unwrap_or_default();
     let hash = Hex(head.hash.to_vec());
@@ -103,13 +105,13 @@ fn verify(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
     match problem {
         None => check_origin(app, path, key),
         Some(problem) => Err(CommandError::failed(
-            format!("the ledger is broken behind entry {}: {problem}", head.sequence),
-            "what comes before is sound; take the rest from another copy",
+            format!("the ledger is broken after entry {}: {problem}", head.sequence),
+            "the entries up to there are valid; take the rest from another copy",
         )),
     }
 }
 
-/// Anybody can make a sound chain: the signature says that the cluster did.
+/// Verifies the signature. Anyone can build a valid hash chain, so only the signature proves that the cluster wrote it.
 fn check_origin(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
     let Some(key) = key else {
         if path.is_file() {
@@ -119,14 +121,14 @@ fn check_origin(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
     };
     if path.is_dir() {
         return Err(CommandError::usage(
-            "a data folder has no signatures",
-            "leave out --key, or name an export",
+            "a data directory has no signatures",
+            "omit --key, or pass an exported file",
         ));
     }
     ledger_file::check_signed(File::open(path)?, key).map_err(|error| {
         CommandError::failed(
-            format!("cannot verify that the cluster signed `{}`: {error}", path.display()),
-            "export it into a new file; one signed before a root key rotation needs the key of that time",
+            format!("failed to verify that the cluster signed `{}`: {error}", path.display()),
+            "export to a new file; a file signed before a root key rotation needs the key from that time",
         )
     })?;
     let first = ledger_file::read(path)?.next().transpose()?.map_or(0, |entry| entry.sequence);
@@ -136,7 +138,7 @@ fn check_origin(app: &App, path: &Path, key: Option<&PublicKey>) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// The last entry up to which the chain is sound, and what is wrong behind it.
+/// Returns the last valid entry of the chain, and the error that follows it, if any.
 fn last_sound(
     entries: impl Iterator<Item = io::Result<LedgerEntry>>,
 ) -> (Option<LedgerHead>, Option<String>) {
@@ -166,24 +168,24 @@ impl Sink {
         if path == Path::new("-") {
             return Ok((Self::Standard, None));
         }
-        let unusable = || format!("`{}` cannot be used", path.display());
-        let mut held = None;
+        let unusable = || format!("failed to open `{}`", path.display());
+        let mut file_head = None;
         if path.exists() {
             let lines = Lines::of(path).with_context(unusable)?;
-            let whole = File::open(path).with_context(unusable)?.take(lines.whole);
-            let (head, problem) = last_sound(ledger_file::read_from(whole));
-            // A line that was cut short by a crash is written again.
+            let complete_lines = File::open(path).with_context(unusable)?.take(lines.whole);
+            let (head, problem) = last_sound(ledger_file::read_from(complete_lines));
+            // A line torn by a crash is exported again.
             let problem = problem.or_else(|| Some(lines.cut_torn("{\"sequence\":").err()?.to_string()));
             if let Some(problem) = problem {
                 return Err(CommandError::refused(
-                    format!("`{}` is not a sound ledger, and stays as it is: {problem}", path.display()),
-                    "name a new file, or move this one away and export again",
+                    format!("`{}` is not a valid ledger and was left unchanged: {problem}", path.display()),
+                    "choose a new file, or move this one away and export again",
                 ));
             }
-            held = head;
+            file_head = head;
         }
         let file = File::options().append(true).create(true).mode(0o600).open(path).with_context(unusable)?;
-        Ok((Self::File(file), held))
+        Ok((Self::File(file), file_head))
     }
 
     fn line(&mut self, line: &Line) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::bail;
 use api::{
     document::{Resource, Summary},
     resource::Kind,
@@ -16,33 +17,33 @@ use crate::{
     show::{self, resource::Row},
 };
 
-/// Which of them; all that is given has to hold.
+/// Filters of a list. A resource must match all that are given.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Filter {
     /// Search all declared fields for this word
     #[arg(value_parser = text())]
     word: Option<String>,
-    /// With this owner
+    /// Only resources with this owner
     #[arg(long, value_parser = text())]
     owner: Option<String>,
-    /// Of identities in this environment
+    /// Only resources of identities in this environment
     #[arg(long, value_parser = text())]
     environment: Option<String>,
-    /// At this target
+    /// Only resources at this target
     #[arg(long, value_parser = text())]
     target: Option<String>,
-    /// With this user at a target
+    /// Only resources with this user at a target
     #[arg(long, value_parser = text())]
     user: Option<String>,
-    /// In this state: paused, outstanding, no version, …
+    /// Only resources in this state: paused, outstanding, no version, …
     #[arg(long, value_parser = text())]
     state: Option<String>,
-    /// With these labels, such as team=payments,tier=1; also owner, environment, target, user
+    /// Only resources with these labels, such as team=payments,tier=1; also owner, environment, target, user
     #[arg(short = 'l', long, value_name = "LABELS", value_parser = selector)]
     selector: Option<Selector>,
 }
 
-/// What a selector names beside labels.
+/// Built-in keys that a selector accepts in addition to labels.
 pub const WORDS: [&str; 4] = ["owner", "environment", "target", "user"];
 
 /// Labels and built-in keys, all of which must match.
@@ -50,16 +51,16 @@ pub const WORDS: [&str; 4] = ["owner", "environment", "target", "user"];
 pub struct Selector(pub Vec<(String, String)>);
 
 /// Parses `team=payments,environment=production`.
-pub fn selector(text: &str) -> Result<Selector, String> {
+pub fn selector(text: &str) -> anyhow::Result<Selector> {
     let mut selector = Vec::<(String, String)>::new();
     for part in text.split(',') {
         let (key, value) = part.split_once('=').unwrap_or((part, ""));
         let (key, value) = (key.trim(), value.trim());
         if key.is_empty() || value.is_empty() {
-            return Err(format!("`{part}` is not like `team=payments`"));
+            bail!("`{part}` is not a `key=value` pair, such as `team=payments`");
         }
-        if selector.iter().any(|(known, _)| known == key) {
-            return Err(format!("`{key}` has one value"));
+        if selector.iter().any(|(existing, _)| existing == key) {
+            bail!("`{key}` is given more than once");
         }
         selector.push((key.to_owned(), value.to_owned()));
     }
@@ -81,38 +82,39 @@ impl Filter {
 pub async fn run(app: &App, kind: Kind, filter: &Filter) -> Outcome {
     let client = app.client()?;
     let found = all(&client, kind).await?;
-    let others =
+    let index =
         if filter.needs_others() || app.output.is_wide() { Some(Others::ask(&client).await?) } else { None };
     let now = app.output.now();
-    let shown = found.iter().filter_map(|message| {
+    let rows = found.iter().filter_map(|message| {
         let resource = Resource::of(message)?;
-        let related = others.as_ref().map(|others| others.of(message, &resource.summary));
+        let related = index.as_ref().map(|index| index.of(message, &resource.summary));
         if related.as_ref().is_some_and(|related| !related.fit(filter)) {
             return None;
         }
         let state = || show::resource::state(&resource, now).to_lowercase();
-        let is_so = filter.state.as_ref().is_none_or(|asked| state().contains(&asked.to_lowercase()));
-        if !is_so || !filter.word.as_ref().is_none_or(|word| mentions(&resource, word)) {
+        let state_matches =
+            filter.state.as_ref().is_none_or(|expected| state().contains(&expected.to_lowercase()));
+        if !state_matches || !filter.word.as_ref().is_none_or(|word| mentions(&resource, word)) {
             return None;
         }
         let Relations { owners, made, rotated, .. } = related.unwrap_or_default();
         Some(Row::new(resource, owners.into_iter().collect(), (made.unwrap_or_default(), rotated)))
     });
-    app.output.list(&shown.collect::<Vec<_>>())?;
+    app.output.list(&rows.collect::<Vec<_>>())?;
     Ok(Exit::Done)
 }
 
 pub async fn credentials(client: &Client, filter: &Filter) -> Result<Vec<v1::Credential>, CommandError> {
-    let others = Others::ask(client).await?;
+    let index = Others::ask(client).await?;
     let fits = |credential: &&v1::Credential| {
         let mut related = Relations::default();
-        others.add(&mut related, credential);
+        index.add(&mut related, credential);
         related.fit(filter)
     };
-    Ok(others.credentials.values().filter(fits).cloned().collect())
+    Ok(index.credentials.values().filter(fits).cloned().collect())
 }
 
-/// Whether anything that was declared of it has the word.
+/// Whether the resource's metadata or spec contains the word, ignoring case.
 fn mentions(resource: &Resource, word: &str) -> bool {
     let text = serde_json::to_string(&(&resource.metadata, &resource.spec)).unwrap_or_default();
     text.to_lowercase().contains(&word.to_lowercase())
@@ -131,17 +133,17 @@ pub async fn all(client: &Client, kind: Kind) -> Result<Vec<v1::Resource>, Comma
     }
 }
 
-/// What resources belong to.
+/// All identities and credentials, used to find the owners, environments, targets and users of a resource.
 struct Others {
     identities: BTreeMap<String, v1::Identity>,
     credentials: BTreeMap<String, v1::Credential>,
-    /// By kind and name.
+    /// Keyed by resource kind and name.
     labels: BTreeMap<(Kind, String), Labels>,
 }
 
 type Labels = BTreeMap<String, String>;
 
-/// What a resource has to do with.
+/// The owners, environments, targets, users and labels associated with a resource.
 #[derive(Default)]
 struct Relations {
     owners: BTreeSet<String>,
@@ -149,30 +151,30 @@ struct Relations {
     targets: BTreeSet<String>,
     users: BTreeSet<String>,
     labels: Labels,
-    /// When the oldest version of its credentials was made.
+    /// Creation time of the oldest version of its credentials.
     made: Option<u64>,
-    /// When one of them was last changed at its target.
+    /// When one of its credentials was last rotated at its target.
     rotated: u64,
 }
 
 impl Relations {
     fn fit(&self, filter: &Filter) -> bool {
-        let fits = |asked: &Option<String>, found: &BTreeSet<String>| {
-            asked
+        let matches = |expected: &Option<String>, values: &BTreeSet<String>| {
+            expected
                 .as_ref()
-                .is_none_or(|asked| found.iter().any(|one| one.to_lowercase() == asked.to_lowercase()))
+                .is_none_or(|expected| values.iter().any(|one| one.to_lowercase() == expected.to_lowercase()))
         };
-        fits(&filter.owner, &self.owners)
-            && fits(&filter.environment, &self.environments)
-            && fits(&filter.target, &self.targets)
-            && fits(&filter.user, &self.users)
+        matches(&filter.owner, &self.owners)
+            && matches(&filter.environment, &self.environments)
+            && matches(&filter.target, &self.targets)
+            && matches(&filter.user, &self.users)
             && filter.selector.iter().flat_map(|selector| &selector.0).all(|(key, value)| {
-                let wanted = Some(value.clone());
+                let expected = Some(value.clone());
                 match key.as_str() {
-                    "owner" => fits(&wanted, &self.owners),
-                    "environment" => fits(&wanted, &self.environments),
-                    "target" => fits(&wanted, &self.targets),
-                    "user" => fits(&wanted, &self.users),
+                    "owner" => matches(&expected, &self.owners),
+                    "environment" => matches(&expected, &self.environments),
+                    "target" => matches(&expected, &self.targets),
+                    "user" => matches(&expected, &self.users),
                     key => self.labels.get(key) == Some(value),
                 }
             })
@@ -183,19 +185,19 @@ impl Others {
     async fn ask(client: &Client) -> Result<Self, CommandError> {
         let (mut identities, mut credentials) = (BTreeMap::new(), BTreeMap::new());
         let mut labels = BTreeMap::new();
-        let mut note = |resource: &v1::Resource| {
+        let mut record_labels = |resource: &v1::Resource| {
             if let Some((kind, name)) = resource.key().filter(|_| !resource.labels.is_empty()) {
                 labels.insert((kind, name.to_owned()), resource.labels.clone());
             }
         };
         for resource in all(client, Kind::Identity).await? {
-            note(&resource);
+            record_labels(&resource);
             if let Some(Wire::Identity(it)) = resource.kind {
                 identities.insert(it.name.clone(), it);
             }
         }
         for resource in all(client, Kind::Credential).await? {
-            note(&resource);
+            record_labels(&resource);
             if let Some(Wire::Credential(it)) = resource.kind {
                 credentials.insert(it.name.clone(), it);
             }
@@ -281,7 +283,7 @@ mod tests {
         }
     }
 
-    /// Owners, environments, targets, users, and when the first and the last login was made.
+    /// Formats the owners, environments, targets, users, creation time and last rotation time of a resource.
     fn related(resource: impl Into<v1::Resource>) -> String {
         let resource = resource.into();
         let it = others().of(&resource, &Resource::of(&resource).unwrap().summary);
@@ -291,10 +293,10 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_names_what_it_selects_by() {
+    fn a_selector_matches_labels_and_built_in_keys() {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let both = Selector(vec![pair("environment", "production"), pair("tier", "1")]);
-        assert_eq!(selector("environment=production, tier=1"), Ok(both));
+        assert_eq!(selector("environment=production, tier=1").unwrap(), both);
         for wrong in ["", "production", "target=", "=x", "target=a,target=b"] {
             assert!(selector(wrong).is_err(), "{wrong}");
         }
@@ -308,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_is_found_by_what_it_belongs_to() {
+    fn every_kind_is_related_to_its_identities_and_credentials() {
         let name = |name: &str| name.to_owned();
         let orders = "ada production pg orders-db-user Some(11) 12";
         let both = "production+test pg mail-db-user+orders-db-user Some(11) 22";

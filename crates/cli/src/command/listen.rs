@@ -1,4 +1,4 @@
-//! `revolve listen`: the feed of a consumer, posted to a program under development.
+//! `revolve listen`: forwards a consumer's feed to a webhook receiver during development.
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Where the program listens, such as http://localhost:3000/hook
+    /// URL of the webhook receiver, such as http://localhost:3000/hook
     #[arg(long, value_name = "URL", value_parser = text())]
     forward: String,
     /// File with the signing secret [default: generate and print one]
@@ -50,30 +50,32 @@ struct Forward<'a> {
 pub async fn run(app: &App, args: Args) -> Outcome {
     let Args { forward: url, secret_file, after, count } = args;
     let reach = Reach::everywhere();
-    let unusable =
-        |error| CommandError::usage(format!("--forward: {error}"), "write http://localhost:3000/hook");
+    let unusable = |error| {
+        CommandError::usage(format!("--forward: {error}"), "use a URL such as http://localhost:3000/hook")
+    };
     reach.check_url(&url).map_err(unusable)?;
     let secret = match &secret_file {
         Some(path) => read_secret(path)?,
         None => {
-            let made = webhook::generate_secret();
-            app.output.note(&format!("signed with {}", made.expose_secret()));
-            made
+            let generated = webhook::generate_secret();
+            app.output.note(&format!("signed with {}", generated.expose_secret()));
+            generated
         }
     };
-    let key = SigningKey::read(secret.expose_secret())
-        .map_err(|error| CommandError::usage(format!("--secret-file: {error}"), "write another file"))?;
-    let http = Http::guarded(reach, webhook::ANSWERED_WITHIN).context("nothing can be posted")?;
+    let key = SigningKey::read(secret.expose_secret()).map_err(|error| {
+        CommandError::usage(format!("--secret-file: {error}"), "use a file with a valid signing secret")
+    })?;
+    let http = Http::guarded(reach, webhook::ANSWERED_WITHIN).context("failed to create the HTTP client")?;
     let forward = Forward { app, http, url, keys: [key] };
 
     let options = SubscribeOptions { after, patience: Some(PATIENCE), ..SubscribeOptions::default() };
     let client = app.client()?;
     let mut feed = client.subscribe(options);
-    let mut left = count.unwrap_or(u64::MAX);
-    while left > 0 {
+    let mut remaining = count.unwrap_or(u64::MAX);
+    while remaining > 0 {
         let update = feed.next().await?;
-        let Some((posted, range)) = posted(&update) else { continue };
-        let (stage, detail) = match forward.post(&posted).await? {
+        let Some((payload, range)) = posted(&update) else { continue };
+        let (stage, detail) = match forward.post(&payload).await? {
             Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {
                 (ReceiptStage::Received, String::new())
             }
@@ -85,17 +87,17 @@ pub async fn run(app: &App, args: Args) -> Outcome {
             client.acknowledge(stage, [range], &detail).await?;
         }
         if stage == ReceiptStage::Failed {
-            app.output.note(&format!("{} has failed there: {detail}", posted.id()));
+            app.output.note(&format!("the receiver reported a failure for {}: {detail}", payload.id()));
         }
         let resume = format!("resume with `revolve listen --forward {} --after {last}`", forward.url);
         app::on_interrupt_say(Some(resume));
         app.output.next(&show::event::message(&update))?;
-        left -= u64::from(matches!(update, Update::Event(_)));
+        remaining -= u64::from(matches!(update, Update::Event(_)));
     }
     Ok(Exit::Done)
 }
 
-/// What is posted, and the revisions that its answer is for.
+/// Returns the webhook body for an update, and the revisions that the receiver's response acknowledges.
 fn posted(update: &Update) -> Option<(WebhookBody, RangeInclusive<u64>)> {
     match update {
         Update::Event(event) => Some((WebhookBody::event(event), event.revision..=event.revision)),
@@ -107,10 +109,10 @@ fn posted(update: &Update) -> Option<(WebhookBody, RangeInclusive<u64>)> {
 }
 
 impl Forward<'_> {
-    /// Retries until the program accepts, since it restarts often in development.
-    async fn post(&self, posted: &WebhookBody) -> Result<Receipt, CommandError> {
-        let body = serde_json::to_string(posted).context("a message cannot be written")?;
-        let id = webhook::message_id(&posted.id(), &[self.url.as_bytes(), body.as_bytes()]);
+    /// Retries until the receiver accepts, because it restarts often during development.
+    async fn post(&self, payload: &WebhookBody) -> Result<Receipt, CommandError> {
+        let body = serde_json::to_string(payload).context("failed to serialize the message")?;
+        let id = webhook::message_id(&payload.id(), &[self.url.as_bytes(), body.as_bytes()]);
         let message = Message { id, body, checkpoint: None };
         let mut failures = 0;
         loop {
@@ -123,7 +125,7 @@ impl Forward<'_> {
             if failures > 0 {
                 self.app
                     .output
-                    .note(&format!("{} was not accepted: {why}; retrying in {wait:?}", posted.id()));
+                    .note(&format!("{} was not accepted: {why}; retrying in {wait:?}", payload.id()));
             }
             failures += 1;
             tokio::time::sleep(wait).await;

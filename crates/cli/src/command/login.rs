@@ -1,4 +1,4 @@
-//! `revolve login`: a person signs in at the provider of their organisation, in a browser on any device (RFC 8628).
+//! `revolve login`: signs in at the organisation's identity provider with the OAuth device flow (RFC 8628).
 
 use std::time::{Duration, Instant};
 
@@ -64,28 +64,28 @@ pub async fn run(app: &App, args: Args) -> Outcome {
     Ok(Exit::Done)
 }
 
-async fn find(app: &App, http: &Http, wanted: Option<&str>) -> Result<SignIn, CommandError> {
+async fn find(app: &App, http: &Http, requested: Option<&str>) -> Result<SignIn, CommandError> {
     let mut failure = anyhow!("no address is set");
     for address in &app.settings.addresses {
         match oauth::get(http, &format!("{}/oauth/sign-ins", address.trim_end_matches('/'))).await {
-            Ok(answer) => {
-                let mut all: Vec<SignIn> =
-                    serde_json::from_value(answer).context("the answer does not come from a Revolve node")?;
-                let names: Vec<String> = all.iter().map(|one| format!("`{}`", one.name)).collect();
-                all.retain(|one| wanted.is_none_or(|wanted| wanted == one.name));
+            Ok(response) => {
+                let mut all: Vec<SignIn> = serde_json::from_value(response)
+                    .context("the response does not come from a Revolve node")?;
+                let names: Vec<String> = all.iter().map(|sign_in| format!("`{}`", sign_in.name)).collect();
+                all.retain(|sign_in| requested.is_none_or(|requested| requested == sign_in.name));
                 return match (all.pop(), all.is_empty()) {
-                    (Some(one), true) => Ok(one),
+                    (Some(sign_in), true) => Ok(sign_in),
                     (Some(_), false) => Err(CommandError::usage(
-                        format!("there are several ways to sign in: {}", names.join(", ")),
-                        "name one: `revolve login NAME`",
+                        format!("this cluster has several sign-ins: {}", names.join(", ")),
+                        "choose one: `revolve login NAME`",
                     )),
                     (None, _) if !names.is_empty() => Err(CommandError::usage(
-                        format!("there is no such way to sign in; there are {}", names.join(", ")),
-                        "name one: `revolve login NAME`",
+                        format!("unknown sign-in; this cluster has {}", names.join(", ")),
+                        "choose one: `revolve login NAME`",
                     )),
                     (None, _) => Err(CommandError::refused(
                         "this cluster has no sign-in for the command line",
-                        "an admin declares it with `kind: SignIn`; until then, use a token",
+                        "ask an admin to declare one with `kind: SignIn`; until then, use a token",
                     )),
                 };
             }
@@ -95,11 +95,11 @@ async fn find(app: &App, http: &Http, wanted: Option<&str>) -> Result<SignIn, Co
     Err(failure.into())
 }
 
-/// For a public client, this program asks the provider and brings the ID token to the cluster.
+/// Signs in as a public client: gets an ID token from the provider and exchanges it at the cluster.
 async fn at_provider(app: &App, sign_in: &SignIn) -> Result<SecretString, CommandError> {
     // Verify the provider with the system's CAs, not the cluster's.
-    let http =
-        Http::new(None, oauth::WITHIN).map_err(|fault| anyhow!("no provider can be checked: {fault}"))?;
+    let http = Http::new(None, oauth::WITHIN)
+        .map_err(|fault| anyhow!("failed to create the HTTP client for the provider: {fault}"))?;
     let provider = Provider::discover(
         http.through(Proxy::from_environment()),
         &sign_in.issuer,
@@ -110,39 +110,39 @@ async fn at_provider(app: &App, sign_in: &SignIn) -> Result<SecretString, Comman
     .map_err(failed)?;
     let scope = scope_for(&sign_in.scope, &provider.metadata.scopes_supported);
     let code = provider.begin_device_flow(scope).await.map_err(failed)?;
-    let proof = confirmed(app, &code, async || provider.poll(&code.device_code).await).await?;
+    let id_token = confirmed(app, &code, async || provider.poll(&code.device_code).await).await?;
     let form = [
         ("grant_type", EXCHANGE),
         ("subject_token_type", ID_TOKEN),
-        ("subject_token", proof.expose_secret()),
+        ("subject_token", id_token.expose_secret()),
     ];
     oauth::token(app, &form, PAGE).await
 }
 
-/// The nodes ask the provider, because only they know the client secret.
+/// Signs in through the nodes, which call the provider because only they know the client secret.
 async fn through_nodes(app: &App, http: &Http, sign_in: &SignIn) -> Result<SecretString, CommandError> {
     let addresses = &app.settings.addresses;
     // Rejects addresses that are unsafe for secrets.
     let options = client::Options { token: Some("checked".to_owned().into()), ..app.options(addresses)? };
     drop(Client::connect(options)?);
-    let ask = async |step: &str, form: &[(&str, &str)]| {
-        let mut answer = Err(ProviderError::Unfit("no address is set".to_owned()));
+    let post = async |step: &str, form: &[(&str, &str)]| {
+        let mut response = Err(ProviderError::Unfit("no address is set".to_owned()));
         for address in addresses {
             let url = format!("{}/oauth/sign-ins/{}/{step}", address.trim_end_matches('/'), sign_in.name);
-            answer = openid::post(http, &url, form).await;
-            if !matches!(answer, Err(ProviderError::Unavailable(_))) {
+            response = openid::post(http, &url, form).await;
+            if !matches!(response, Err(ProviderError::Unavailable(_))) {
                 break;
             }
         }
-        answer
+        response
     };
-    let code = DeviceCode::read(&ask("device", &[]).await.map_err(failed)?).map_err(failed)?;
+    let code = DeviceCode::read(&post("device", &[]).await.map_err(failed)?).map_err(failed)?;
     let form = [("device_code", code.device_code.as_str())];
-    let issued = confirmed(app, &code, async || ask("token", &form).await).await?;
-    Ok(issued["access_token"].as_str().context("the answer does not come from a Revolve node")?.into())
+    let issued = confirmed(app, &code, async || post("token", &form).await).await?;
+    Ok(issued["access_token"].as_str().context("the response does not come from a Revolve node")?.into())
 }
 
-/// Shows the code, and polls until the person has confirmed it.
+/// Prints the user code, and polls until the user has confirmed it.
 async fn confirmed<T>(
     app: &App,
     code: &DeviceCode,
@@ -150,22 +150,22 @@ async fn confirmed<T>(
 ) -> Result<T, CommandError> {
     app.output.note(&format!("open {}\nand confirm the code {}", code.verification_uri, code.user_code));
     let mut pause = Duration::from_secs(code.interval).min(LONGEST_PAUSE);
-    let since = Instant::now();
-    while since.elapsed() < Duration::from_secs(code.expires_in) {
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(code.expires_in) {
         tokio::time::sleep(pause).await;
         let error = match poll().await {
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        if let ProviderError::Unavailable(why) = &error {
-            app.output.note(&format!("{why}; trying again"));
+        if let ProviderError::Unavailable(reason) = &error {
+            app.output.note(&format!("{reason}; trying again"));
         }
         pause = next_pause(pause, &error).ok_or_else(|| failed(error))?;
     }
-    Err(CommandError::failed("nobody has confirmed the code in time", AGAIN))
+    Err(CommandError::failed("the code expired before it was confirmed", AGAIN))
 }
 
-/// `None` if the error is final (RFC 8628 section 3.5).
+/// Returns the next polling interval, or `None` if the error is final (RFC 8628 section 3.5).
 fn next_pause(pause: Duration, error: &ProviderError) -> Option<Duration> {
     let next = match error {
         ProviderError::Refused { code, .. } if code == "authorization_pending" => pause,
@@ -180,17 +180,17 @@ fn failed(error: ProviderError) -> CommandError {
     match error {
         ProviderError::Refused { code, description } => {
             let next = match code.as_str() {
-                "invalid_scope" => "an admin sets `scope` of the sign-in",
+                "invalid_scope" => "ask an admin to set the sign-in's `scope`",
                 "invalid_client" | "unauthorized_client" => {
-                    "an admin allows the device flow at the provider, and checks `clientId` and `clientSecret`"
+                    "ask an admin to enable the device flow at the provider, and to check `clientId` and `clientSecret`"
                 }
                 "access_denied" | "expired_token" | "invalid_grant" => AGAIN,
                 _ => PAGE,
             };
-            CommandError::refused(format!("the sign-in is refused: {description}"), next)
+            CommandError::refused(format!("the sign-in was refused: {description}"), next)
         }
-        ProviderError::Unfit(why) => CommandError::refused(why, PAGE),
-        ProviderError::Unavailable(why) => CommandError::failed(why, AGAIN),
+        ProviderError::Unfit(reason) => CommandError::refused(reason, PAGE),
+        ProviderError::Unavailable(reason) => CommandError::failed(reason, AGAIN),
     }
 }
 
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn polling_slows_down_when_asked_and_after_a_lost_answer() {
+    fn polling_backs_off_on_slow_down_and_when_the_provider_is_unavailable() {
         let refused = |code: &str| ProviderError::Refused { code: code.into(), description: String::new() };
         let lost = || ProviderError::Unavailable(String::new());
         for (before, error, after) in [

@@ -1,4 +1,4 @@
-//! The nouns and verbs, and what runs them. One file per noun.
+//! Defines and dispatches the `revolve <noun> <verb>` commands. Each noun has its own file.
 
 mod apply;
 mod approval;
@@ -62,7 +62,7 @@ use crate::{
     worker,
 };
 
-/// Rotates machine credentials, notifies their consumers, and proves the old ones dead.
+/// Rotates machine credentials, notifies their consumers, and verifies that old ones no longer work.
 #[derive(Debug, Parser)]
 #[command(name = "revolve", version = crate::VERSION, max_term_width = 100)]
 #[command(disable_help_subcommand = true, disable_help_flag = true, disable_version_flag = true)]
@@ -70,7 +70,7 @@ use crate::{
     after_help = "More: ui, login, context, job, freeze, worker, task, template, approval, policy, finding, report,\n      owner, sign-in, key, health, ledger, receipt, listen, debug, completion, schema,\n      help manual|exit-codes|environment"
 )]
 pub struct Cli {
-    /// What every command takes.
+    /// Flags that every command accepts.
     #[command(flatten)]
     pub flags: Flags,
     #[command(subcommand)]
@@ -85,31 +85,30 @@ enum Command {
     Agent(Box<agent::Args>),
     /// Run a program with credentials in its environment
     Exec(Box<agent::exec::Args>),
-    /// Let applications and agents use a login that they never see
+    /// Proxy connections so that applications and agents never see their login
     Gate(Box<crate::gate::Args>),
     /// Run one node of a cluster
     Server(server::Args),
-    /// Run the whole system here, with a demo
+    /// Run a local development cluster with a demo
     Dev(dev::Args),
-    // Hidden as `completion` is.
-    /// Reach targets in a private network for the cluster
+    // Hidden commands keep the root help within one screen. Its footer lists them.
+    /// Run a worker that connects to targets in a private network for the cluster
     #[command(hide = true)]
     Worker(Box<worker::Args>),
-    // This, the next and `debug` are hidden, so that the help fits a screen: it names them at its end.
-    /// Print a completion script
+    // Print a completion script
     #[command(hide = true)]
     Completion(completion::Args),
-    /// Print the JSON Schema of what `apply` reads, for editors
+    /// Print the JSON Schema of resource files, for editors
     #[command(hide = true)]
     Schema,
-    /// Write the man pages into a folder
+    /// Write the man pages to a directory
     #[command(hide = true)]
     Man { dir: std::path::PathBuf },
     /// Print help on a command or topic
     Help(help::Args),
 }
 
-/// What works with the settings of a client.
+/// Commands that use the client settings.
 #[derive(Debug, Subcommand)]
 enum Ask {
     /// Show the cluster's state and what needs attention
@@ -129,7 +128,7 @@ enum Ask {
     /// Watch and acknowledge the revocation feed
     #[command(subcommand)]
     Feed(feed::Verb),
-    // Hidden, so that the help fits a screen: it names it at its end.
+    // Hidden commands keep the root help within one screen. Its footer lists them.
     /// Forward the feed to a local webhook receiver
     #[command(hide = true)]
     Listen(listen::Args),
@@ -139,14 +138,13 @@ enum Ask {
     /// Temporary logins for machine tasks
     #[command(subcommand)]
     Lease(lease::Verb),
-    // Hidden as `listen` is, and the four that follow.
-    /// Work of several steps, each with its own logins
+    // Manage multi-step tasks, with separate logins for each step
     #[command(subcommand, hide = true)]
     Task(task::Verb),
-    /// Work that must not lose its login: rotations wait for it
+    /// Manage jobs: work that must not lose its login, so rotations wait for it
     #[command(subcommand, hide = true)]
     Job(job::Verb),
-    /// Decide on single calls of agents at a gate
+    /// Approve or deny individual calls that agents make through a gate
     #[command(subcommand, hide = true)]
     Approval(approval::Verb),
     /// List and close findings
@@ -176,8 +174,7 @@ enum Ask {
     /// Read and verify the audit log
     #[command(subcommand)]
     Audit(audit::Verb),
-    // Hidden as `listen` is.
-    /// Export and verify the revocation ledger
+    // Export and verify the revocation ledger
     #[command(subcommand, hide = true)]
     Ledger(ledger::Verb),
     /// Verify the signed receipts of tasks
@@ -209,15 +206,15 @@ enum Ask {
 const SERVER_LOG: &str = "info,openraft=warn,chunked_wal=warn";
 
 impl Cli {
-    /// What to log, if anything: what was asked for, or what the command calls for by itself.
+    /// Returns the log filter: the configured one, or else the command's default. `None` disables logging.
     pub fn log_filter(&self) -> Option<String> {
-        let by_itself = match &self.command {
+        let logs_by_default = match &self.command {
             Command::Server(_) => true,
             Command::Dev(args) => args.wants_log(),
             Command::Agent(args) => args.wants_log(),
             Command::Gate(args) => args.wants_log(),
             Command::Worker(args) => args.wants_log(),
-            // Its lines stand between those of the program.
+            // Log only warnings, because the lines are interleaved with the child process's output.
             Command::Exec(_) => return self.flags.log_filter().or_else(|| Some("warn".to_owned())),
             Command::Ask(_)
             | Command::Completion(_)
@@ -225,7 +222,7 @@ impl Cli {
             | Command::Man { .. }
             | Command::Help(_) => false,
         };
-        self.flags.log_filter().or_else(|| by_itself.then(|| SERVER_LOG.to_owned()))
+        self.flags.log_filter().or_else(|| logs_by_default.then(|| SERVER_LOG.to_owned()))
     }
 }
 
@@ -255,7 +252,7 @@ pub async fn run(cli: Cli) -> ExitCode {
     }
 }
 
-/// A name or text that must not be empty: an empty selector never means "all".
+/// Parses a string that must not be empty, so that an empty selector never means "all".
 fn text() -> NonEmptyStringValueParser {
     NonEmptyStringValueParser::new()
 }

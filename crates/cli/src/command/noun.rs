@@ -1,4 +1,4 @@
-//! The nouns of resources, which follow from the list of kinds: each has `list`, `get` and `remove`, and some have more.
+//! Generates one subcommand per resource kind. Each has `list`, `get` and `remove`, and some have extra verbs.
 
 use api::resource::Kind;
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand, error::ErrorKind};
@@ -6,18 +6,18 @@ use clap::{ArgMatches, Command, FromArgMatches, Subcommand, error::ErrorKind};
 use super::{check, consumer, identity, kind, policy, resource, schedule, template};
 use crate::{app::App, exit::Outcome};
 
-/// In the list of commands the next noun after the kinds is `rotation`, which belongs to schedules: consumers and notifications stand
-/// behind it.
+/// Display order offset that lists `consumer` and `notification` after `rotation` in the help. `rotation` is the next
+/// command after the resource kinds, and belongs next to `schedule`.
 const BEHIND_ROTATION: usize = 5;
 
-/// A kind of resource with its verb.
+/// A resource kind and the verb to run on it.
 #[derive(Debug)]
 pub enum Noun {
     Plain(Kind, resource::Verb),
     Special(Special),
 }
 
-/// Kinds with verbs of their own.
+/// Resource kinds that have extra verbs.
 #[derive(Debug, Subcommand)]
 pub enum Special {
     #[command(subcommand)]
@@ -40,7 +40,7 @@ pub enum Special {
     Template(template::Verb),
 }
 
-/// Named at the end of the help, so that it fits a screen.
+/// Kinds that appear only in the footer of the root help, so that it fits on one screen.
 const HIDDEN: [Kind; 4] = [Kind::LeaseTemplate, Kind::Policy, Kind::SignIn, Kind::Freeze];
 
 impl Subcommand for Noun {
@@ -54,12 +54,12 @@ impl Subcommand for Noun {
             };
             let noun = special.find_subcommand(kind.as_str()).cloned().unwrap_or_else(plain);
             let last = command.get_subcommands().last().map_or(0, Command::get_display_order);
-            let place = match kind {
+            let order = match kind {
                 Kind::Consumer => Some(last + BEHIND_ROTATION),
                 Kind::Notification => Some(last),
                 _ => None,
             };
-            let noun = noun.about(kind.about()).long_about(None).display_order(place);
+            let noun = noun.about(kind.about()).long_about(None).display_order(order);
             command.subcommand(noun.hide(HIDDEN.contains(&kind)))
         })
     }

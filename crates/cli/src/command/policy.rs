@@ -28,13 +28,13 @@ pub enum Verb {
     Test {
         /// YAML file with the cases
         cases: PathBuf,
-        /// YAML file or folder that declares the policies; may be repeated
+        /// YAML file or directory that declares the policies; may be repeated
         #[arg(short = 'f', long = "file", value_name = "FILE", required = true)]
         files: Vec<PathBuf>,
     },
     /// Replay past requests against new policies; exit 2 if any decision changes
     Simulate {
-        /// YAML file or folder with policies to add or replace
+        /// YAML file or directory with policies to add or replace
         #[arg(short = 'f', long = "file", value_name = "FILE", required_unless_present = "without")]
         files: Vec<PathBuf>,
         /// Leave out this policy; may be repeated
@@ -57,10 +57,10 @@ struct Case {
     resource: PolicyEntity,
     #[serde(default)]
     context: PolicyContext,
-    /// When it is asked; now unless given
+    /// Time of the request. Defaults to now.
     at: Option<api::document::Date>,
     expect: ExpectedDecision,
-    /// A policy that has to decide it
+    /// A policy that must be among those that decide the case.
     by: Option<String>,
 }
 
@@ -75,7 +75,7 @@ enum ExpectedDecision {
 struct CaseResult {
     case: String,
     passed: bool,
-    /// What the policies say
+    /// The decision of the policies, with its reason.
     verdict: String,
 }
 
@@ -99,8 +99,8 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         Verb::Test { cases, files } => test(app, &cases, &files),
         Verb::Simulate { files, without, since } => {
             let request = SimulatePoliciesRequest { policies: declared(&files)?, without, since_ms: since.0 };
-            let found = app.client()?.simulate_policies(request).await?;
-            let simulated = PolicySimulation::from(&found);
+            let response = app.client()?.simulate_policies(request).await?;
+            let simulated = PolicySimulation::from(&response);
             app.output.screen(&simulated)?;
             Ok(if simulated.changed.is_empty() { Exit::Done } else { Exit::Attention })
         }
@@ -111,7 +111,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
     }
 }
 
-/// The policies of files that may declare other resources too.
+/// Loads the policies from files that may also declare other resources.
 fn declared(files: &[PathBuf]) -> Result<Vec<Policy>, CommandError> {
     if files.is_empty() {
         return Ok(Vec::new());
@@ -133,25 +133,28 @@ fn test(app: &App, cases: &std::path::Path, files: &[PathBuf]) -> Outcome {
     let texts = declared.iter().map(|it| (it.name.as_str(), it.policy.as_str()));
     let policies = Policies::read_declared(texts)
         .map_err(|error| CommandError::usage(error.to_string(), "see `revolve policy schema`"))?;
-    let place = cases.display();
+    let path = cases.display();
     let text = server::text::read(cases)
-        .map_err(|error| CommandError::usage(format!("`{place}` cannot be read: {error}"), ""))?;
+        .map_err(|error| CommandError::usage(format!("failed to read `{path}`: {error}"), ""))?;
     let options = serde_saphyr::options! { with_snippet: false };
     let cases: Vec<Case> = serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
         CommandError::usage(
-            format!("{place}: {error}"),
-            "a case has `case`, `action`, `principal`, `resource` and `expect`",
+            format!("{path}: {error}"),
+            "each case needs `case`, `action`, `principal`, `resource` and `expect`",
         )
     })?;
     if cases.is_empty() {
-        return Err(CommandError::usage(format!("{place} has no case"), "write one that has to be denied"));
+        return Err(CommandError::usage(
+            format!("{path} contains no test cases"),
+            "add a case that must be denied",
+        ));
     }
-    let judged: Vec<CaseResult> =
+    let results: Vec<CaseResult> =
         cases.into_iter().map(|case| judge(&policies, case, app.output.now())).collect();
-    app.output.list(&judged)?;
-    let failed = judged.iter().filter(|it| !it.passed).count();
+    app.output.list(&results)?;
+    let failed = results.iter().filter(|it| !it.passed).count();
     if failed > 0 {
-        return Err(CommandError::failed(format!("{failed} of {} cases failed", judged.len()), ""));
+        return Err(CommandError::failed(format!("{failed} of {} cases failed", results.len()), ""));
     }
     Ok(Exit::Done)
 }
@@ -159,22 +162,27 @@ fn test(app: &App, cases: &std::path::Path, files: &[PathBuf]) -> Outcome {
 fn judge(policies: &Policies, case: Case, now: Time) -> CaseResult {
     let Case { case, action, principal, resource, context, at, expect, by } = case;
     let now = at.map_or(now, |at| Time(at.0));
-    let question = PolicyRequest { context, ..PolicyRequest::new(action, principal, resource, now) };
-    // A mistake in the case must not pass for a refusal of what it asks.
-    let verdict = match policies.ask(&question) {
+    let request = PolicyRequest { context, ..PolicyRequest::new(action, principal, resource, now) };
+    // An invalid case must fail, rather than count as a denial.
+    let verdict = match policies.ask(&request) {
         Ok(verdict) => verdict,
         Err(error) => return CaseResult { case, passed: false, verdict: format!("not judged: {error}") },
     };
-    let (is, why) = match verdict {
+    let (decision, reason) = match verdict {
         Verdict::Allowed { by } if by.is_empty() => {
             (ExpectedDecision::Allowed, "no policy matches".to_owned())
         }
         Verdict::Allowed { by } => (ExpectedDecision::Allowed, by),
         Verdict::Denied { why } => (ExpectedDecision::Denied, why),
     };
-    let is_by = by.is_none_or(|by| why.contains(&format!("`{by}`")) || why.contains(&format!("`{by}#")));
-    let word = if is == ExpectedDecision::Allowed { "allowed" } else { "denied" };
-    CaseResult { case, passed: is == expect && is_by, verdict: format!("{word}: {why}") }
+    let is_by_expected_policy =
+        by.is_none_or(|by| reason.contains(&format!("`{by}`")) || reason.contains(&format!("`{by}#")));
+    let word = if decision == ExpectedDecision::Allowed { "allowed" } else { "denied" };
+    CaseResult {
+        case,
+        passed: decision == expect && is_by_expected_policy,
+        verdict: format!("{word}: {reason}"),
+    }
 }
 
 #[cfg(test)]
@@ -188,7 +196,7 @@ mod tests {
         when { context.server == "shop" && context.arguments.getTag("amount") != "5" } unless { context.approved };"#;
 
     #[test]
-    fn cases_ask_the_actions_of_gates() {
+    fn cases_can_test_gate_actions() {
         let policies = Policies::read([("shop", POLICY)]).unwrap();
         for (action, context, expect, passed) in [
             ("query", "{statements: [select], tables: [shop.orders]}", "allowed", true),

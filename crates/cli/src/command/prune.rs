@@ -11,7 +11,7 @@ use client::Client;
 use super::list::{self, Selector};
 use crate::{app::App, confirm::confirm, exit::CommandError, resource::source::LocatedResource};
 
-/// What is to go after the rest was declared.
+/// Flags that remove undeclared resources after the declared ones are applied.
 #[derive(Debug, clap::Args)]
 pub struct Prune {
     /// Remove resources that match --selector and are not in the files
@@ -23,11 +23,11 @@ pub struct Prune {
 }
 
 /// Accepts only labels: the built-in keys do not apply to stores or consumers.
-fn labels(text: &str) -> Result<Selector, String> {
+fn labels(text: &str) -> anyhow::Result<Selector> {
     let selector = list::selector(text)?;
     match selector.0.iter().find(|(key, _)| list::WORDS.contains(&key.as_str())) {
         None => Ok(selector),
-        Some((key, _)) => Err(format!("--prune selects by labels only, and `{key}` is not a label")),
+        Some((key, _)) => anyhow::bail!("--prune selects by labels only, and `{key}` is not a label"),
     }
 }
 
@@ -45,7 +45,7 @@ impl Prune {
         let mut kinds = Kind::ALL;
         kinds.sort_by_key(|kind| std::cmp::Reverse(*kind));
         let mut found = Vec::new();
-        // A credential has the labels of its identity too.
+        // A credential inherits the labels of its identity.
         let identities = list::all(client, Kind::Identity).await?;
         let inherited = |resource: &Resource, key: &String| {
             let Some(Wire::Credential(it)) = &resource.kind else { return None };
@@ -56,15 +56,15 @@ impl Prune {
         for kind in kinds {
             for resource in list::all(client, kind).await? {
                 let label = |key| resource.labels.get(key).cloned().or_else(|| inherited(&resource, key));
-                let fits = labels.iter().all(|(key, value)| label(key).as_ref() == Some(value));
-                let gone = resource.key().filter(|key| fits && !declared.contains(key));
-                found.extend(gone.map(|(kind, name)| (kind, name.to_owned())));
+                let matches = labels.iter().all(|(key, value)| label(key).as_ref() == Some(value));
+                let undeclared = resource.key().filter(|key| matches && !declared.contains(key));
+                found.extend(undeclared.map(|(kind, name)| (kind, name.to_owned())));
             }
         }
         Ok(found)
     }
 
-    /// Lists and removes them. One failure does not stop the rest.
+    /// Lists the resources, asks for confirmation and removes them. One refusal does not stop the rest.
     pub async fn remove(&self, app: &App, found: Vec<ResourceKey>, yes: bool) -> Result<(), CommandError> {
         if found.is_empty() {
             return Ok(());
@@ -74,20 +74,20 @@ impl Prune {
         let count = names.len().to_string();
         confirm(&app.output, yes, &format!("removing {count} of them"), &count)?;
         let client = app.client()?;
-        let mut kept = Vec::new();
-        for ((kind, name), shown) in found.into_iter().zip(names) {
+        let mut refusals = Vec::new();
+        for ((kind, name), display_name) in found.into_iter().zip(names) {
             let request = RemoveResourceRequest { kind: ResourceKind::from(kind).into(), name };
             match client.remove_resource(request).await {
-                Ok(_) => app.output.note(&format!("{shown} is removed")),
-                Err(client::Error::Refused(refused)) => kept.push(format!("{shown}: {refused}")),
+                Ok(_) => app.output.note(&format!("{display_name} is removed")),
+                Err(client::Error::Refused(refused)) => refusals.push(format!("{display_name}: {refused}")),
                 Err(error) => return Err(error.into()),
             }
         }
-        if kept.is_empty() {
+        if refusals.is_empty() {
             return Ok(());
         }
         Err(CommandError::refused(
-            format!("{} could not be removed: {}", kept.len(), kept.join("; ")),
+            format!("failed to remove {} of them: {}", refusals.len(), refusals.join("; ")),
             "fix these errors, then run the command again",
         ))
     }

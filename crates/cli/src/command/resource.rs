@@ -1,4 +1,4 @@
-//! list, get and remove: the same for every kind of resource.
+//! The `list`, `get` and `remove` verbs that every resource kind has.
 
 use api::{
     document::Resource,
@@ -20,15 +20,15 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List all, or those that match the filters
+    /// List resources, optionally filtered
     List(Filter),
-    /// Show one as YAML that `apply` accepts
+    /// Show a resource as YAML that `apply` accepts
     Get {
         /// Name
         #[arg(value_parser = text())]
         name: String,
     },
-    /// Remove one that nothing depends on
+    /// Remove a resource that nothing depends on
     Remove {
         /// Name
         #[arg(value_parser = text())]
@@ -63,7 +63,7 @@ pub async fn run(app: &App, kind: Kind, verb: Verb) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// The server answered in a way this version does not know.
+/// The error for a response that this version of the CLI cannot interpret.
 pub fn unknown_answer() -> Error {
-    Error::Failed { message: "the answer is empty or of a newer version".to_owned() }
+    Error::Failed { message: "the response is empty or comes from a newer version".to_owned() }
 }

@@ -35,7 +35,7 @@ pub enum Verb {
         #[arg(value_parser = text())]
         id: String,
     },
-    /// List, newest first
+    /// List revocations, newest first
     List {
         /// Maximum number to show
         #[arg(short = 'n', long, default_value_t = 100)]
@@ -43,7 +43,7 @@ pub enum Verb {
     },
     /// Lift a hold
     Lift {
-        /// Id, as `list` shows it
+        /// Revocation id, such as rev-3
         #[arg(value_parser = text())]
         id: String,
         /// Reason, for the audit log
@@ -99,7 +99,7 @@ enum Kind {
 enum Until {
     /// Every required consumer has enforced it
     Acked,
-    /// A login with each revoked version was refused everywhere at its target
+    /// A login with each revoked version was refused at every place of its target
     Refused,
 }
 
@@ -132,7 +132,7 @@ async fn state(app: &App, create: Create) -> Outcome {
     let Create { kind, name, selector, reason_code, reason, ack_within, wait, timeout, yes } = create;
     let client = app.client()?;
     let ack_within_ms = ack_within.unwrap_or_default().0;
-    let made = if let (Some(kind), Some(name)) = (kind, name) {
+    let response = if let (Some(kind), Some(name)) = (kind, name) {
         let subject = subject(kind, &name)?;
         dependents::show(app, &client, yes, |credential| is_ended_by(&subject, credential)).await;
         let subject = Some(RevocationSubject { subject: Some(subject) });
@@ -148,19 +148,19 @@ async fn state(app: &App, create: Create) -> Outcome {
             .revoke_credentials(RevokeCredentialsRequest { credentials, reason_code, reason, ack_within_ms })
             .await?
     };
-    let made = RevocationResult { id: made.id, revisions: made.revisions };
+    let result = RevocationResult { id: response.id, revisions: response.revisions };
     match wait {
         None => {
-            app.output.brief(&made)?;
+            app.output.brief(&result)?;
             app.output.note(&format!(
                 "committed; see who has acted on it with `revolve revocation status {}`",
-                made.id
+                result.id
             ));
             Ok(Exit::Done)
         }
         Some(until) => {
-            app.output.note(&format!("{} is committed", made.id));
-            follow(app, &client, &made.id, until, timeout).await
+            app.output.note(&format!("{} is committed", result.id));
+            follow(app, &client, &result.id, until, timeout).await
         }
     }
 }
@@ -180,13 +180,16 @@ async fn selected(
         }
     }
     if names.is_empty() {
-        return Err(CommandError::refused("no credential fits", "see them with `revolve credential list`"));
+        return Err(CommandError::refused(
+            "no credential matches the selector",
+            "see `revolve credential list`",
+        ));
     }
     app.output.note(&format!("these fit: {}", names.join(", ")));
     dependents::show(app, client, yes, |credential| names.contains(&credential.name)).await;
     let count = names.len().to_string();
-    let what = if names.len() == 1 { "1 credential".to_owned() } else { format!("{count} credentials") };
-    confirm(&app.output, yes, &format!("revoking {what}"), &count)?;
+    let subject = if names.len() == 1 { "1 credential".to_owned() } else { format!("{count} credentials") };
+    confirm(&app.output, yes, &format!("revoking {subject}"), &count)?;
     Ok(names)
 }
 
@@ -200,7 +203,7 @@ async fn follow(app: &App, client: &Client, id: &str, until: Until, timeout: Spa
     Ok(Exit::Done)
 }
 
-/// Waits until a revocation has been carried out at the target.
+/// Waits until a revocation has been enforced at the target.
 pub async fn ended(
     app: &App,
     client: &Client,
@@ -218,7 +221,7 @@ async fn reached(
     timeout: Span,
 ) -> Result<RevocationStatus, CommandError> {
     let resume = format!("revolve revocation status {id}");
-    let acked = wait::until(&app.output, timeout, &resume, async || {
+    let polling = wait::until(&app.output, timeout, &resume, async || {
         let found = client.get_revocation(GetRevocationRequest { id: id.to_owned() }).await?;
         let status = RevocationStatus::from(&found);
         Ok(match until {
@@ -228,7 +231,7 @@ async fn reached(
             Until::Refused => Poll::Pending(unproven(&status)),
         })
     });
-    acked.await
+    polling.await
 }
 
 fn show(app: &App, status: &RevocationStatus) -> Outcome {
@@ -247,9 +250,9 @@ fn subject(kind: Kind, name: &str) -> Result<Subject, CommandError> {
                 let version = version.trim_start_matches('v').parse().ok()?;
                 (!credential.is_empty()).then(|| VersionRef { credential: credential.to_owned(), version })
             });
-            let wrong =
+            let invalid =
                 || CommandError::usage(format!("`{name}` is not a version"), "write it as orders-db@3");
-            Subject::Version(parts.ok_or_else(wrong)?)
+            Subject::Version(parts.ok_or_else(invalid)?)
         }
     })
 }
@@ -264,8 +267,8 @@ fn is_ended_by(subject: &Subject, credential: &api::v1::Credential) -> bool {
     }
 }
 
-/// The codes a person may state; the end of a grant is stated by the cluster alone.
+/// Returns the reason codes that a user may give. Only the cluster uses the code for an ended grant.
 fn stated_codes() -> Vec<&'static str> {
-    let stated = ReasonCode::ALL.into_iter().filter(|code| *code != ReasonCode::BreakGlassEnded);
-    stated.map(ReasonCode::as_str).collect()
+    let allowed = ReasonCode::ALL.into_iter().filter(|code| *code != ReasonCode::BreakGlassEnded);
+    allowed.map(ReasonCode::as_str).collect()
 }

@@ -17,12 +17,12 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List, newest first
+    /// List rotations, newest first
     List {
-        /// Only of this credential
+        /// Only rotations of this credential
         #[arg(long, value_parser = text())]
         credential: Option<String>,
-        /// Only those that have not ended
+        /// Only rotations that have not ended
         #[arg(long)]
         open: bool,
         /// Maximum number to show
@@ -43,7 +43,7 @@ pub enum Verb {
     },
     /// Roll back to the old version
     Abort {
-        /// Id, as `list` shows it
+        /// Rotation id, such as rot-42
         #[arg(value_parser = text())]
         id: String,
         /// Reason, for the audit log
@@ -55,13 +55,13 @@ pub enum Verb {
     },
     /// Confirm that a manual step is done
     Confirm {
-        /// Id, as `list` shows it
+        /// Rotation id, such as rot-42
         #[arg(value_parser = text())]
         id: String,
         /// Evidence, such as a ticket
         #[arg(long, value_parser = text())]
         evidence: String,
-        /// File with the new value, where one was made
+        /// File with the new value, if the manual step created one
         #[arg(long, value_name = "FILE")]
         secret_file: Option<PathBuf>,
         /// Identifier of the new value, such as a key id [default: the user]
@@ -70,7 +70,7 @@ pub enum Verb {
     },
     /// Retry a quarantined rotation
     Retry {
-        /// Id, as `list` shows it
+        /// Rotation id, such as rot-42
         #[arg(value_parser = text())]
         id: String,
     },

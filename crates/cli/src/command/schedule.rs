@@ -29,27 +29,27 @@ use crate::{
 pub enum Verb {
     #[command(flatten)]
     Resource(resource::Verb),
-    /// Start no rotation until it is resumed
+    /// Pause a schedule, so that it starts no rotations until resumed
     Pause {
-        /// Name
+        /// Schedule name
         #[arg(value_parser = text())]
         name: String,
         /// Reason, for the audit log
         #[arg(long, value_parser = text())]
         reason: String,
-        /// Resume by itself at this date (UTC) or instant
+        /// Resume automatically at this date (UTC) or timestamp
         #[arg(long, value_name = "INSTANT")]
         until: Option<Date>,
     },
     /// Resume a paused schedule
     Resume {
-        /// Name
+        /// Schedule name
         #[arg(value_parser = text())]
         name: String,
     },
     /// Start a rotation now
     Trigger {
-        /// Name
+        /// Schedule name
         #[arg(value_parser = text())]
         name: String,
         /// Wait until the rotation ends, or only the overlap remains
@@ -59,7 +59,7 @@ pub enum Verb {
         #[arg(long, default_value = wait::DEFAULT_LIMIT, value_name = "SPAN")]
         timeout: document::Span,
     },
-    /// Show the next fire times of a timing, offline, or of a declared schedule
+    /// Show the next fire times of a declared schedule, or of a cron expression or interval offline
     Preview(Preview),
 }
 
@@ -72,7 +72,7 @@ pub struct Preview {
     /// A fixed interval, such as 30d
     #[arg(long, group = "timing", value_name = "SPAN")]
     every: Option<document::Span>,
-    /// A declared schedule, with what its window, its stagger and freezes move
+    /// A declared schedule, taking its window, stagger and freezes into account
     #[arg(long, group = "timing", value_name = "NAME", value_parser = text(), conflicts_with = "tz")]
     schedule: Option<String>,
     /// Offset of the interval
@@ -87,7 +87,7 @@ pub struct Preview {
     /// Number of fire times
     #[arg(short = 'n', long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=100))]
     count: u16,
-    /// Start after this instant instead of now
+    /// Start after this time instead of now
     #[arg(long, value_name = "INSTANT")]
     after: Option<Date>,
 }
@@ -106,7 +106,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         }
         Verb::Preview(preview) => return show_preview(app, &preview),
         Verb::Pause { name, reason, until } => {
-            // On the wire 0 means no end, so the epoch is sent as the past instant that it is.
+            // In the API, 0 means no end. Send the epoch as 1, so that it still counts as a time in the past.
             let until_ms = until.map_or(0, |until| until.0.max(1));
             let request = PauseScheduleRequest { name: name.clone(), reason, until_ms };
             app.client()?.pause(request).await?;
@@ -133,7 +133,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// Waits for the end of a rotation and shows it.
+/// Waits until a rotation has ended or only its overlap remains, then prints it.
 pub async fn follow(app: &App, client: &Client, id: &str, timeout: document::Span) -> Outcome {
     let resume = format!("revolve rotation get {id}");
     let ended = wait::until(&app.output, timeout, &resume, async || {
@@ -144,7 +144,7 @@ pub async fn follow(app: &App, client: &Client, id: &str, timeout: document::Spa
             _ if !rotation.waiting_for_jobs.is_empty() => {
                 Poll::Pending(show::rotation::standing(&(&rotation).into()))
             }
-            // The new version is in use, and nobody is waited for.
+            // The new version is in use, and no consumer is outstanding.
             "drain" if rotation.waiting_for.is_empty() => Poll::Done(rotation),
             "drain" => Poll::Pending(format!(
                 "{}; `revolve consumer waive` excuses one that has left",
@@ -189,7 +189,7 @@ fn show_preview(app: &App, preview: &Preview) -> Outcome {
     let clock = Clock { zones: &BundledTimeZones, ..Clock::default() };
     let fires = timing.preview_by(clock, after, preview.count.into());
     let fires: Vec<Fire> = fires.iter().map(|fire| (&v1::FireTime::from(fire)).into()).collect();
-    // How far away they are is counted from the instant that was asked about.
+    // Relative times are measured from `--after`, if it is given.
     app.output.clone().counting_from(after).list(&fires)?;
     if preview.every.is_some() && preview.phase.is_none() && preview.name.is_none() {
         app.output.note("without a phase, the schedule's name sets the offset: give it as --name");

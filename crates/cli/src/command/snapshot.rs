@@ -44,9 +44,9 @@ pub enum Verb {
 
 #[derive(Debug, Args)]
 pub struct Save {
-    /// A new file, or a folder in which the backup gets a dated name
+    /// A new file, or a directory in which to create a timestamped backup
     file: PathBuf,
-    /// In a folder: keep this many backups of this cluster, and delete older ones
+    /// With a directory: keep this many backups of this cluster and delete older ones
     #[arg(long, value_name = "COUNT", value_parser = folder::parse_count)]
     keep: Option<std::num::NonZeroUsize>,
     /// Reason, for the audit log
@@ -56,9 +56,9 @@ pub struct Save {
 
 #[derive(Debug, Args)]
 pub struct Inspect {
-    /// The file, or a folder for its newest backup
+    /// The backup file, or a directory to use its newest backup
     file: PathBuf,
-    /// Fail when the backup is older, such as 26h
+    /// Fail if the backup is older than this, such as 26h
     #[arg(long, value_name = "SPAN")]
     max_age: Option<Span>,
     /// Root key, to decrypt and verify the contents
@@ -70,16 +70,16 @@ pub struct Inspect {
 pub struct Restore {
     /// The backup
     file: PathBuf,
-    /// Configuration of the first node; its data folder must be empty
+    /// Configuration of the first node; its data directory must be empty
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// A ledger: an exported file, or the data folder of an old node; the newest one counts
+    /// An exported ledger or an old node's data directory; may be repeated, and the newest is used
     #[arg(long = "ledger", value_name = "PATH")]
     ledgers: Vec<PathBuf>,
     /// A consumer's events from `revolve feed watch -o json`; NAME= names the consumer
     #[arg(long = "consumer", value_name = "[NAME=]FILE", value_parser = kept)]
     consumers: Vec<ConsumerRecord>,
-    /// A revision that somebody, such as a consumer, is known to have seen
+    /// A revision that a consumer or other client is known to have seen
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     seen_revision: u64,
     /// Restore without a recent ledger; revoked access may become valid again
@@ -109,8 +109,8 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         Verb::Inspect(args) => inspect(app, &args),
         Verb::Restore(args) => put_back(app, args),
         Verb::Confirm(args) => {
-            let what = "resuming the schedules, rotations and grants of the restored cluster";
-            confirm(&app.output, args.yes, what, "confirm")?;
+            let action = "resuming the schedules, rotations and grants of the restored cluster";
+            confirm(&app.output, args.yes, action, "confirm")?;
             app.client()?.confirm_restore(ConfirmRestoreRequest { reason: args.reason }).await?;
             app.output.note("everything fires again");
             Ok(Exit::Done)
@@ -122,8 +122,8 @@ async fn save(app: &App, args: Save) -> Outcome {
     if !args.file.is_dir() {
         if args.keep.is_some() {
             return Err(CommandError::usage(
-                format!("`--keep` needs a folder, and `{}` is none", args.file.display()),
-                "create the folder first",
+                format!("`--keep` needs a directory, but `{}` is not one", args.file.display()),
+                "create the directory first",
             ));
         }
         return save_file(app, args).await;
@@ -139,36 +139,38 @@ async fn save(app: &App, args: Save) -> Outcome {
 async fn save_file(app: &App, args: Save) -> Outcome {
     if args.file.exists() {
         return Err(CommandError::refused(
-            format!("`{}` exists, and a backup never overwrites anything", args.file.display()),
-            "give another name",
+            format!("`{}` already exists, and a backup never overwrites a file", args.file.display()),
+            "choose another name",
         ));
     }
-    let unwritable = || format!("cannot write `{}`", args.file.display());
+    let unwritable = || format!("failed to write `{}`", args.file.display());
     let mut file = tempfile::Builder::new()
         .suffix(".part")
         .tempfile_in(folder_of(&args.file))
         .with_context(unwritable)?;
     let mut stream = app.client()?.save_snapshot(SaveSnapshotRequest { reason: args.reason }).await?;
     let bar = indicatif::ProgressBar::new(0).with_message("records");
-    let mut whole = false;
+    let mut is_complete = false;
     loop {
         let message = stream.message().await;
-        let Some(part) = message.map_err(|status| anyhow::anyhow!("the backup broke off: {status}"))? else {
+        let Some(part) =
+            message.map_err(|status| anyhow::anyhow!("the backup stream was interrupted: {status}"))?
+        else {
             break;
         };
         bar.set_length(part.total);
         bar.inc(part.records);
-        whole = bar.position() >= part.total;
+        is_complete = bar.position() >= part.total;
         file.write_all(&part.data).with_context(unwritable)?;
     }
     bar.finish_and_clear();
-    if !whole {
-        return Err(CommandError::failed("the backup broke off before its end", "take it again"));
+    if !is_complete {
+        return Err(CommandError::failed("the backup is incomplete", "take the backup again"));
     }
     file.as_file().sync_all().with_context(unwritable)?;
     let backup = Reader::open(file.path()).map_err(failed)?;
     file.persist_noclobber(&args.file).with_context(unwritable)?;
-    File::open(folder_of(&args.file)).and_then(|folder| folder.sync_all()).with_context(unwritable)?;
+    File::open(folder_of(&args.file)).and_then(|dir| dir.sync_all()).with_context(unwritable)?;
     describe(&app.output, &args.file, &backup, false)?;
     app.output
         .note("keep it apart from root.key, and a ledger beside it: revolve ledger export --follow FILE");
@@ -179,10 +181,10 @@ fn inspect(app: &App, args: &Inspect) -> Outcome {
     let file = if args.file.is_dir() { folder::newest(&args.file)? } else { args.file.clone() };
     let backup = Reader::open(&file).map_err(failed)?;
     if let Some(path) = &args.root_key_file {
-        let kept =
+        let retired_key =
             backup.root_key().map(|id| path.with_added_extension(id.to_string())).filter(|it| it.exists());
-        let root =
-            RootKey::read_from(kept.as_ref().unwrap_or(path)).context("the root key cannot be used")?;
+        let root = RootKey::read_from(retired_key.as_ref().unwrap_or(path))
+            .context("failed to load the root key")?;
         check_root_key(&backup, &root)?;
         restore::load(&file, &root).map_err(|error| refused(&error))?;
     }
@@ -197,10 +199,10 @@ fn inspect(app: &App, args: &Inspect) -> Outcome {
 }
 
 fn check_root_key(backup: &Reader, root: &RootKey) -> Result<(), CommandError> {
-    let Some(wanted) = backup.root_key().filter(|id| *id != root.id()) else { return Ok(()) };
+    let Some(required) = backup.root_key().filter(|id| *id != root.id()) else { return Ok(()) };
     Err(CommandError::refused(
-        format!("the root key does not open this backup: it needs root key {wanted}, not {}", root.id()),
-        format!("use the cluster's root.key, or root.key.{wanted} if it was replaced since"),
+        format!("the root key does not open this backup: it needs root key {required}, not {}", root.id()),
+        format!("use the cluster's root.key, or root.key.{required} if it was replaced since"),
     ))
 }
 
@@ -210,19 +212,19 @@ fn describe(output: &Output, file: &Path, backup: &Reader, opened: bool) -> Resu
 }
 
 fn put_back(app: &App, args: Restore) -> Outcome {
-    let config = Config::load(&args.config).context("the configuration cannot be used")?;
+    let config = Config::load(&args.config).context("failed to load the configuration")?;
     let node = NodeId(config.node);
-    let peers = config.peer_addresses().context("the configuration cannot be used")?;
+    let peers = config.peer_addresses().context("failed to load the configuration")?;
     let address = peers.get(&node).cloned().unwrap_or_default();
-    let root = server::node::root_key(&config).context("the root key cannot be used")?;
+    let root = server::node::root_key(&config).context("failed to load the root key")?;
     check_root_key(&Reader::open(&args.file).map_err(failed)?, &root)?;
     if args.accept_loss {
-        let what =
+        let action =
             "accepting the loss (access revoked, rotated or ended since the backup may become valid again)";
-        confirm(&app.output, args.yes, what, "accept-loss")?;
+        confirm(&app.output, args.yes, action, "accept-loss")?;
     }
     app.output.note("reading the backup and the ledgers");
-    let order = RestorePlan {
+    let plan = RestorePlan {
         backup: &args.file,
         ledgers: &args.ledgers,
         consumers: &args.consumers,
@@ -235,18 +237,18 @@ fn put_back(app: &App, args: Restore) -> Outcome {
         address,
         root: &root,
     };
-    let done = restore::restore(&order).map_err(|error| refused(&error))?;
-    said(app, &done, &config.data, &args.config)?;
-    let summary = &done.summary;
-    let attention = done.loss_accepted
+    let report = restore::restore(&plan).map_err(|error| refused(&error))?;
+    said(app, &report, &config.data, &args.config)?;
+    let summary = &report.summary;
+    let needs_attention = report.loss_accepted
         || summary.from_consumers > 0
         || !summary.unproven.is_empty()
         || !summary.lost.is_empty();
-    Ok(if attention { Exit::Attention } else { Exit::Done })
+    Ok(if needs_attention { Exit::Attention } else { Exit::Done })
 }
 
-fn said(app: &App, done: &RestoreReport, data: &Path, config: &Path) -> Result<(), CommandError> {
-    app.output.screen(&show::backup::describe_restore(done, data))?;
+fn said(app: &App, report: &RestoreReport, data: &Path, config: &Path) -> Result<(), CommandError> {
+    app.output.screen(&show::backup::describe_restore(report, data))?;
     app.output.note(&format!(
         "next: revolve server --config {} and the other nodes with empty data folders; \
          nothing fires until: revolve cluster snapshot confirm --reason …",
@@ -268,28 +270,30 @@ fn refused(error: &RestoreError) -> CommandError {
     }
     let next = match error {
         RestoreError::NoLedger { .. } => {
-            "give `--ledger` with the data folder of any old node, or an exported ledger; without any: `--accept-loss --reason …`"
+            "pass `--ledger` with an old node's data directory or an exported ledger; if there is none, use `--accept-loss --reason …`"
         }
-        RestoreError::TooOld { .. } => "look for a newer ledger; without any: `--accept-loss --reason …`",
+        RestoreError::TooOld { .. } => {
+            "look for a newer ledger; if there is none, use `--accept-loss --reason …`"
+        }
         RestoreError::Untold { .. } => {
-            "look for a newer ledger, or for the record of a consumer of all events; without any: `--accept-loss --reason …`"
+            "look for a newer ledger, or for the event file of a consumer that receives all events; if there is none, use `--accept-loss --reason …`"
         }
-        RestoreError::Contradicted { .. } => "leave out the one that is of another cluster, or was changed",
+        RestoreError::Contradicted { .. } => "omit the file that comes from another cluster or was modified",
         RestoreError::Record { .. } | RestoreError::Together(_) => {
-            "give the lines that `revolve feed watch -o json` wrote"
+            "pass the output of `revolve feed watch -o json`"
         }
         RestoreError::Forked(..) => {
-            "leave it out if it is of another cluster; else find out which one is true"
+            "omit it if it comes from another cluster; otherwise find out which one is correct"
         }
         RestoreError::Folder { .. } => {
-            "give a configuration whose data folder is empty, or move what is in it away"
+            "use a configuration whose data directory is empty, or move its contents elsewhere"
         }
-        RestoreError::DataKey => "give the root key that the cluster had when the backup was made",
+        RestoreError::DataKey => "use the root key that the cluster had when the backup was taken",
         RestoreError::Backup(BackupError::WrongRootKey) => {
-            "give the root key that the cluster had when the backup was made"
+            "use the root key that the cluster had when the backup was taken"
         }
         RestoreError::Backup(BackupError::Format(_)) | RestoreError::Load(_) => {
-            "use the version of revolve that made it"
+            "use the version of revolve that created the backup"
         }
         RestoreError::Backup(_) | RestoreError::Io(_) | RestoreError::Ledger(_) => "use another copy",
     };
@@ -297,20 +301,17 @@ fn refused(error: &RestoreError) -> CommandError {
 }
 
 /// Parses `FILE` or `NAME=FILE`. A path that contains `=` needs a leading `./`.
-fn kept(text: &str) -> Result<ConsumerRecord, String> {
+fn kept(text: &str) -> anyhow::Result<ConsumerRecord> {
     let (consumer, path) = match text.split_once('=') {
-        Some((name, path)) if !name.contains('/') => {
-            let name = name.parse::<ConsumerName>().map_err(|error| error.to_string())?;
-            (Some(name), path)
-        }
+        Some((name, path)) if !name.contains('/') => (Some(name.parse::<ConsumerName>()?), path),
         Some(_) | None => (None, text),
     };
     if path.is_empty() {
-        return Err("no file is named".to_owned());
+        anyhow::bail!("the file name is missing");
     }
     Ok(ConsumerRecord { consumer, path: path.into() })
 }
 
 fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

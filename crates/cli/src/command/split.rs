@@ -1,6 +1,7 @@
-//! `revolve credential split`: gives each consumer of a shared login its own, and ends the shared one last.
+//! `revolve credential split`: gives each consumer of a shared login its own, then revokes the shared one.
 //!
-//! It keeps no state. Each step reads what is declared and does what is missing, so the same command resumes.
+//! The command keeps no state. Each step reads the declared resources and does only the missing work, so running the
+//! command again resumes the split.
 
 mod plan;
 
@@ -23,7 +24,7 @@ use crate::{
     wait::{self, Poll},
 };
 
-const RESUME: &str = "run the same command again to go on";
+const RESUME: &str = "run the same command again to continue";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -33,16 +34,16 @@ pub struct Args {
     /// A consumer's users at the target; may be repeated [default: USER_CONSUMER]
     #[arg(long, value_name = "CONSUMER=USER[,USER]", value_parser = users)]
     user: Vec<(String, Vec<String>)>,
-    /// Rotate the new credentials at this interval [default: as the shared one]
+    /// Rotate the new credentials at this interval [default: same as the shared one]
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
     every: Option<Span>,
-    /// Show the plan and what the target lacks; change nothing
+    /// Show the plan and what is missing at the target, without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Reason, for the audit log
     #[arg(long, value_parser = text(), required_unless_present = "dry_run")]
     reason: Option<String>,
-    /// How long the shared login works after the last acknowledgement
+    /// How long the shared login keeps working after the last acknowledgement
     #[arg(long, default_value = "10s", value_name = "SPAN")]
     grace: Span,
     /// Maximum time to wait for each consumer
@@ -67,11 +68,12 @@ pub async fn run(app: &App, args: Args) -> Outcome {
     }
     let name = &split.args.name;
     confirm(&app.output, split.args.yes, &format!("splitting credential `{name}`"), name)?;
-    for (at, one) in plan.moves.iter().enumerate().filter(|(_, one)| !one.has_moved) {
-        let progress = format!("{} of {}", at + 1, plan.moves.len());
+    for (index, migration) in plan.moves.iter().enumerate().filter(|(_, migration)| !migration.has_moved) {
+        let progress = format!("{} of {}", index + 1, plan.moves.len());
         let mut has_triggered = false;
-        split.until(async || split.advance(one, &progress, &mut has_triggered).await).await?;
-        app.output.note(&format!("{progress}: `{}` has moved to `{}`", one.consumer, one.credential));
+        split.until(async || split.advance(migration, &progress, &mut has_triggered).await).await?;
+        app.output
+            .note(&format!("{progress}: `{}` has moved to `{}`", migration.consumer, migration.credential));
     }
     split.end_shared().await
 }
@@ -93,16 +95,18 @@ impl Split<'_> {
         Plan::new(&Declared { shared, resources, users, every: self.args.every })
     }
 
-    /// What keeps the new credentials from working. The cluster refuses here what it would refuse later.
+    /// Returns the problems that would keep the new credentials from working. The dry run makes the cluster refuse now
+    /// what it would refuse later.
     async fn missing(&self, plan: &Plan) -> Result<Vec<String>, CommandError> {
-        let resources: Vec<_> = plan.moves.iter().flat_map(|one| one.to_declare.clone()).collect();
+        let resources: Vec<_> =
+            plan.moves.iter().flat_map(|migration| migration.to_declare.clone()).collect();
         if resources.is_empty() {
             return Ok(Vec::new());
         }
         let request = v1::ApplyRequest { resources, dry_run: true, brief: false };
         let changes = self.client.apply_resources(request).await?.changes;
-        let users: Vec<&String> = plan.moves.iter().flat_map(|one| &one.usernames).collect();
-        // Other remarks are advice, or are found by the check of the shared credential.
+        let users: Vec<&String> = plan.moves.iter().flat_map(|migration| &migration.usernames).collect();
+        // Other notes are only advice, or also turn up in the check of the shared credential.
         let blocks = |note: &String| {
             note.starts_with("the target was not asked")
                 || (note.contains("; run: ") && users.iter().any(|user| note.contains(user.as_str())))
@@ -113,27 +117,27 @@ impl Split<'_> {
         Ok(missing)
     }
 
-    /// Does what can be done now for one consumer, and says what it waits for.
+    /// Advances one consumer's move as far as possible, and reports what it is waiting for.
     async fn advance(
         &self,
-        one: &Move,
+        migration: &Move,
         progress: &str,
         has_triggered: &mut bool,
     ) -> Result<Poll<()>, CommandError> {
-        let Move { consumer, credential, .. } = one;
-        let pending = |what: String| Ok(Poll::Pending(format!("{progress}: {what}")));
-        if !one.to_declare.is_empty() && !*has_triggered {
-            self.apply(one.to_declare.clone()).await?;
+        let Move { consumer, credential, .. } = migration;
+        let pending = |status: String| Ok(Poll::Pending(format!("{progress}: {status}")));
+        if !migration.to_declare.is_empty() && !*has_triggered {
+            self.apply(migration.to_declare.clone()).await?;
         }
-        // Before the first version is published, so that its event is owed to them.
-        for name in one.listeners.iter().chain([consumer]) {
+        // Subscribe before the first version is published, so that these consumers receive its event.
+        for name in migration.listeners.iter().chain([consumer]) {
             self.subscribe(name, credential, true).await?;
         }
-        let own = self.credential(credential).await?;
-        if own.current_version == 0 {
-            return pending(self.first_version(&own, has_triggered).await?);
+        let dedicated = self.credential(credential).await?;
+        if dedicated.current_version == 0 {
+            return pending(self.first_version(&dedicated, has_triggered).await?);
         }
-        if one.must_read && !own.readers.contains(consumer) {
+        if migration.must_read && !dedicated.readers.contains(consumer) {
             return pending(format!("waiting for `{consumer}` to read `{credential}`"));
         }
         if self.consumer(consumer).await?.0.unenforced.contains(credential) {
@@ -148,26 +152,29 @@ impl Split<'_> {
 
     async fn first_version(
         &self,
-        own: &v1::Credential,
+        dedicated: &v1::Credential,
         has_triggered: &mut bool,
     ) -> Result<String, CommandError> {
-        let (name, id) = (&own.name, &own.rotation);
+        let (name, id) = (&dedicated.name, &dedicated.rotation);
         if !id.is_empty() {
             let found = self.client.get_rotation(v1::GetRotationRequest { id: id.clone() }).await?;
             let rotation = found.rotation.ok_or_else(unknown_answer)?;
             if rotation.stage == "quarantined" {
-                let message = format!("`{name}` got no password: {}", rotation.failure);
-                let next = format!("mend that, run `revolve rotation retry {id}`, then {RESUME}");
+                let message = format!("failed to set the first password of `{name}`: {}", rotation.failure);
+                let next = format!("fix the cause, run `revolve rotation retry {id}`, then {RESUME}");
                 return Err(CommandError::failed(message, next));
             }
         } else if *has_triggered {
             let next = format!("see why with `revolve rotation list --credential {name}`, then {RESUME}");
-            return Err(CommandError::failed(format!("the rotation of `{name}` left no version"), next));
+            return Err(CommandError::failed(
+                format!("the rotation of `{name}` did not create a version"),
+                next,
+            ));
         } else {
             let missing = self.obstacles(name).await?;
             if !missing.is_empty() {
                 let message = format!("`{name}` is not ready: {}", missing.join("; "));
-                return Err(CommandError::failed(message, format!("mend that, then {RESUME}")));
+                return Err(CommandError::failed(message, format!("fix these problems, then {RESUME}")));
             }
             self.client.trigger_schedule(v1::TriggerScheduleRequest { name: name.clone() }).await?;
             *has_triggered = true;
@@ -175,15 +182,16 @@ impl Split<'_> {
         Ok(format!("`{name}` gets its first password"))
     }
 
-    /// Removes the schedule first, which would else bring the login back.
+    /// Revokes the shared credential. Removes its schedule first, which would otherwise bring the login back.
     async fn end_shared(&self) -> Outcome {
         let (name, output) = (&self.args.name, &self.app.output);
         output.note(&format!("all have moved; `{name}` works for {} more", self.args.grace));
         tokio::time::sleep(Duration::from_millis(self.args.grace.0)).await;
         let ending = self.until(async || {
             let plan = self.plan().await?;
-            if let Some(late) = plan.moves.iter().find(|one| !one.has_moved) {
-                let message = format!("consumer `{}` uses `{name}` too, so it still works", late.consumer);
+            if let Some(late) = plan.moves.iter().find(|migration| !migration.has_moved) {
+                let message =
+                    format!("consumer `{}` also uses `{name}`, so it was not revoked", late.consumer);
                 return Err(CommandError::failed(message, RESUME));
             }
             if plan.has_stores {
@@ -225,7 +233,7 @@ impl Split<'_> {
         Ok(Exit::Done)
     }
 
-    /// Unlike a rotation, a split stops with the command.
+    /// Polls like [`wait::until`], with a different Ctrl-C message: unlike a rotation, a split stops with the command.
     async fn until<T>(
         &self,
         mut poll: impl AsyncFnMut() -> Result<Poll<T>, CommandError>,
@@ -237,15 +245,15 @@ impl Split<'_> {
         wait::until(&self.app.output, self.args.timeout, RESUME, poll).await
     }
 
-    /// Adds a credential to a consumer's subscription, or takes it out.
-    async fn subscribe(&self, name: &str, credential: &str, is_wanted: bool) -> Result<(), Error> {
+    /// Adds a credential to a consumer's subscription, or removes it.
+    async fn subscribe(&self, name: &str, credential: &str, subscribed: bool) -> Result<(), Error> {
         let (mut consumer, labels) = self.consumer(name).await?;
-        let named = &mut consumer.subscription.get_or_insert_default().credentials;
-        if named.iter().any(|it| it == credential) == is_wanted {
+        let credentials = &mut consumer.subscription.get_or_insert_default().credentials;
+        if credentials.iter().any(|it| it == credential) == subscribed {
             return Ok(());
         }
-        named.retain(|it| it != credential);
-        named.extend(is_wanted.then(|| credential.to_owned()));
+        credentials.retain(|it| it != credential);
+        credentials.extend(subscribed.then(|| credential.to_owned()));
         self.apply(vec![v1::Resource { kind: Some(Message::Consumer(consumer)), labels }]).await
     }
 
@@ -259,12 +267,12 @@ impl Split<'_> {
         let blocking = found.obstacles.iter().filter(|it| Obstacle::from(*it).is_in_the_way());
         let describe = |it: &v1::Obstacle| match it.mend.as_str() {
             "" => it.what.clone(),
-            mend => format!("{}; run: {mend}", it.what),
+            fix => format!("{}; run: {fix}", it.what),
         };
         Ok(blocking.map(describe).collect())
     }
 
-    /// The jobs that run with the shared login.
+    /// Returns the running jobs that use the shared login.
     async fn jobs(&self) -> Result<Vec<v1::ConsumerJob>, Error> {
         let (mut jobs, mut page_token) = (Vec::new(), String::new());
         loop {
@@ -295,10 +303,10 @@ impl Split<'_> {
     }
 }
 
-fn users(text: &str) -> Result<(String, Vec<String>), String> {
+fn users(text: &str) -> anyhow::Result<(String, Vec<String>)> {
     let (consumer, users) = text.split_once('=').unwrap_or((text, ""));
     if consumer.is_empty() || users.split(',').any(str::is_empty) {
-        return Err("write it as `billing=billing_a,billing_b`".to_owned());
+        anyhow::bail!("expected CONSUMER=USER[,USER], such as `billing=billing_a,billing_b`");
     }
     Ok((consumer.to_owned(), users.split(',').map(str::to_owned).collect()))
 }

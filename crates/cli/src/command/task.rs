@@ -4,6 +4,7 @@ mod calls;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use anyhow::{Context as _, bail};
 use api::{
     document::{LeaseIssued, Span, Task},
     v1::{
@@ -24,7 +25,7 @@ use crate::{
 pub enum Verb {
     /// Start a task whose steps have their own logins
     Start(Start),
-    /// Write a task for another identity, which then only enters its steps
+    /// Declare a task for another identity, which can then only enter its steps
     Declare(Declare),
     /// End the current step and show the next step's logins once
     Step {
@@ -50,7 +51,7 @@ pub enum Verb {
     },
     /// Print the signed receipt of a task; exit 2 unless the end of each login is proven
     Receipt(super::task_receipt::Get),
-    /// Show what a task has asked at gates
+    /// Show the calls that a task made through gates
     Calls(calls::Calls),
     /// List tasks by name
     List {
@@ -62,19 +63,19 @@ pub enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub struct Start {
-    /// Name
+    /// Task name
     #[arg(value_parser = text())]
     name: String,
-    /// A step with its logins, in their order: load=warehouse/writer,pg-main/readonly; may be repeated
+    /// A step and its logins, such as load=warehouse/writer,pg-main/readonly; repeat for each step, in order
     #[arg(long = "step", value_name = "NAME=TARGET/ROLE,…", required = true, value_parser = step)]
     steps: Vec<(String, Vec<(String, String)>)>,
     /// Identity that runs the task [default: your token's]
     #[arg(long, value_parser = text())]
     identity: Option<String>,
-    /// Delegate part of this task of yours
+    /// One of your own tasks, part of which this task delegates
     #[arg(long = "parent", alias = "part-of", value_name = "TASK", value_parser = text(), requires = "identity")]
     part_of: Option<String>,
-    /// The person for whom it is done
+    /// The person on whose behalf the task runs
     #[arg(long, value_name = "PERSON", value_parser = text())]
     on_behalf_of: Option<String>,
     /// Maximum lifetime [default: 24h]
@@ -84,19 +85,19 @@ pub struct Start {
 
 #[derive(Debug, clap::Args)]
 pub struct Declare {
-    /// Name
+    /// Task name
     #[arg(value_parser = text())]
     name: String,
     /// Identity that runs the task
     #[arg(long, value_parser = text())]
     identity: String,
-    /// A step with its logins, in their order: load=warehouse/writer,pg-main/readonly; may be repeated
+    /// A step and its logins, such as load=warehouse/writer,pg-main/readonly; repeat for each step, in order
     #[arg(long = "step", value_name = "NAME=TARGET/ROLE,…", required = true, value_parser = step)]
     steps: Vec<(String, Vec<(String, String)>)>,
-    /// What the workload's proof must say: run_id=4711, /kubernetes.io/pod/name=report-x7; may be repeated
+    /// A claim the workload's token must have: run_id=4711, /kubernetes.io/pod/name=report-x7; may be repeated
     #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim)]
     claims: Vec<(String, String)>,
-    /// The person for whom it is done
+    /// The person on whose behalf the task runs
     #[arg(long, value_name = "PERSON", value_parser = text())]
     on_behalf_of: Option<String>,
     /// Maximum lifetime [default: 24h]
@@ -120,27 +121,26 @@ impl Proof {
     }
 }
 
-fn claim(text: &str) -> Result<(String, String), String> {
+fn claim(text: &str) -> anyhow::Result<(String, String)> {
     let parts = text.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
-    let (name, value) = parts.ok_or("write it like run_id=4711")?;
+    let (name, value) = parts.context("expected NAME=VALUE, such as run_id=4711")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Reads `load=warehouse/writer,pg-main/readonly`.
-fn step(text: &str) -> Result<(String, Vec<(String, String)>), String> {
+/// Parses `load=warehouse/writer,pg-main/readonly`.
+fn step(text: &str) -> anyhow::Result<(String, Vec<(String, String)>)> {
     let (name, logins) = text.split_once('=').unwrap_or((text, ""));
     let read = |login: &str| {
         let (target, role) =
             login.split_once('/').filter(|(target, role)| !target.is_empty() && !role.is_empty())?;
         Some((target.to_owned(), role.to_owned()))
     };
-    let logins = logins
-        .split(',')
-        .filter(|login| !login.is_empty())
-        .map(|login| read(login).ok_or_else(|| format!("`{login}` is not like `pg-main/readonly`")));
+    let logins = logins.split(',').filter(|login| !login.is_empty()).map(|login| {
+        read(login).with_context(|| format!("`{login}` is not TARGET/ROLE, such as `pg-main/readonly`"))
+    });
     let logins = logins.collect::<Result<Vec<_>, _>>()?;
     if name.is_empty() {
-        return Err(format!("`{text}` has no name: write it as `load=warehouse/writer`"));
+        bail!("`{text}` has no step name: write it as `load=warehouse/writer`");
     }
     Ok((name.to_owned(), logins))
 }
@@ -161,17 +161,17 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
             app.client()?.start_task(request).await?;
             app.output.note(&format!("begun; get the first logins with `revolve task step {name} {first}`"));
         }
-        Verb::Declare(wanted) => declare(app, wanted).await?,
+        Verb::Declare(args) => declare(app, args).await?,
         Verb::Step { name, step, proof } => {
             let client = proof.client(app).await?;
-            let lent = client.enter_step(EnterStepRequest { task: name, step }).await?.logins;
-            let lent: Vec<LeaseIssued> = lent.into_iter().map(LeaseIssued::from).collect();
-            if lent.is_empty() {
+            let logins = client.enter_step(EnterStepRequest { task: name, step }).await?.logins;
+            let logins: Vec<LeaseIssued> = logins.into_iter().map(LeaseIssued::from).collect();
+            if logins.is_empty() {
                 app.output.note(&format!("the step is entered, and no login was handed out; {GATED}"));
-                app.output.text(&lent, "")?;
+                app.output.text(&logins, "")?;
             } else {
                 app.output.note("these logins are shown once, now; they end with the step");
-                app.output.list(&lent)?;
+                app.output.list(&logins)?;
             }
         }
         Verb::Complete { name, reason, proof } => {
@@ -199,8 +199,8 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
     Ok(Exit::Done)
 }
 
-async fn declare(app: &App, wanted: Declare) -> Result<(), CommandError> {
-    let Declare { name, identity, steps, claims: given, on_behalf_of, ttl, proof } = wanted;
+async fn declare(app: &App, args: Declare) -> Result<(), CommandError> {
+    let Declare { name, identity, steps, claims: given, on_behalf_of, ttl, proof } = args;
     let mut claims = BTreeMap::new();
     for (claim, value) in given {
         if claims.insert(claim.clone(), value).is_some() {
@@ -237,11 +237,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_is_read_with_its_logins() {
+    fn a_step_is_parsed_with_its_logins() {
         let login = |target: &str, role: &str| (target.to_owned(), role.to_owned());
         let both = vec![login("warehouse", "writer"), login("pg-main", "readonly")];
-        assert_eq!(step("load=warehouse/writer,pg-main/readonly"), Ok(("load".into(), both)));
-        assert_eq!(step("check"), Ok(("check".into(), Vec::new())));
+        assert_eq!(step("load=warehouse/writer,pg-main/readonly").unwrap(), ("load".to_owned(), both));
+        assert_eq!(step("check").unwrap(), ("check".to_owned(), Vec::new()));
         for wrong in ["=a/b", "load=a", "load=/b", "load=a/"] {
             assert!(step(wrong).is_err(), "{wrong}");
         }

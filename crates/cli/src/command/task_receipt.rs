@@ -29,7 +29,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Check and show saved receipts, offline; exit 1 if one is not genuine, 2 if an end is not proven
+    /// Verify and show saved receipts, offline; exit 1 if one is not genuine, 2 if a login is not proven to have ended
     Verify(Verify),
 }
 
@@ -48,16 +48,16 @@ pub struct Verify {
 
 #[derive(Debug, Args)]
 pub struct Get {
-    /// The task, declared or only named by leases
+    /// Task name, as declared or as given in its leases
     #[arg(value_parser = text())]
     name: String,
-    /// Whose task it is, if several identities use the name
+    /// Identity that runs the task, if several use the same task name
     #[arg(long, value_parser = text())]
     identity: Option<String>,
-    /// The run that started at this instant [default: the newest]
+    /// The run that started at this time [default: the newest]
     #[arg(long, value_name = "INSTANT")]
     started: Option<Date>,
-    /// Write the signed receipt here, and show it readably
+    /// Write the signed receipt to this file, and print a readable version
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Wait until the task and its logins have ended
@@ -75,19 +75,19 @@ pub async fn get(app: &App, args: Get) -> Outcome {
         identity: args.identity.unwrap_or_default(),
         started_ms: args.started.map_or(0, |at| at.0.max(1)),
     };
-    let ask = async |request: GetTaskReceiptRequest| -> Result<_, CommandError> {
-        let answer = client.get_task_receipt(request).await?;
-        let signed = SignedTaskReceipt::from_node(answer.receipt.unwrap_or_default().jws);
-        let receipt = signed.read().context("the receipt cannot be read")?;
-        Ok((signed, receipt, answer.runs))
+    let fetch = async |request: GetTaskReceiptRequest| -> Result<_, CommandError> {
+        let response = client.get_task_receipt(request).await?;
+        let signed = SignedTaskReceipt::from_node(response.receipt.unwrap_or_default().jws);
+        let receipt = signed.read().context("failed to parse the receipt")?;
+        Ok((signed, receipt, response.runs))
     };
-    let (mut signed, mut receipt, runs) = ask(request.clone()).await?;
+    let (mut signed, mut receipt, runs) = fetch(request.clone()).await?;
     if args.wait && receipt.result == ReceiptResult::Open {
-        // The next run must not take its place.
+        // Pin this run, so that polling does not switch to a newer one.
         (request.identity, request.started_ms) = (receipt.identity.clone(), receipt.started.0);
         let resume = format!("revolve task receipt {} --wait", args.name);
         (signed, receipt) = wait::until(&app.output, args.timeout, &resume, async || {
-            let (signed, receipt, _) = ask(request.clone()).await?;
+            let (signed, receipt, _) = fetch(request.clone()).await?;
             Ok(match receipt.gaps.first().filter(|_| receipt.result == ReceiptResult::Open) {
                 Some(gap) => Poll::Pending(in_line(gap).into_owned()),
                 None => Poll::Done((signed, receipt)),
@@ -97,7 +97,7 @@ pub async fn get(app: &App, args: Get) -> Outcome {
     }
     let line = format!("{}\n", signed.jws);
     if let Some(path) = &args.out {
-        fs::write(path, line).with_context(|| format!("`{}` cannot be written", path.display()))?;
+        fs::write(path, line).with_context(|| format!("failed to write `{}`", path.display()))?;
         app.output.text(&signed, &receipt.screen(&app.output))?;
     } else {
         app.output.text(&signed, &line)?;
@@ -123,18 +123,21 @@ pub fn run(app: &App, verb: Verb) -> Outcome {
         })?;
     }
     let text = read(&args.file)?;
-    let all = task_receipt::verify(&text, &keys).map_err(|error| {
-        CommandError::failed(format!("`{}` is not verified: {error}", args.file.display()), next_step(&error))
+    let verified = task_receipt::verify(&text, &keys).map_err(|error| {
+        CommandError::failed(
+            format!("failed to verify `{}`: {error}", args.file.display()),
+            next_step(&error),
+        )
     })?;
-    let screens: Vec<String> = all
+    let screens: Vec<String> = verified
         .iter()
         .map(|it| format!("{}\nThe signature is good, by key {}.\n", it.receipt.screen(&app.output), it.key))
         .collect();
-    app.output.text(&all, &screens.join("\n"))?;
+    app.output.text(&verified, &screens.join("\n"))?;
     if text.trim_start().starts_with('{') {
         app.output.note("only the receipts in this file are signed");
     }
-    Ok(exit_of(all.iter().map(|it| &it.receipt)))
+    Ok(exit_of(verified.iter().map(|it| &it.receipt)))
 }
 
 fn exit_of<'a>(receipts: impl IntoIterator<Item = &'a TaskReceipt>) -> Exit {
@@ -148,14 +151,14 @@ fn exit_of<'a>(receipts: impl IntoIterator<Item = &'a TaskReceipt>) -> Exit {
 const fn next_step(error: &ReceiptError) -> &'static str {
     match error {
         ReceiptError::Signature => {
-            "do not rely on it; if the root key was replaced, also give the key from before or after that"
+            "do not rely on it; if the root key was replaced, also pass the key from before or after the replacement"
         }
         ReceiptError::UnknownContent => "check it with a newer `revolve`",
         ReceiptError::Malformed | ReceiptError::Empty | ReceiptError::KeySet => {
-            "give what `revolve task receipt` or `revolve report evidence -o json` wrote"
+            "pass the output of `revolve task receipt` or `revolve report evidence -o json`"
         }
         ReceiptError::Algorithm | ReceiptError::OtherType | ReceiptError::CopyDiffers => {
-            "do not rely on it; ask for the receipt again"
+            "do not rely on it; request the receipt again"
         }
     }
 }
@@ -167,9 +170,9 @@ fn read(path: &Path) -> anyhow::Result<String> {
         let mut bytes = Vec::new();
         source.take(FILE_BYTES + 1).read_to_end(&mut bytes)?;
         if bytes.len() as u64 > FILE_BYTES {
-            return Err(io::Error::other(format!("it is larger than {} MiB", FILE_BYTES >> 20)));
+            return Err(io::Error::other(format!("the file is larger than {} MiB", FILE_BYTES >> 20)));
         }
         server::text::decode(bytes)
     };
-    read().with_context(|| format!("`{}` cannot be read", path.display()))
+    read().with_context(|| format!("failed to read `{}`", path.display()))
 }

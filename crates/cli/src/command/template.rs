@@ -1,4 +1,4 @@
-//! `revolve template`: the verbs of every resource, and suggestions.
+//! `revolve template`: the common resource verbs, and `suggest`.
 
 use api::{
     document::{Span, usage::TemplateSuggestion},
@@ -18,15 +18,15 @@ use crate::{
 pub enum Verb {
     #[command(flatten)]
     Resource(resource::Verb),
-    /// Print it with only the rights that were used, as YAML that `apply` accepts
+    /// Print a template with only the rights that were used, as YAML that `apply` accepts
     Suggest {
-        /// Name
+        /// Template name
         #[arg(value_parser = text())]
         name: String,
-        /// Wholly measured tasks that each of its identities needs; 10 by default
+        /// Minimum number of fully measured tasks for each of its identities [default: 10]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         min_tasks: Option<u32>,
-        /// How long they must have been measured without a gap; 30d by default
+        /// Minimum time for which they were measured without a gap [default: 30d]
         #[arg(long, value_name = "SPAN")]
         min_age: Option<Span>,
     },
@@ -41,12 +41,17 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
             min_age_ms: min_age.map(|age| age.0),
         },
     };
-    let found = TemplateSuggestion::from(&app.client()?.suggest_template(request).await?);
-    let template = found.template.as_ref().ok_or_else(resource::unknown_answer)?;
+    let suggestion = TemplateSuggestion::from(&app.client()?.suggest_template(request).await?);
+    let template = suggestion.template.as_ref().ok_or_else(resource::unknown_answer)?;
     app.output.text(template, &yaml(template)?)?;
-    let dropped = if found.dropped.is_empty() { "nothing".to_owned() } else { found.dropped.join(", ") };
-    app.output.note(&format!("by {} wholly measured tasks, it drops {}", found.tasks, in_line(&dropped)));
-    for note in &found.notes {
+    let dropped =
+        if suggestion.dropped.is_empty() { "nothing".to_owned() } else { suggestion.dropped.join(", ") };
+    app.output.note(&format!(
+        "by {} wholly measured tasks, it drops {}",
+        suggestion.tasks,
+        in_line(&dropped)
+    ));
+    for note in &suggestion.notes {
         app.output.note(&in_line(note));
     }
     Ok(Exit::Done)

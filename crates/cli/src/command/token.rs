@@ -33,7 +33,7 @@ pub enum Verb {
     Renew,
     /// Revoke a token
     Revoke {
-        /// Name
+        /// Token name
         #[arg(value_parser = text())]
         name: String,
         /// Reason, for the audit log
@@ -47,7 +47,7 @@ pub enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub struct Issue {
-    /// Name
+    /// Token name
     #[arg(value_parser = text())]
     name: String,
     /// Role of the token
@@ -79,22 +79,22 @@ pub struct Issue {
     out: Option<PathBuf>,
 }
 
-/// A worker gets its token by an invitation.
+/// Returns the roles that can be issued directly. A worker gets its token through an invitation.
 fn roles() -> impl Iterator<Item = &'static str> {
     Role::ALL.into_iter().filter(|role| *role != Role::Worker).map(Role::as_str)
 }
 
 pub async fn run(app: &App, verb: Verb) -> Outcome {
     match verb {
-        Verb::Issue(it) => issue(app, it).await,
+        Verb::Issue(args) => issue(app, args).await,
         Verb::List => {
             let found = app.client()?.tokens(api::v1::ListTokensRequest::default()).await?.tokens;
             app.output.list(&found.iter().map(Token::from).collect::<Vec<_>>())?;
             Ok(Exit::Done)
         }
         Verb::Renew => {
-            let answer = app.client()?.renew_token(RenewTokenRequest {}).await?;
-            app.output.screen(&TokenRenewed::from(&answer))?;
+            let response = app.client()?.renew_token(RenewTokenRequest {}).await?;
+            app.output.screen(&TokenRenewed::from(&response))?;
             Ok(Exit::Done)
         }
         Verb::Revoke { name, reason, yes } => {
@@ -106,9 +106,9 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
     }
 }
 
-async fn issue(app: &App, it: Issue) -> Outcome {
-    let Issue { name, role, principal, consumer, identity, ttl, environment, owner, reason, out } = it;
-    let acts_by_its_name =
+async fn issue(app: &App, args: Issue) -> Outcome {
+    let Issue { name, role, principal, consumer, identity, ttl, environment, owner, reason, out } = args;
+    let principal_is_token_name =
         principal.is_none() && !["consumer", "workload", "backup"].contains(&role.as_str());
     // Create the file first, so that no token is issued that cannot be saved.
     let file = out.as_deref().map(create).transpose()?;
@@ -123,31 +123,31 @@ async fn issue(app: &App, it: Issue) -> Outcome {
         owners: owner,
         identity: identity.unwrap_or_default(),
     };
-    let answer = match app.client()?.create_token(request).await {
-        Ok(answer) => answer,
+    let response = match app.client()?.create_token(request).await {
+        Ok(response) => response,
         Err(error) => {
             if let Some(path) = &out
                 && let Err(error) = fs::remove_file(path)
             {
-                app.output.note(&format!("the empty file `{}` is left behind: {error}", path.display()));
+                app.output.note(&format!("failed to remove the empty file `{}`: {error}", path.display()));
             }
             return Err(error.into());
         }
     };
-    for warning in &answer.warnings {
+    for warning in &response.warnings {
         app.output.note(&format!("warning: {warning}"));
     }
-    if acts_by_its_name {
+    if principal_is_token_name {
         app.output.note(&format!(
             "this token acts as `{name}`: give all tokens of one person the same --principal, or they could approve \
              their own requests"
         ));
     }
-    let ends = Time(answer.expires_ms);
+    let expires = Time(response.expires_ms);
     if ttl.is_some_and(|ttl| ttl.0 > caps::TOKEN_MAX.0) {
-        app.output.note(&format!("it ends at {ends}: tokens last at most 2 years, or 5 with --reason"));
+        app.output.note(&format!("it ends at {expires}: tokens last at most 2 years, or 5 with --reason"));
     }
-    let issued = IssuedToken { name, token: answer.token.into(), expires: Timestamp(answer.expires_ms) };
+    let issued = IssuedToken { name, token: response.token.into(), expires: Timestamp(response.expires_ms) };
     match (file, out) {
         (Some(mut file), Some(path)) => {
             writeln!(file, "{}", issued.token.expose_secret())?;
@@ -165,8 +165,8 @@ fn create(path: &Path) -> Result<fs::File, CommandError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     opened.map_err(|error| {
         CommandError::usage(
-            format!("the token cannot be written to `{}`: {error}", path.display()),
-            "name a file that does not exist yet; nothing is overwritten",
+            format!("failed to write the token to `{}`: {error}", path.display()),
+            "choose a file that does not exist yet; existing files are never overwritten",
         )
     })
 }

@@ -11,6 +11,16 @@ use crate::{
     oauth,
 };
 
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    /// The node refused the token.
+    #[error("{detail}")]
+    Refused { detail: String },
+    /// The node is unreachable or sent an unusable response, so another node may still work.
+    #[error(transparent)]
+    Other(#[from] anyhow::Error),
+}
+
 pub async fn run(app: &App) -> Outcome {
     let Some(token) = app.settings.token()? else {
         return Err(CommandError::usage(
@@ -24,7 +34,7 @@ pub async fn run(app: &App) -> Outcome {
     let mut failure = anyhow!("no address is set");
     for address in &app.settings.addresses {
         match link(&http, address, &token).await {
-            Ok(Ok(url)) => {
+            Ok(url) => {
                 app.output.text(&json!({ "url": url }), &format!("{url}\n"))?;
                 app.output.note("open it in a browser: it works once, within 10 minutes");
                 if app.settings.client_certificate_file().is_some() {
@@ -34,29 +44,29 @@ pub async fn run(app: &App) -> Outcome {
                 }
                 return Ok(Exit::Done);
             }
-            Ok(Err(refused)) => return Err(CommandError::refused(refused, "use the token of a person")),
-            Err(error) => failure = error,
+            Err(LinkError::Refused { detail }) => {
+                return Err(CommandError::refused(detail, "use a token that belongs to a person"));
+            }
+            Err(LinkError::Other(error)) => failure = error,
         }
     }
     Err(failure.into())
 }
 
-/// The link that a node gives for a token, or why it gives none.
-pub async fn link(
-    http: &Http,
-    address: &str,
-    token: &SecretString,
-) -> anyhow::Result<Result<String, String>> {
+/// Requests a dashboard sign-in link for the token from one node.
+pub async fn link(http: &Http, address: &str, token: &SecretString) -> Result<String, LinkError> {
     let address = address.trim_end_matches('/');
     let url = format!("{address}/ui/link");
     let bearer = format!("Bearer {}", token.expose_secret());
-    let reply = http.send(http.request("POST".parse()?, &url).header("authorization", bearer)).await;
-    let reply = reply.map_err(|fault| anyhow!("`{url}` does not answer: {fault}"))?;
-    let answer: Value =
-        reply.json().map_err(|_| anyhow!("`{address}` has no pages: it runs an older version"))?;
+    let request = http.request("POST".parse().map_err(anyhow::Error::from)?, &url);
+    let reply = http.send(request.header("authorization", bearer)).await;
+    let reply = reply.map_err(|fault| anyhow!("failed to reach `{url}`: {fault}"))?;
+    let body: Value =
+        reply.json().map_err(|_| anyhow!("`{address}` has no dashboard: it runs an older version"))?;
     if !reply.status.is_success() {
-        return Ok(Err(answer["detail"].as_str().unwrap_or("the node refuses it").to_owned()));
+        let detail = body["detail"].as_str().unwrap_or("the node refused the request").to_owned();
+        return Err(LinkError::Refused { detail });
     }
-    let path = answer["path"].as_str().context("the answer has no link")?;
-    Ok(Ok(format!("{address}{path}")))
+    let path = body["path"].as_str().context("the response contains no link")?;
+    Ok(format!("{address}{path}"))
 }

@@ -1,4 +1,4 @@
-//! Where data goes: stdout for data, stderr for the rest. The only place that writes to either.
+//! Writes data to stdout and everything else to stderr. No other module writes to either.
 
 mod table;
 pub mod when;
@@ -25,26 +25,26 @@ pub use table::{Cell, Tone, in_line};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Columns for people.
+    /// A table.
     #[default]
     Table,
-    /// More columns.
+    /// A table with extra columns.
     Wide,
-    /// JSON: one value; one line per value where it streams.
+    /// JSON: a single value, or one value per line for streams.
     Json,
     /// YAML.
     Yaml,
-    /// Names alone, one a line.
+    /// Only names, one per line.
     Name,
 }
 
-/// Something that can be shown in every format.
+/// A value that can be printed in every [`Format`], including as a table row.
 pub trait Show: Serialize {
-    /// Column heads of the table.
+    /// Column headers of the table.
     const HEADS: &'static [&'static str];
-    /// Further column heads of the wide table.
+    /// Extra column headers of the wide table.
     const WIDE: &'static [&'static str] = &[];
-    /// Whether a list in YAML is several documents rather than one sequence.
+    /// Whether a YAML list is written as separate documents rather than one sequence.
     const DOCUMENTS: bool = false;
 
     fn name(&self) -> String;
@@ -58,7 +58,7 @@ pub trait Show: Serialize {
     }
 }
 
-/// Something that is laid out for people as a whole.
+/// A value with a custom human-readable layout instead of a table row.
 pub trait Screen: Serialize {
     fn screen(&self, output: &Output) -> String;
 }
@@ -83,19 +83,19 @@ impl Output {
         }
     }
 
-    /// The same, with "ago" counted from `now`.
+    /// Sets the time that relative times, such as "2h ago", are measured from.
     #[must_use]
     pub const fn counting_from(mut self, now: Time) -> Self {
         self.now = now;
         self
     }
 
-    /// The instant that "ago" is counted from.
+    /// The time that relative times are measured from.
     pub const fn now(&self) -> Time {
         self.now
     }
 
-    /// Whether the output is read by a program.
+    /// Whether the format is JSON or YAML.
     pub const fn is_for_machines(&self) -> bool {
         matches!(self.format, Format::Json | Format::Yaml)
     }
@@ -104,7 +104,7 @@ impl Output {
         matches!(self.format, Format::Wide)
     }
 
-    /// Whether stderr can show something that moves.
+    /// Whether stderr can show an animation, such as a spinner.
     pub const fn is_live(&self) -> bool {
         self.live
     }
@@ -113,12 +113,12 @@ impl Output {
         write(&self.render_list(items)?)
     }
 
-    /// Writes one thing in full; for people, the document with times explained.
+    /// Prints one item in full. The table formats print it as YAML, annotated with relative times.
     pub fn item<T: Show>(&self, item: &T) -> io::Result<()> {
         write(&self.render_item(item)?)
     }
 
-    /// Writes one thing in a line for people, in full for machines.
+    /// Prints one item as a single line in the table formats, and like [`Self::item`] otherwise.
     pub fn brief<T: Show>(&self, item: &T) -> io::Result<()> {
         match self.format {
             Format::Table | Format::Wide => write(&table::line(&item.cells(self.now))),
@@ -126,7 +126,7 @@ impl Output {
         }
     }
 
-    /// Writes one of a stream of things, on a line of its own.
+    /// Prints the next item of a stream, without table headers.
     pub fn next<T: Show>(&self, item: &T) -> io::Result<()> {
         write(&match self.format {
             Format::Json => json_line(item)?,
@@ -137,12 +137,12 @@ impl Output {
         })
     }
 
-    /// Writes a screen for people, or the value behind it for machines.
+    /// Prints the value's human-readable layout, or serializes it if the format is JSON or YAML.
     pub fn screen<T: Screen>(&self, value: &T) -> io::Result<()> {
         self.text(value, &value.screen(self))
     }
 
-    /// Writes `text` for people, or the value behind it for machines.
+    /// Prints `text`, or serializes `value` if the format is JSON or YAML.
     pub fn text<T: Serialize + ?Sized>(&self, value: &T, text: &str) -> io::Result<()> {
         write(&match self.format {
             Format::Json => json(value)?,
@@ -164,10 +164,10 @@ impl Output {
         self.text(items, text)
     }
 
-    /// A table as text, for use inside a screen.
+    /// Renders a table as a string, for use in a [`Screen`].
     pub fn table<T: Show>(&self, items: &[T]) -> String {
         let wide = self.format == Format::Wide;
-        let heads: Vec<_> = T::HEADS.iter().chain(T::WIDE.iter().filter(|_| wide)).copied().collect();
+        let headers: Vec<_> = T::HEADS.iter().chain(T::WIDE.iter().filter(|_| wide)).copied().collect();
         let rows = items.iter().map(|item| {
             let mut cells = item.cells(self.now);
             if wide {
@@ -175,15 +175,15 @@ impl Output {
             }
             cells
         });
-        table::render(&heads, rows, self.colour)
+        table::render(&headers, rows, self.colour)
     }
 
-    /// Says something that is not data.
+    /// Prints a message to stderr.
     pub fn note(&self, text: &str) {
         complain(text);
     }
 
-    /// Asks something, leaving the cursor behind it.
+    /// Prints a prompt to stderr, without a trailing newline.
     pub fn prompt(&self, text: &str) {
         let mut stderr = io::stderr().lock();
         // A failure to write to stderr cannot be reported.
@@ -226,26 +226,28 @@ pub fn complain(text: &str) {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// A line for people.
+    /// Human-readable lines.
     #[default]
     Text,
-    /// A JSON object on a line, with the spans that it stands in.
+    /// One JSON object per line, including the enclosing spans.
     Json,
 }
 
-/// Sends the log to stderr, if a filter is given, and to the ring from which `revolve debug bundle` takes it.
+/// If a filter is given, sends logs to stderr and to the ring buffer that `revolve debug bundle` reads.
 pub fn install_log(filter: Option<&str>, format: LogFormat) {
     let Some(filter) = filter else { return };
     let stderr = || fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
     // Request spans are logged with their duration when they close, if the filter enables them.
     let traced = || filter_fn(|metadata| metadata.is_span() && metadata.target() == server::TRACE_TARGET);
     let spans = || stderr().with_span_events(FmtSpan::CLOSE);
-    // Keep verbose lines out of the ring: it is small and scans every line.
-    let kept = fmt::layer().with_ansi(false).with_writer(server::logs::ring);
-    let kept = kept.with_filter(LevelFilter::INFO).boxed();
+    // Keep verbose lines out of the ring buffer: it is small and scans every line.
+    let ring_layer = fmt::layer().with_ansi(false).with_writer(server::logs::ring);
+    let ring_layer = ring_layer.with_filter(LevelFilter::INFO).boxed();
     let layers = match format {
-        LogFormat::Text => vec![kept, stderr().boxed(), spans().with_filter(traced()).boxed()],
-        LogFormat::Json => vec![kept, stderr().json().boxed(), spans().json().with_filter(traced()).boxed()],
+        LogFormat::Text => vec![ring_layer, stderr().boxed(), spans().with_filter(traced()).boxed()],
+        LogFormat::Json => {
+            vec![ring_layer, stderr().json().boxed(), spans().json().with_filter(traced()).boxed()]
+        }
     };
     tracing_subscriber::registry().with(EnvFilter::new(filter)).with(layers).init();
 }
@@ -258,28 +260,28 @@ pub fn json<T: Serialize + ?Sized>(value: &T) -> io::Result<String> {
     Ok(serde_json::to_string_pretty(value)? + "\n")
 }
 
-/// A file of lines to which more are added.
+/// A line-based file that is about to be appended to.
 pub struct Lines {
     path: PathBuf,
-    /// How long its whole lines are.
+    /// Length in bytes of its complete lines.
     pub whole: u64,
-    /// What stands behind them: a line that was cut short by a crash, or a file of another kind.
+    /// The bytes after the last newline: a line torn by a crash, or the content of an unrelated file.
     rest: Vec<u8>,
 }
 
 impl Lines {
     pub fn of(path: &Path) -> io::Result<Self> {
         let mut rest = fs::read(path)?;
-        let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |place| place + 1);
+        let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
         rest.drain(..whole);
         Ok(Self { path: path.to_owned(), whole: whole as u64, rest })
     }
 
-    /// Truncates a torn last line, but only if it starts with `begins`: anything else is not our file.
-    pub fn cut_torn(&self, begins: &str) -> io::Result<()> {
-        let begins = begins.as_bytes();
-        if !self.rest.starts_with(begins) && !begins.starts_with(&self.rest) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "its last line is of another kind"));
+    /// Truncates a torn last line. Fails if the line does not match `prefix`, because the file is then not ours.
+    pub fn cut_torn(&self, prefix: &str) -> io::Result<()> {
+        let prefix = prefix.as_bytes();
+        if !self.rest.starts_with(prefix) && !prefix.starts_with(&self.rest) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the last line has an unexpected format"));
         }
         if self.rest.is_empty() {
             return Ok(());

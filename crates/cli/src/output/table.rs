@@ -1,14 +1,14 @@
-//! Tables without borders: columns two spaces apart.
+//! Borderless tables with two spaces between columns.
 
 use std::borrow::Cow;
 
 pub use api::document::Tone;
-use comfy_table::{Attribute, Cell as Drawn, Color, ContentArrangement, Table, presets::NOTHING};
+use comfy_table::{Attribute, Cell as StyledCell, Color, ContentArrangement, Table, presets::NOTHING};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cell {
     text: String,
-    /// Shown as colour, never by colour alone.
+    /// Selects the colour. The text must convey the same meaning without it.
     tone: Tone,
 }
 
@@ -41,16 +41,16 @@ pub fn in_line(text: &str) -> Cow<'_, str> {
     if !text.contains(is_hidden) {
         return text.into();
     }
-    let plain = text.chars().map(|c| match c {
+    let escaped = text.chars().map(|c| match c {
         '\n' => "\\n".to_owned(),
         c if is_hidden(c) => c.escape_unicode().to_string(),
         c => c.to_string(),
     });
-    plain.collect::<String>().into()
+    escaped.collect::<String>().into()
 }
 
-/// The whole table, heads first; nothing but heads when there are no rows.
-pub fn render(heads: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: bool) -> String {
+/// Renders a table. The header row is included even if there are no rows.
+pub fn render(headers: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: bool) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     if colour {
@@ -58,9 +58,9 @@ pub fn render(heads: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: boo
     } else {
         table.force_no_tty();
     }
-    table.set_header(heads.iter().map(|head| {
-        let head = Drawn::new(head.to_uppercase());
-        if colour { head.add_attribute(Attribute::Bold) } else { head }
+    table.set_header(headers.iter().map(|header| {
+        let cell = StyledCell::new(header.to_uppercase());
+        if colour { cell.add_attribute(Attribute::Bold) } else { cell }
     }));
     for row in rows {
         table.add_row(row.iter().map(|cell| drawn(cell, colour)));
@@ -76,21 +76,21 @@ pub fn render(heads: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: boo
     text
 }
 
-/// One row on a line, for streams.
+/// Renders one row as an unaligned line, for streams.
 pub fn line(cells: &[Cell]) -> String {
     let texts: Vec<_> = cells.iter().map(Cell::shown).collect();
     texts.join("  ") + "\n"
 }
 
-fn drawn(cell: &Cell, colour: bool) -> Drawn {
-    let drawn = Drawn::new(cell.shown());
+fn drawn(cell: &Cell, colour: bool) -> StyledCell {
+    let styled = StyledCell::new(cell.shown());
     if !colour {
-        return drawn;
+        return styled;
     }
     match cell.tone {
-        Tone::Plain => drawn,
-        Tone::Good => drawn.fg(Color::Green),
-        Tone::Warn => drawn.fg(Color::Yellow),
-        Tone::Bad => drawn.fg(Color::Red),
+        Tone::Plain => styled,
+        Tone::Good => styled.fg(Color::Green),
+        Tone::Warn => styled.fg(Color::Yellow),
+        Tone::Bad => styled.fg(Color::Red),
     }
 }

@@ -73,7 +73,7 @@ fn status() -> v1::GetRevocationResponse {
 }
 
 #[test]
-fn a_table_has_heads_columns_two_apart_and_no_borders() {
+fn a_table_has_headers_two_spaces_between_columns_and_no_borders() {
     let text = output(Format::Table).render_list(&[rotation()]).unwrap();
     assert_eq!(
         text,
@@ -81,7 +81,7 @@ fn a_table_has_heads_columns_two_apart_and_no_borders() {
          rot-7  orders-db   v1→v2     drain  due    2026-09-21T12:13:20Z (2h ago)  0       orders-api\n"
     );
     let empty: [Rotation; 0] = [];
-    assert_eq!(output(Format::Table).render_list(&empty).unwrap().lines().count(), 1, "heads alone");
+    assert_eq!(output(Format::Table).render_list(&empty).unwrap().lines().count(), 1, "only the headers");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn json_has_camel_case_fields_and_exact_instants() {
 }
 
 #[test]
-fn names_stand_alone_on_their_lines() {
+fn the_name_format_prints_one_name_per_line() {
     assert_eq!(output(Format::Name).render_list(&[rotation(), rotation()]).unwrap(), "rot-7\nrot-7\n");
 }
 
@@ -115,7 +115,7 @@ fn a_resource_is_shown_as_the_document_that_declares_it() {
 }
 
 #[test]
-fn for_people_a_document_says_how_far_away_its_instants_are() {
+fn the_table_format_adds_relative_times_to_a_document() {
     let text = output(Format::Table).render_item(&schedule()).unwrap();
     assert!(text.contains("next: \"2026-09-30T14:13:20.000Z\"  (in 9d)"), "{text}");
 }
@@ -145,7 +145,7 @@ fn the_feed_in_json_is_one_object_a_line_with_its_type() {
 }
 
 #[test]
-fn a_secret_is_shown_where_asked_for_and_nowhere_else() {
+fn a_secret_appears_in_the_output_but_not_in_debug() {
     let secret = Login {
         version: None,
         username: "bg_7".into(),
@@ -160,13 +160,13 @@ fn a_secret_is_shown_where_asked_for_and_nowhere_else() {
 }
 
 #[test]
-fn a_broken_chain_is_said_loudly() {
-    let answer = v1::VerifyAuditResponse { problem: "record 3 was changed".into(), ..Default::default() };
-    assert!(AuditChain::from(&answer).screen(&output(Format::Table)).starts_with("BROKEN"));
+fn a_broken_audit_chain_is_reported_prominently() {
+    let response = v1::VerifyAuditResponse { problem: "record 3 was changed".into(), ..Default::default() };
+    assert!(AuditChain::from(&response).screen(&output(Format::Table)).starts_with("BROKEN"));
 }
 
 #[test]
-fn every_view_has_a_cell_for_every_head() {
+fn every_view_has_a_cell_for_every_header() {
     fn check<T: Show>(item: &T) {
         assert_eq!(item.cells(NOW).len(), T::HEADS.len());
         assert_eq!(item.wide(NOW).len(), T::WIDE.len());

@@ -1,9 +1,9 @@
-//! Instants as people read them: exact, and how far away.
+//! Formats timestamps for display, as absolute and relative times.
 
 use api::document::Date;
 use model::time::{Span, Time};
 
-/// `2026-12-01T09:00:00Z (in 9d)`, or `-` for none.
+/// Formats a time as `2026-12-01T09:00:00Z (in 9d)`, or `-` if `at_ms` is 0.
 pub fn cell(at_ms: u64, now: Time) -> String {
     if at_ms == 0 {
         return "-".to_owned();
@@ -11,25 +11,25 @@ pub fn cell(at_ms: u64, now: Time) -> String {
     format!("{} ({})", seconds(Time(at_ms)), distance(Time(at_ms), now))
 }
 
-/// `2026-12-01T09:00:00Z`.
+/// Formats a time as `2026-12-01T09:00:00Z`.
 pub fn seconds(at: Time) -> String {
     let text = at.to_string();
     text.split_once('.').map_or_else(|| text.clone(), |(whole, _)| format!("{whole}Z"))
 }
 
-/// `in 9d`, `2h ago` or `now`, in the largest unit.
+/// Formats a time as `in 9d`, `2h ago` or `now`, using only the largest unit.
 pub fn distance(at: Time, now: Time) -> String {
     let (ahead, behind) = (at.since(now), now.since(at));
-    let far = if ahead > behind { ahead } else { behind };
-    if far < Span::seconds(1) {
+    let difference = if ahead > behind { ahead } else { behind };
+    if difference < Span::seconds(1) {
         return "now".to_owned();
     }
-    let text = far.to_string();
+    let text = difference.to_string();
     let largest = text.split(' ').next().unwrap_or_default();
     if ahead > behind { format!("in {largest}") } else { format!("{largest} ago") }
 }
 
-/// A document with the distance behind each instant that ends a line.
+/// Appends the relative time to each line of `document` that ends with a timestamp.
 pub fn explain(document: &str, now: Time) -> String {
     let mut text = String::new();
     for line in document.lines() {

@@ -8,39 +8,39 @@ use server::{backup::BackupInfo, restore::RestoreReport};
 
 use crate::output::{Output, Screen, when};
 
-pub fn describe(file: &Path, about: &BackupInfo, opened: bool) -> Backup {
+pub fn describe(file: &Path, info: &BackupInfo, opened: bool) -> Backup {
     Backup {
         file: file.display().to_string(),
-        cluster: about.cluster.clone(),
-        created_at: Timestamp(about.created_at.0),
-        applied: about.applied,
-        revision: about.revision,
-        ledger_entry: about.ledger.sequence,
-        ledger_hash: Hex(about.ledger.hash.to_vec()),
-        data_key: about.data_key,
+        cluster: info.cluster.clone(),
+        created_at: Timestamp(info.created_at.0),
+        applied: info.applied,
+        revision: info.revision,
+        ledger_entry: info.ledger.sequence,
+        ledger_hash: Hex(info.ledger.hash.to_vec()),
+        data_key: info.data_key,
         root_key: None,
-        digest: Hex(about.digest.to_vec()),
-        records: about.records,
+        digest: Hex(info.digest.to_vec()),
+        records: info.records,
         opened,
     }
 }
 
-pub fn describe_restore(done: &RestoreReport, data: &Path) -> RestoreSummary {
+pub fn describe_restore(report: &RestoreReport, data: &Path) -> RestoreSummary {
     let versions = |list: &[(CredentialName, u32)]| {
         list.iter().map(|(name, version)| format!("{name}@{version}")).collect()
     };
     RestoreSummary {
         data: data.display().to_string(),
-        backup_at: Timestamp(done.about.created_at.0),
-        ledger: done.ledger.as_ref().map(|path| path.display().to_string()),
-        entries: done.summary.entries,
-        told_by_consumers: done.summary.from_consumers,
-        revision: done.revision,
-        loss_accepted: done.loss_accepted,
-        lost_secrets: versions(&done.summary.lost),
-        to_retire: versions(&done.summary.to_retire),
-        unproven: versions(&done.summary.unproven),
-        temporary_users: done.summary.temporary_users.clone(),
+        backup_at: Timestamp(report.about.created_at.0),
+        ledger: report.ledger.as_ref().map(|path| path.display().to_string()),
+        entries: report.summary.entries,
+        told_by_consumers: report.summary.from_consumers,
+        revision: report.revision,
+        loss_accepted: report.loss_accepted,
+        lost_secrets: versions(&report.summary.lost),
+        to_retire: versions(&report.summary.to_retire),
+        unproven: versions(&report.summary.unproven),
+        temporary_users: report.summary.temporary_users.clone(),
     }
 }
 
@@ -86,10 +86,10 @@ impl Screen for RestoreSummary {
             ("ended, never proven dead, and not in the backup", &self.unproven),
             ("temporary users that end by themselves", &self.temporary_users),
         ];
-        for (head, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
+        for (heading, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
             let shown = list.iter().take(20).cloned().collect::<Vec<_>>().join(", ");
             let more = if list.len() > 20 { ", …" } else { "" };
-            text.push_str(&format!("\n{head} ({}): {shown}{more}\n", list.len()));
+            text.push_str(&format!("\n{heading} ({}): {shown}{more}\n", list.len()));
         }
         text
     }

@@ -37,7 +37,7 @@ impl Show for Certificate {
 }
 
 impl Screen for IssuedCertificate {
-    /// As the environment takes them.
+    /// Renders the paths as environment variable assignments.
     fn screen(&self, _output: &Output) -> String {
         format!(
             "REVOLVE_CACERT={}\nREVOLVE_CLIENT_CERT={}\nREVOLVE_CLIENT_KEY={}\n",

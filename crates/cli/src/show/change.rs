@@ -1,4 +1,4 @@
-//! What declaring resources changes: the diff and the next fire times.
+//! Renders the changes of `apply` and `plan`: diffs and next fire times.
 
 use std::io;
 
@@ -37,12 +37,12 @@ impl Show for Change {
     }
 }
 
-/// The notes, each with what it is about.
+/// Returns the change's notes, each prefixed with the resource's kind and name.
 pub fn remarks(change: &Change) -> impl Iterator<Item = String> {
     change.notes.iter().map(|note| format!("{}: {note}", Show::name(change)))
 }
 
-/// The difference, the next fire times and the notes.
+/// Renders the diff, the next fire times and the notes of a change.
 pub fn diff(change: &Change, now: Time) -> io::Result<String> {
     let sign = match change.action {
         "created" => '+',

@@ -27,7 +27,7 @@ impl Show for Place {
     fn cells(&self, _now: Time) -> Vec<Cell> {
         let state = match &self.hindrance {
             None => Cell::toned("answers", Tone::Good),
-            Some(why) => Cell::toned(in_line(why), Tone::Warn),
+            Some(reason) => Cell::toned(in_line(reason), Tone::Warn),
         };
         vec![self.name.clone().into(), self.kind.clone().into(), state]
     }
@@ -35,15 +35,16 @@ impl Show for Place {
 
 impl Screen for Obstacle {
     fn screen(&self, _output: &Output) -> String {
-        let mend = self.mend.as_ref().map(|mend| format!("{:<10}  run: {mend}\n", "")).unwrap_or_default();
-        format!("{:<10}  {}\n{mend}", self.weight, self.what)
+        let fix =
+            self.mend.as_ref().map(|command| format!("{:<10}  run: {command}\n", "")).unwrap_or_default();
+        format!("{:<10}  {}\n{fix}", self.weight, self.what)
     }
 }
 
 impl Screen for NotificationTest {
     fn screen(&self, _output: &Output) -> String {
-        let head = if self.delivered { "delivered, the server answered" } else { "NOT DELIVERED" };
-        format!("{head}: {}\n", self.answer)
+        let result = if self.delivered { "delivered, the server answered" } else { "NOT DELIVERED" };
+        format!("{result}: {}\n", self.answer)
     }
 }
 
@@ -64,7 +65,7 @@ impl Screen for Report {
     }
 }
 
-/// Findings under their causes, as `status` and `doctor` print them.
+/// Renders findings grouped by cause, for `status` and `doctor`.
 pub(super) fn by_cause(findings: &[Diagnosis], now: Time) -> String {
     const SHOWN: usize = 5;
     let mut text = String::new();
@@ -76,16 +77,19 @@ pub(super) fn by_cause(findings: &[Diagnosis], now: Time) -> String {
             .filter(|_| group.len() > 1)
             .map_or_else(|| what.clone(), |cause| format!("{} {cause}", group.len()));
         text.push_str(&format!("\n{:<8}  {title} [{check}]\n    why   {why}\n", severity.label().0));
-        for it in group.iter().take(SHOWN) {
+        for finding in group.iter().take(SHOWN) {
             if group.len() > 1 {
-                text.push_str(&format!("  - {}\n", it.what));
+                text.push_str(&format!("  - {}\n", finding.what));
             }
-            if let Some(since) = it.since {
-                let owners =
-                    if it.owners.is_empty() { "the admins".to_owned() } else { it.owners.join(", ") };
+            if let Some(since) = finding.since {
+                let owners = if finding.owners.is_empty() {
+                    "the admins".to_owned()
+                } else {
+                    finding.owners.join(", ")
+                };
                 text.push_str(&format!("    since {}; owner: {owners}\n", when::cell(since.0, now)));
             }
-            text.push_str(&format!("    next  {}\n", it.next));
+            text.push_str(&format!("    next  {}\n", finding.next));
         }
         if group.len() > SHOWN {
             text.push_str(&format!("  - and {} more: revolve finding list\n", group.len() - SHOWN));

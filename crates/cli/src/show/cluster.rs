@@ -18,12 +18,12 @@ impl Screen for Cluster {
             self.node,
             self.digest,
         );
-        if let Some(off) = self.clock_off_ms {
-            let direction = if off > 0 { "ahead" } else { "behind" };
+        if let Some(offset_ms) = self.clock_off_ms {
+            let direction = if offset_ms > 0 { "ahead" } else { "behind" };
             text.push_str(&format!(
                 "clock    that of node-{} is {} {direction} and is not followed: set it right, or restart the node if it is\n",
                 self.node,
-                Span(off.unsigned_abs()),
+                Span(offset_ms.unsigned_abs()),
             ));
         }
         text.push_str(&level(self));
@@ -52,14 +52,14 @@ impl Screen for Cluster {
     }
 }
 
-/// The feature level, and what keeps it from rising. A program that is older than feature levels says none.
+/// Renders the feature level and the nodes that hold it back. A binary that predates feature levels reports none.
 fn level(cluster: &Cluster) -> String {
-    let known = || cluster.members.iter().filter_map(|member| member.known_level);
-    let (Some(newest), 1..) = (known().max(), cluster.level) else { return String::new() };
+    let supported_levels = || cluster.members.iter().filter_map(|member| member.known_level);
+    let (Some(newest), 1..) = (supported_levels().max(), cluster.level) else { return String::new() };
     if newest <= cluster.level {
         return format!("level    {}\n", cluster.level);
     }
-    let lacks = |member: &&Member| member.known_level.is_none_or(|known| known < newest);
+    let lacks = |member: &&Member| member.known_level.is_none_or(|supported| supported < newest);
     let lacking: Vec<String> = cluster.members.iter().filter(lacks).map(Show::name).collect();
     let when = if lacking.is_empty() {
         "in a moment".to_owned()

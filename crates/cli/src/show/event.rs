@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_as_json_is_a_record_that_a_restore_takes() {
+    fn the_json_output_is_valid_input_for_a_restore() {
         let revoked = v1::Event {
             revision: 7,
             previous_revision: 3,

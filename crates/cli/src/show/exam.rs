@@ -12,20 +12,20 @@ pub struct Row<'a>(pub &'a Finding);
 impl Row<'_> {
     fn verdict(&self) -> (&'static str, &str) {
         match &self.0.verdict {
-            Verdict::Passed(said) => ("passed", said),
-            Verdict::Failed(said) => ("FAILED", said),
-            Verdict::Skipped(said) => ("skipped", said),
+            Verdict::Passed(detail) => ("passed", detail),
+            Verdict::Failed(detail) => ("FAILED", detail),
+            Verdict::Skipped(detail) => ("skipped", detail),
         }
     }
 }
 
 impl Serialize for Row<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (verdict, said) = self.verdict();
+        let (verdict, detail) = self.verdict();
         let mut row = serializer.serialize_struct("Finding", 3)?;
         row.serialize_field("check", self.0.check)?;
         row.serialize_field("verdict", &verdict.to_lowercase())?;
-        row.serialize_field("said", said)?;
+        row.serialize_field("said", detail)?;
         row.end()
     }
 }
@@ -38,7 +38,7 @@ impl Show for Row<'_> {
     }
 
     fn cells(&self, _: Time) -> Vec<Cell> {
-        let (verdict, said) = self.verdict();
-        vec![verdict.into(), self.0.check.into(), said.into()]
+        let (verdict, detail) = self.verdict();
+        vec![verdict.into(), self.0.check.into(), detail.into()]
     }
 }

@@ -1,4 +1,4 @@
-//! Findings, tasks, and what other policies would change.
+//! Renders findings, tasks, issued leases and policy simulations.
 
 use api::document::{ChangedAnswer, Finding, LeaseIssued, PolicySimulation, Task, TaskStep};
 use model::time::Time;

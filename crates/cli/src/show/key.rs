@@ -1,11 +1,11 @@
-//! The keys, and what to do next.
+//! Renders the keys and the next steps of a key rotation.
 
 use api::document::{DataKey, Keys, RootKey};
 use model::time::Time;
 
 use crate::output::{Cell, Output, Screen, Show, Tone, when};
 
-/// The keys with what is left to do in terms of the command line.
+/// Fills in the next steps, phrased for users of the CLI.
 pub fn with_next_steps(keys: Keys) -> Keys {
     Keys { next: left_to_do(&keys), ..keys }
 }

@@ -1,4 +1,4 @@
-//! Kinds of targets, stores and notifications.
+//! Renders the kinds of targets, stores and notifications.
 
 use api::resource::Kind;
 use model::time::Time;
@@ -74,10 +74,10 @@ const fn default(need: Need) -> &'static str {
     }
 }
 
-/// A declaration with what has to be given.
-fn example(of: Kind, kind: &Description) -> String {
-    let field = if of == Kind::Target { "provider" } else { "kind" };
-    let owner = if of == Kind::Notification { "  owner: …\n" } else { "" };
+/// Renders an example declaration with the required fields.
+fn example(resource_kind: Kind, kind: &Description) -> String {
+    let field = if resource_kind == Kind::Target { "provider" } else { "kind" };
+    let owner = if resource_kind == Kind::Notification { "  owner: …\n" } else { "" };
     let required = |params: &'static [Param]| params.iter().filter(|param| param.need == Need::Required);
     let params: String = required(kind.params).map(|param| format!("    {}: …\n", param.name)).collect();
     let access: String = required(kind.access)
@@ -86,7 +86,7 @@ fn example(of: Kind, kind: &Description) -> String {
     let params = if params.is_empty() { params } else { format!("  params:\n{params}") };
     let access = if access.is_empty() { access } else { format!("  access:\n{access}") };
     format!(
-        "apiVersion: revolve/v1\nkind: {of:?}\nmetadata: {{name: …}}\nspec:\n{owner}  {field}: {}\n{params}{access}",
+        "apiVersion: revolve/v1\nkind: {resource_kind:?}\nmetadata: {{name: …}}\nspec:\n{owner}  {field}: {}\n{params}{access}",
         kind.name
     )
 }
@@ -110,11 +110,11 @@ mod tests {
             part("Stores", stores()),
             part("Notifications", notifications())
         );
-        let kept = snapbox::Data::read_from(
+        let golden = snapbox::Data::read_from(
             concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/kinds.md").as_ref(),
             None,
         );
-        snapbox::Assert::new().action_env("TRYCMD").eq(page, kept.raw());
+        snapbox::Assert::new().action_env("TRYCMD").eq(page, golden.raw());
     }
 
     fn section(kind: &'static Description) -> String {

@@ -48,13 +48,13 @@ impl Show for Lease {
 impl Screen for LeaseIssued {
     /// `key=value` lines, which a shell can source.
     fn screen(&self, _output: &Output) -> String {
-        let own = [
+        let login = [
             ("lease", self.id.as_str()),
             ("username", self.username.as_str()),
             ("password", self.password.expose_secret()),
         ];
         let connection = self.connection.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        for_shells(own.into_iter().chain(connection))
+        for_shells(login.into_iter().chain(connection))
     }
 }
 

@@ -1,4 +1,4 @@
-//! How documents look on a terminal: the cells of their tables, and screens that are laid out as a whole.
+//! Renders API documents for the terminal, as table rows or with a custom layout.
 
 mod audit;
 pub mod backup;

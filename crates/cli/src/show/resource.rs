@@ -6,14 +6,14 @@ use serde::Serialize;
 
 use crate::output::{Cell, Show, Tone, when};
 
-/// A resource in a list, with what others say of it.
+/// A resource in a list, with details from its related identities and credentials.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub struct Row {
     resource: Resource,
     #[serde(skip)]
     owners: Vec<String>,
-    /// When its oldest version was made, and its newest one; 0 for never.
+    /// Creation times of its oldest version (`made`) and its newest one (`rotated`), or 0 if there is none.
     #[serde(skip)]
     made: u64,
     #[serde(skip)]
@@ -21,7 +21,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// `made` and `rotated` are when the first and the last login was made of those that it has to do with.
+    /// `made` and `rotated` are the creation times of the oldest and newest version among its related credentials.
     pub const fn new(resource: Resource, owners: Vec<String>, (made, rotated): (u64, u64)) -> Self {
         Self { resource, owners, made, rotated }
     }

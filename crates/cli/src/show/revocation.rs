@@ -1,4 +1,4 @@
-//! Revocations, and who has acted on them.
+//! Renders revocations and their acknowledgements.
 
 use std::fmt::Write as _;
 
@@ -46,16 +46,16 @@ impl Show for RevocationResult {
 
 impl Screen for RevocationStatus {
     fn screen(&self, output: &Output) -> String {
-        let it = &self.revocation;
+        let revocation = &self.revocation;
         let mut text = format!(
             "{}  {}  {}  {}\nby {} {}: {}\n\n",
-            it.id,
-            it.subject,
-            it.reason_code,
-            if it.acked { "acknowledged" } else { "acks outstanding" },
-            in_line(&it.by),
-            when::cell(it.at.0, output.now()),
-            in_line(&it.reason),
+            revocation.id,
+            revocation.subject,
+            revocation.reason_code,
+            if revocation.acked { "acknowledged" } else { "acks outstanding" },
+            in_line(&revocation.by),
+            when::cell(revocation.at.0, output.now()),
+            in_line(&revocation.reason),
         );
         if self.receipts.is_empty() {
             text.push_str("no consumer is concerned\n");
@@ -64,13 +64,13 @@ impl Screen for RevocationStatus {
         }
         for evidence in &self.evidence {
             let open = evidence.open_places();
-            let seen = match evidence.refused.0 {
+            let probe_result = match evidence.refused.0 {
                 0 if open.is_empty() => "no login was seen to be refused yet".to_owned(),
                 0 => "not seen to be refused everywhere".to_owned(),
                 at => format!("login refused {}", when::cell(at, output.now())),
             };
             // Writing to a string does not fail.
-            let _ = write!(text, "\nevidence  {}  {}  {seen}", evidence.subject, evidence.state);
+            let _ = write!(text, "\nevidence  {}  {}  {probe_result}", evidence.subject, evidence.state);
             for line in open.iter().map(String::as_str).chain(evidence.next_step()) {
                 let _ = write!(text, "\n          {}", in_line(line));
             }
@@ -82,7 +82,7 @@ impl Screen for RevocationStatus {
     }
 }
 
-/// What was not seen to be refused yet, in a line.
+/// Summarizes in one line the logins that no probe has yet seen refused.
 pub fn unproven(status: &RevocationStatus) -> String {
     let open = status.evidence.iter().filter(|evidence| evidence.refused.0 == 0);
     let open = open.map(|evidence| match evidence.open_places().join("; ") {
@@ -93,7 +93,7 @@ pub fn unproven(status: &RevocationStatus) -> String {
     format!("{}: no login was seen to be refused yet with {}", status.revocation.id, open.join(", "))
 }
 
-/// Who has not answered yet, in a line.
+/// Summarizes in one line the required consumers that have not acknowledged yet.
 pub fn standing(status: &RevocationStatus) -> String {
     let id = &status.revocation.id;
     let open = |it: &&Receipt| it.required && !matches!(it.state, "ok" | "waived");

@@ -56,7 +56,7 @@ pub fn standing(rotation: &Rotation) -> String {
     line
 }
 
-/// What it waits for: consumers with their instances, jobs, or its window.
+/// Lists what a rotation is waiting for: consumers with their instances, jobs, or its window.
 fn awaited(rotation: &Rotation) -> String {
     let jobs = rotation.waiting_for_jobs.iter().map(|job| format!("job {} of {}", job.name, job.consumer));
     let consumers = rotation.waiting_for.iter().map(|consumer| {

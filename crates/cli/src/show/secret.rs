@@ -18,12 +18,12 @@ impl Screen for Login {
     }
 }
 
-/// `key=value` lines.
+/// Renders `key=value` lines with shell-quoted values.
 pub(super) fn for_shells<'a>(lines: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     lines.into_iter().map(|(key, value)| format!("{key}={}\n", for_a_shell(value))).collect()
 }
 
-/// The value in quotes where a shell would take it for more than a word.
+/// Quotes the value if it contains characters that are special to a shell.
 fn for_a_shell(value: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@%+=,".contains(c);
     if value.chars().all(is_plain) { value.to_owned() } else { format!("'{}'", value.replace('\'', r"'\''")) }
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_reads_what_was_written() {
+    fn values_are_quoted_for_the_shell() {
         for (value, written) in [
             ("s3cret", "s3cret"),
             ("", ""),

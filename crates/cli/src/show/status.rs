@@ -84,15 +84,15 @@ fn of_observing(observing: &UnconfirmedRestore) -> String {
     )
 }
 
-/// What logging in with what is held has found.
+/// Renders the results of probing the restored versions.
 fn found(observing: &UnconfirmedRestore) -> String {
-    let asked = observing.log_in + observing.refused + observing.not_asked;
-    let left = match observing.to_look_at.saturating_sub(asked) {
+    let probed = observing.log_in + observing.refused + observing.not_asked;
+    let remaining = match observing.to_look_at.saturating_sub(probed) {
         0 => String::new(),
-        left => format!(", {left} still to be tried"),
+        remaining => format!(", {remaining} still to be tried"),
     };
     let mut text = format!(
-        "logins    {} of {} versions log in, {} are refused, {} could not be asked{left}\n",
+        "logins    {} of {} versions log in, {} are refused, {} could not be asked{remaining}\n",
         observing.log_in, observing.to_look_at, observing.refused, observing.not_asked
     );
     for odd in &observing.odd {
@@ -102,23 +102,23 @@ fn found(observing: &UnconfirmedRestore) -> String {
 }
 
 fn of_odd(odd: &OddVersion) -> String {
-    let what = match odd.found.as_str() {
+    let result = match odd.found.as_str() {
         "live" => "is over and still LOGS IN; it is ended once confirmed",
         "unknown" => "could not be asked",
         _ => "is in use and REFUSED",
     };
-    let why = if odd.note.is_empty() { String::new() } else { format!(": {}", odd.note) };
-    format!("{}@{} ({}) {what}{why}", odd.credential, odd.version, odd.state)
+    let note = if odd.note.is_empty() { String::new() } else { format!(": {}", odd.note) };
+    format!("{}@{} ({}) {result}{note}", odd.credential, odd.version, odd.state)
 }
 
-fn names(text: &mut String, head: &str, names: &[String]) {
+fn names(text: &mut String, heading: &str, names: &[String]) {
     if !names.is_empty() {
-        text.push_str(&format!("\n{head}: {}\n", names.join(", ")));
+        text.push_str(&format!("\n{heading}: {}\n", names.join(", ")));
     }
 }
 
-fn table<T: Show>(text: &mut String, output: &Output, head: &str, items: &[T]) {
+fn table<T: Show>(text: &mut String, output: &Output, heading: &str, items: &[T]) {
     if !items.is_empty() {
-        text.push_str(&format!("\n{head} ({})\n{}", items.len(), output.table(items)));
+        text.push_str(&format!("\n{heading} ({})\n{}", items.len(), output.table(items)));
     }
 }

@@ -1,4 +1,4 @@
-//! Every view with every field set, and with none, against a golden file. `TRYCMD=overwrite` renews it.
+//! Compares every view, with all fields set and with none, against a golden file. `TRYCMD=overwrite` regenerates it.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -23,7 +23,7 @@ use crate::output::{Format, Output, Screen, Show, yaml};
 const NOW: u64 = 1_790_000_000_000;
 const HOUR: u64 = 3_600_000;
 
-/// A message with a value in each of its fields: a field that it does not have is not kept when it is read.
+/// Builds a message with every field set. Its fields are found by trial, because decoding drops unknown ones.
 fn filled<M: Message + Default>() -> M {
     let keeps = |bytes: &[u8]| M::decode(bytes).is_ok_and(|message| message.encoded_len() == bytes.len());
     M::decode(&*fields(&keeps)).unwrap()
@@ -102,7 +102,7 @@ macro_rules! resources {
 }
 
 #[test]
-fn every_view_stays_as_scripts_know_it() {
+fn every_view_matches_the_golden_file() {
     let output = Output::new(Format::Wide, Time(NOW));
     let mut book = Book { text: String::new(), output };
     resources!(book Identity Target Store Credential Schedule Consumer Notification LeaseTemplate Policy SignIn Freeze);

@@ -44,7 +44,7 @@ impl Show for Token {
 fn limits(environments: &[String], owners: &[String]) -> String {
     let limits = [("environment", environments), ("owner", owners)];
     let limits = limits.into_iter().filter(|(_, list)| !list.is_empty());
-    limits.map(|(what, list)| format!("{what} {}", list.join(", "))).collect::<Vec<_>>().join("; ")
+    limits.map(|(label, list)| format!("{label} {}", list.join(", "))).collect::<Vec<_>>().join("; ")
 }
 
 impl Show for JoinToken {

@@ -11,10 +11,9 @@ use crate::{
     output,
 };
 
-/// The first node of a new cluster.
 #[derive(Debug, clap::Args)]
 pub struct Init {
-    /// Folder for the node's files
+    /// Directory for the node's files
     #[arg(
         long,
         value_name = "DIR",
@@ -23,29 +22,29 @@ pub struct Init {
         default_value_if("systemd", "true", FOLDER)
     )]
     dir: PathBuf,
-    /// Prepare a restore: use the root.key that is in the folder, and make no token
+    /// Prepare for a restore: use the existing root.key in the directory, and create no token
     #[arg(long)]
     keep_root_key: bool,
     #[command(flatten)]
     listening: ListenArgs,
 }
 
-pub fn run(app: &App, it: &Init) -> Outcome {
+pub fn run(app: &App, args: &Init) -> Outcome {
     let node = FirstNode {
-        client: it.listening.listen_client,
-        peer: it.listening.listen_peer,
-        advertise: it.listening.client_address(),
-        peer_address: it.listening.peer_address()?,
-        keep_root_key: it.keep_root_key,
+        client: args.listening.listen_client,
+        peer: args.listening.listen_peer,
+        advertise: args.listening.client_address(),
+        peer_address: args.listening.peer_address()?,
+        keep_root_key: args.keep_root_key,
     };
-    let made =
-        init_first_node(&it.dir, &node).map_err(|error| CommandError::from(anyhow::Error::new(error)))?;
-    for path in made {
+    let created =
+        init_first_node(&args.dir, &node).map_err(|error| CommandError::from(anyhow::Error::new(error)))?;
+    for path in created {
         output::write(&format!("{}\n", path.display()))?;
     }
-    let (dir, configuration) = (it.dir.display(), it.dir.join("node-1.toml"));
-    it.listening.name_for_the_unit(&configuration)?;
-    if it.keep_root_key {
+    let (dir, configuration) = (args.dir.display(), args.dir.join("node-1.toml"));
+    args.listening.name_for_the_unit(&configuration)?;
+    if args.keep_root_key {
         app.output.note(&format!(
             "next: revolve cluster snapshot restore FILE --config {} --ledger FILE",
             configuration.display()
@@ -54,7 +53,7 @@ pub fn run(app: &App, it: &Init) -> Outcome {
     }
     let address = node.advertise.unwrap_or_else(|| node.client.to_string());
     app.output.note("keep root.key safe: without it nothing that the cluster holds can be opened");
-    app.output.note(&format!("next: {}", it.listening.start(&configuration)));
+    app.output.note(&format!("next: {}", args.listening.start(&configuration)));
     app.output.note("then, on a machine that has these files:");
     app.output.note(&format!("export REVOLVE_ADDR=https://{address} REVOLVE_TOKEN_FILE={dir}/admin.token"));
     app.output.note(&format!(

@@ -12,7 +12,6 @@ use crate::{
     exit::{Exit, Outcome},
 };
 
-/// An invitation for one node.
 #[derive(Debug, clap::Args)]
 pub struct Invite {
     /// Invitation name [default: generated]
@@ -26,10 +25,9 @@ pub struct Invite {
     reason: String,
 }
 
-/// An invitation to take back.
 #[derive(Debug, clap::Args)]
 pub struct Revoke {
-    /// Name
+    /// Invitation name
     #[arg(value_parser = text())]
     name: String,
     /// Reason, for the audit log
@@ -40,12 +38,18 @@ pub struct Revoke {
     yes: bool,
 }
 
-pub async fn invite(app: &App, it: Invite) -> Outcome {
-    let request =
-        CreateJoinTokenRequest { name: it.name.unwrap_or_default(), ttl_ms: it.expires.0, reason: it.reason };
-    let answer = app.client()?.create_join_token(request).await?;
-    let issued =
-        IssuedToken { name: answer.name, token: answer.token.into(), expires: Timestamp(answer.expires_ms) };
+pub async fn invite(app: &App, args: Invite) -> Outcome {
+    let request = CreateJoinTokenRequest {
+        name: args.name.unwrap_or_default(),
+        ttl_ms: args.expires.0,
+        reason: args.reason,
+    };
+    let response = app.client()?.create_join_token(request).await?;
+    let issued = IssuedToken {
+        name: response.name,
+        token: response.token.into(),
+        expires: Timestamp(response.expires_ms),
+    };
     app.output
         .note("this token admits one node and is shown once, now; copy it to a file on the new machine:");
     app.output
@@ -60,8 +64,8 @@ pub async fn list(app: &App) -> Outcome {
     Ok(Exit::Done)
 }
 
-pub async fn revoke(app: &App, it: Revoke) -> Outcome {
-    let Revoke { name, reason, yes } = it;
+pub async fn revoke(app: &App, args: Revoke) -> Outcome {
+    let Revoke { name, reason, yes } = args;
     confirm(&app.output, yes, &format!("revoking invitation `{name}`"), &name)?;
     app.client()?.revoke_join_token(RevokeJoinTokenRequest { name: name.clone(), reason }).await?;
     app.output.note(&format!("invitation `{name}` is revoked"));

@@ -1,4 +1,4 @@
-//! `revolve cluster join`: run on the machine of the new node.
+//! `revolve cluster join`: adds a node to a cluster. Runs on the new node's host.
 
 use std::{
     fs,
@@ -27,18 +27,17 @@ use crate::{
     settings::{read_secret, variable},
 };
 
-/// The data folder in the folder of the node.
+/// Name of the data directory inside the node's directory.
 const DATA: &str = "data";
-/// Longest text on standard input that can be a join token.
+/// Maximum number of bytes of a join token that are read from stdin.
 const TOKEN_BYTES: u64 = 1_024;
 
-/// A new node.
 #[derive(Debug, clap::Args)]
 pub struct Join {
     /// Client port of any node of the cluster
     #[arg(long, value_name = "HOST:PORT", value_parser = text())]
     server: String,
-    /// The folder of the new node: its configuration and data
+    /// Directory for the new node's configuration and data
     #[arg(
         long,
         value_name = "DIR",
@@ -47,7 +46,7 @@ pub struct Join {
         default_value_if("systemd", "true", FOLDER)
     )]
     dir: PathBuf,
-    /// The root key of the cluster, mode 0600 [default with --systemd: root.key in the folder]
+    /// The root key of the cluster, mode 0600 [default with --systemd: root.key in the directory]
     #[arg(long, value_name = "FILE", required_unless_present = "systemd")]
     root_key_file: Option<PathBuf>,
     /// Replicate without voting until `revolve cluster promote`
@@ -57,47 +56,51 @@ pub struct Join {
     listening: ListenArgs,
 }
 
-pub async fn run(app: &App, it: &Join) -> Outcome {
-    let root_key = it.root_key_file.clone().unwrap_or_else(|| it.dir.join(ROOT_KEY_FILE));
+pub async fn run(app: &App, args: &Join) -> Outcome {
+    let root_key = args.root_key_file.clone().unwrap_or_else(|| args.dir.join(ROOT_KEY_FILE));
     let root = RootKey::read_from(&root_key).map_err(anyhow::Error::new)?;
     let token = token(app)?;
     let token = JoinToken::parse(token.expose_secret().trim()).map_err(|error| {
-        CommandError::usage(error.to_string(), "an admin makes one with `revolve cluster invite`")
+        CommandError::usage(error.to_string(), "ask an admin to create one with `revolve cluster invite`")
     })?;
-    let peer_address = it.listening.peer_address()?;
-    let unowned =
-        |error| CommandError::from(anyhow::Error::new(error).context("the folder cannot be prepared"));
-    make_for_owner(&it.dir, unowned, || check_unused(&it.dir))?;
-    let data = it.listening.state().unwrap_or_else(|| it.dir.join(DATA));
-    let storage = make_for_owner(&data, unowned, || storage_in(&data))?;
+    let peer_address = args.listening.peer_address()?;
+    let prepare_error =
+        |error| CommandError::from(anyhow::Error::new(error).context("failed to prepare the directory"));
+    make_for_owner(&args.dir, prepare_error, || check_unused(&args.dir))?;
+    let data = args.listening.state().unwrap_or_else(|| args.dir.join(DATA));
+    let storage = make_for_owner(&data, prepare_error, || storage_in(&data))?;
     let request =
-        SignedRequest::new(&root, Some(&token), storage, &peer_address, it.learner).map_err(unasked)?;
-    let answer =
-        Client::connect(options_by_root_key(app, &it.server, &root)?)?.join(request.to_wire()).await?;
-    let assignment = request.verify(&answer).map_err(unasked)?;
+        SignedRequest::new(&root, Some(&token), storage, &peer_address, args.learner).map_err(unasked)?;
+    let response =
+        Client::connect(options_by_root_key(app, &args.server, &root)?)?.join(request.to_wire()).await?;
+    let assignment = request.verify(&response).map_err(unasked)?;
     let layout = JoinedLayout {
-        folder: it.dir.clone(),
-        data: it.listening.state().map_or_else(|| DATA.to_owned(), |state| state.display().to_string()),
-        // The unit provides the key under this name, beside the configuration.
-        root_key_file: if it.listening.systemd { ROOT_KEY_FILE.into() } else { fs::canonicalize(root_key)? },
-        client: it.listening.listen_client,
-        peer: it.listening.listen_peer,
-        advertise: it.listening.client_address(),
+        folder: args.dir.clone(),
+        data: args.listening.state().map_or_else(|| DATA.to_owned(), |state| state.display().to_string()),
+        // The systemd unit provides the key under this name, next to the configuration.
+        root_key_file: if args.listening.systemd {
+            ROOT_KEY_FILE.into()
+        } else {
+            fs::canonicalize(root_key)?
+        },
+        client: args.listening.listen_client,
+        peer: args.listening.listen_peer,
+        advertise: args.listening.client_address(),
         peer_address,
     };
-    let written = make_for_owner(&it.dir, |error| error, || write_configuration(&layout, &assignment));
+    let written = make_for_owner(&args.dir, |error| error, || write_configuration(&layout, &assignment));
     let path = written.map_err(|error| {
         let message =
-            format!("{} has joined, but its configuration cannot be written: {error}", assignment.node);
+            format!("{} has joined, but writing its configuration failed: {error}", assignment.node);
         CommandError::failed(
             message,
             "free disk space or fix the permissions, then repeat the command: the node keeps its id",
         )
     })?;
-    it.listening.name_for_the_unit(&path)?;
+    args.listening.name_for_the_unit(&path)?;
     output::write(&format!("{}\n", path.display()))?;
     app.output.note(&format!("this machine is {}", assignment.node));
-    app.output.note(&format!("next: {}", it.listening.start(&path)));
+    app.output.note(&format!("next: {}", args.listening.start(&path)));
     Ok(Exit::Done)
 }
 
@@ -108,14 +111,14 @@ pub(super) fn options_by_root_key(app: &App, server: &str, root: &RootKey) -> Re
     let (url, certificate) = client_endpoint(root, server, &tls)
         .map_err(|problem| CommandError::usage(problem, "give --server as HOST:PORT of a client port"))?;
     let mut options = Options { timeout: settings.timeout, ..Options::new([url]) };
-    if let Some(own) = certificate {
-        options = options.ca(own.ca).certificate(own.certificate, own.key);
+    if let Some(derived) = certificate {
+        options = options.ca(derived.ca).certificate(derived.certificate, derived.key);
     }
     Ok(options)
 }
 
-/// The join token: from the file that is named, from standard input, or from the environment; never from the command
-/// line, which others can read.
+/// Reads the join token from `--token-file`, stdin or the environment. It is never taken from the command line, which
+/// other users can read.
 fn token(app: &App) -> Result<SecretString, CommandError> {
     match app.settings.named_token_file() {
         Some(path) if path == Path::new("-") => {
@@ -126,23 +129,23 @@ fn token(app: &App) -> Result<SecretString, CommandError> {
         Some(path) => read_secret(path),
         None => variable("REVOLVE_JOIN_TOKEN").map(Into::into).ok_or_else(|| {
             CommandError::usage(
-                "no join token is given",
-                "name its file with --token-file FILE, - for standard input, or set REVOLVE_JOIN_TOKEN",
+                "no join token was provided",
+                "pass --token-file FILE (- for stdin), or set REVOLVE_JOIN_TOKEN",
             )
         }),
     }
 }
 
-/// Refuses a folder that already holds a node.
-fn check_unused(folder: &Path) -> Result<(), CommandError> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    for entry in fs::read_dir(folder)? {
+/// Creates the directory if needed, and fails if it already contains a node's configuration.
+fn check_unused(dir: &Path) -> Result<(), CommandError> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         let name = name.to_string_lossy();
         if name.starts_with("node-") && name.ends_with(".toml") {
             return Err(CommandError::refused(
-                format!("`{}` holds the configuration `{name}` already", folder.display()),
-                "start that node, or name an empty folder",
+                format!("`{}` already contains the configuration `{name}`", dir.display()),
+                "start that node, or choose an empty directory",
             ));
         }
     }
@@ -151,21 +154,21 @@ fn check_unused(folder: &Path) -> Result<(), CommandError> {
 
 fn storage_in(data: &Path) -> Result<[u8; 16], CommandError> {
     fresh_storage(data).map_err(|error| {
-        CommandError::refused(format!("the data folder cannot be used: {error}"), "name an empty folder")
+        CommandError::refused(format!("cannot use the data directory: {error}"), "choose an empty directory")
     })
 }
 
 fn unasked(error: JoinRequestError) -> CommandError {
     let next = match error {
         JoinRequestError::Address(_) => {
-            "say under which name or IP the others reach this machine: --advertise HOST"
+            "set --advertise to the name or IP at which the other nodes reach this host"
         }
         JoinRequestError::OtherCluster => "check --server and --root-key-file",
         JoinRequestError::OtherRootKey => {
-            "give the root key of the cluster that has invited this machine: --root-key-file"
+            "set --root-key-file to the root key of the cluster that issued the invitation"
         }
         JoinRequestError::RootKey(_) => "check --root-key-file",
-        JoinRequestError::NoMembers => "ask another node of the cluster",
+        JoinRequestError::NoMembers => "try another node of the cluster",
     };
     CommandError::refused(error.to_string(), next)
 }

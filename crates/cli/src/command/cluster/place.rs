@@ -1,4 +1,4 @@
-//! Where a new node listens, and where others reach it.
+//! Address and systemd flags shared by `cluster init` and `cluster join`.
 
 use std::{
     io,
@@ -12,10 +12,10 @@ use crate::{exit::CommandError, settings::variable};
 /// Where the systemd unit expects the configuration.
 pub const FOLDER: &str = "/etc/revolve";
 const CONFIGURATION: &str = "node.toml";
-/// The folder that the unit gives a node, where REVOLVE_DATA names no other.
+/// The node's data directory under systemd, unless `REVOLVE_DATA` is set.
 const STATE: &str = "/var/lib/revolve";
 
-/// Where a new node listens, and where others reach it.
+/// The listen and advertised addresses of a new node.
 #[derive(Debug, clap::Args)]
 pub struct ListenArgs {
     /// Prepare the node for `systemctl enable --now revolve`
@@ -37,26 +37,26 @@ pub struct ListenArgs {
         default_value_if("systemd", "true", "0.0.0.0:7801")
     )]
     pub listen_peer: SocketAddr,
-    /// Name or IP under which others reach this machine [default: the addresses it listens on]
+    /// Name or IP at which clients and other nodes reach this host [default: the listen addresses]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
 }
 
 impl ListenArgs {
-    /// Where the unit keeps the data of a node.
+    /// Returns the node's data directory if `--systemd` is set.
     pub fn state(&self) -> Option<PathBuf> {
         self.systemd.then(|| variable("REVOLVE_DATA").unwrap_or_else(|| STATE.to_owned()).into())
     }
 
-    /// Gives a configuration the name under which the unit looks for it.
+    /// With `--systemd`, symlinks the configuration to the name that the unit expects.
     pub fn name_for_the_unit(&self, configuration: &Path) -> io::Result<()> {
-        let (Some(folder), Some(name)) = (configuration.parent(), configuration.file_name()) else {
+        let (Some(dir), Some(name)) = (configuration.parent(), configuration.file_name()) else {
             return Ok(());
         };
-        if self.systemd { symlink(name, folder.join(CONFIGURATION)) } else { Ok(()) }
+        if self.systemd { symlink(name, dir.join(CONFIGURATION)) } else { Ok(()) }
     }
 
-    /// What starts the node.
+    /// Returns the command that starts the node.
     pub fn start(&self, configuration: &Path) -> String {
         if self.systemd {
             return "systemctl enable --now revolve".to_owned();
@@ -64,18 +64,18 @@ impl ListenArgs {
         format!("revolve server --config {}", configuration.display())
     }
 
-    /// Where clients reach it, when that is not where it listens.
+    /// Returns the address advertised to clients, if `--advertise` is set.
     pub fn client_address(&self) -> Option<String> {
         self.advertise.as_deref().map(|host| with_port(host, self.listen_client.port()))
     }
 
-    /// Where the other nodes reach it.
+    /// Returns the address at which the other nodes reach this one.
     pub fn peer_address(&self) -> Result<String, CommandError> {
         match &self.advertise {
             Some(host) => Ok(with_port(host, self.listen_peer.port())),
             None if self.listen_peer.ip().is_unspecified() => Err(CommandError::usage(
                 format!("the other nodes cannot reach this one at {}", self.listen_peer),
-                "say under which name or IP they can: --advertise HOST",
+                "set --advertise to a name or IP that they can reach",
             )),
             None => Ok(self.listen_peer.to_string()),
         }
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_where_it_is_reached() {
+    fn advertised_addresses_follow_from_the_flags() {
         let address = |peer, advertise| listening(peer, advertise).peer_address().ok();
         assert_eq!(address("10.0.0.4:7801", None).unwrap(), "10.0.0.4:7801");
         assert_eq!(address("0.0.0.0:7801", Some("node-4.example")).unwrap(), "node-4.example:7801");

@@ -1,4 +1,4 @@
-//! `revolve cluster recover`: admin access for a holder of the root key.
+//! `revolve cluster recover`: regains admin access with the root key.
 
 use std::{fs, io::Write as _, os::unix::fs::DirBuilderExt as _, path::PathBuf};
 
@@ -28,7 +28,7 @@ pub struct Recover {
     /// The active root key, mode 0600
     #[arg(long, value_name = "FILE")]
     root_key_file: PathBuf,
-    /// Folder for NAME.token, NAME.pem, NAME.key and ca.pem
+    /// Directory for NAME.token, NAME.pem, NAME.key and ca.pem
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// Reason, for the audit log and notifications
@@ -39,30 +39,30 @@ pub struct Recover {
     yes: bool,
 }
 
-pub async fn run(app: &App, it: Recover) -> Outcome {
-    let root = RootKey::read_from(&it.root_key_file).map_err(anyhow::Error::new)?;
-    let files = ["token", "pem", "key"].map(|ending| it.out.join(format!("{}.{ending}", it.name)));
+pub async fn run(app: &App, args: Recover) -> Outcome {
+    let root = RootKey::read_from(&args.root_key_file).map_err(anyhow::Error::new)?;
+    let files = ["token", "pem", "key"].map(|extension| args.out.join(format!("{}.{extension}", args.name)));
     if let Some(path) = files.iter().find(|path| path.exists()) {
         return Err(CommandError::usage(
-            format!("`{}` exists", path.display()),
-            "name another folder in --out",
+            format!("`{}` already exists", path.display()),
+            "choose another directory with --out",
         ));
     }
     confirm(
         &app.output,
-        it.yes,
+        args.yes,
         "recovering access (this issues an admin token and notifies everybody)",
         "recover",
     )?;
-    let (token, request) = recovery_request(&root, it.name.to_string(), it.reason);
+    let (token, request) = recovery_request(&root, args.name.to_string(), args.reason);
     let name = request.token.clone();
-    let client = Client::connect(options_by_root_key(app, &it.server, &root)?.token(token.clone()))?;
+    let client = Client::connect(options_by_root_key(app, &args.server, &root)?.token(token.clone()))?;
 
-    // Written first, so that the cluster never gets a token that cannot be saved.
-    let unwritable = || format!("cannot write into `{}`", it.out.display());
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&it.out).with_context(unwritable)?;
-    let mut draft = tempfile::NamedTempFile::new_in(&it.out).with_context(unwritable)?;
-    draft.write_all(token.expose_secret().as_bytes()).with_context(unwritable)?;
+    // Write the token first, so that the cluster never accepts a token that cannot be saved.
+    let unwritable = || format!("failed to write to `{}`", args.out.display());
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&args.out).with_context(unwritable)?;
+    let mut temp_file = tempfile::NamedTempFile::new_in(&args.out).with_context(unwritable)?;
+    temp_file.write_all(token.expose_secret().as_bytes()).with_context(unwritable)?;
     match client.recover(request).await {
         Err(error @ Error::Certificate { .. }) => {
             let next = "give the active root key; if the node has its own `[tls]` certificate, give its CA as --cacert";
@@ -70,22 +70,23 @@ pub async fn run(app: &App, it: Recover) -> Outcome {
         }
         Err(error @ Error::Unreachable { .. }) => {
             let (message, next) =
-                (error.to_string(), "check --server, and whether that node runs".to_owned());
+                (error.to_string(), "check --server, and that the node is running".to_owned());
             return Err(CommandError::Said { exit: Exit::Unreachable, message, next });
         }
-        answer => answer?,
+        result => result?,
     };
     let [path, ..] = files;
-    draft.persist_noclobber(&path).with_context(unwritable)?;
+    temp_file.persist_noclobber(&path).with_context(unwritable)?;
     app.output
         .note(&format!("token `{name}` is an admin's; next: `revolve token list`, and revoke the lost ones"));
 
     let issued =
-        certificate::issue_into(app, &client, it.name.as_str(), &it.out, certificate::DEFAULT_TTL).await?;
-    // The node may show a certificate of the operator's own authority.
-    let issuing = fs::read_to_string(&issued.ca)?;
-    if let Some(given) = app.settings.ca()?.filter(|given| !issuing.contains(given.trim())) {
-        fs::write(&issued.ca, issuing + &given)?;
+        certificate::issue_into(app, &client, args.name.as_str(), &args.out, certificate::DEFAULT_TTL)
+            .await?;
+    // The node may present a certificate from the operator's own CA, so include that CA too.
+    let issuing_ca = fs::read_to_string(&issued.ca)?;
+    if let Some(extra_ca) = app.settings.ca()?.filter(|extra_ca| !issuing_ca.contains(extra_ca.trim())) {
+        fs::write(&issued.ca, issuing_ca + &extra_ca)?;
     }
     let variables = format!("REVOLVE_TOKEN_FILE={}\n{}", path.display(), issued.screen(&app.output));
     app.output.text(&json!({ "token": name, "tokenFile": path, "certificate": issued }), &variables)?;

@@ -1,4 +1,4 @@
-//! `revolve identity explain`: compares a workload's token with the declared identities, on this machine.
+//! `revolve identity explain`: compares a workload's token with the declared identities, locally.
 
 use std::{
     collections::BTreeMap,
@@ -21,20 +21,20 @@ use crate::{
     output::{Cell, Output, Screen, Show, Tone, in_line, when},
 };
 
-/// Nodes take no longer request.
+/// Nodes reject requests that are larger than this.
 const TOKEN_BYTES: u64 = 64 << 10;
-/// How many identities are shown that do not fit.
+/// Number of closest identities to show when none matches.
 const NEAREST: usize = 3;
 const NEXT: &str =
-    "give a file with the token that the pipeline or Kubernetes issued, or `-` for standard input";
+    "pass a file with the token that the pipeline or Kubernetes issued, or `-` for standard input";
 
 #[derive(Serialize)]
 struct Explanation {
-    /// The token's, by the names that declarations use.
+    /// The token's claims, under the names that identity declarations use.
     claims: BTreeMap<String, Value>,
-    /// The nearest first.
+    /// Closest match first.
     identities: Vec<Candidate>,
-    /// Why the token opens no lease; empty when only its signature is left to check.
+    /// Why the token cannot obtain a lease. Empty if only its signature remains to be checked.
     problems: Vec<String>,
 }
 
@@ -64,12 +64,12 @@ pub async fn run(app: &App, token: &Path, only: Option<&str>) -> Outcome {
     Ok(if explanation.problems.is_empty() { Exit::Done } else { Exit::Attention })
 }
 
-/// No message repeats the argument, which may be a secret.
+/// Reads the token's claims. Messages never include the argument, which may be a secret.
 fn read(app: &App, argument: &Path) -> Result<Claims, CommandError> {
     if let Some(claims) = argument.to_str().and_then(|text| Claims::read(text.trim())) {
         app.output.note(
-            "warning: a token in an argument shows in the process list and the shell's history, and works until it expires; \
-             give a file or `-`",
+            "warning: a token passed as an argument is visible in the process list and shell history, and is valid until it expires; \
+             pass a file or `-` instead",
         );
         return Ok(claims);
     }
@@ -84,47 +84,51 @@ fn read(app: &App, argument: &Path) -> Result<Claims, CommandError> {
         CommandError::usage(format!("the argument is neither a JWT nor a readable file: {error}"), NEXT)
     })?;
     Claims::read(text.expose_secret().trim())
-        .ok_or_else(|| CommandError::usage("what was read is not a JWT", NEXT))
+        .ok_or_else(|| CommandError::usage("the input is not a JWT", NEXT))
 }
 
 fn takes_tokens(identity: &v1::Identity) -> bool {
-    identity.authentication.as_ref().is_some_and(|by| !by.issuer.is_empty())
+    identity.authentication.as_ref().is_some_and(|authentication| !authentication.issuer.is_empty())
 }
 
 fn explain(claims: &Claims, identities: Vec<v1::Identity>, now: Time) -> Explanation {
     let mut ranked = Vec::new();
     for identity in identities {
-        let by = Authentication::from(identity.authentication.unwrap_or_default());
-        let compared = claims.compare(&by);
-        let misfits = compared.iter().filter(|it| !it.fits).count();
-        let is_foreign = !claims.is_of_issuer(&by);
-        let candidate =
-            Candidate { name: identity.name, fits: misfits == 0, locked: identity.locked, claims: compared };
-        // A declaration with the right claims and a mistyped issuer is nearer than that of another project.
-        ranked.push(((misfits, !claims.has_claims(&by), is_foreign), candidate));
+        let authentication = Authentication::from(identity.authentication.unwrap_or_default());
+        let compared = claims.compare(&authentication);
+        let mismatches = compared.iter().filter(|it| !it.fits).count();
+        let is_foreign = !claims.is_of_issuer(&authentication);
+        let candidate = Candidate {
+            name: identity.name,
+            fits: mismatches == 0,
+            locked: identity.locked,
+            claims: compared,
+        };
+        // An identity with the right claims but a mistyped issuer ranks above one from another project.
+        ranked.push(((mismatches, !claims.has_claims(&authentication), is_foreign), candidate));
     }
     let is_issuer_known = ranked.iter().any(|((.., is_foreign), _)| !is_foreign);
     ranked.retain(|((_, lacks_claims, is_foreign), _)| !(is_issuer_known && *lacks_claims && *is_foreign));
     ranked.sort_by_key(|(distance, _)| *distance);
-    let fitting = ranked.iter().filter(|(_, candidate)| candidate.fits).count();
-    let shown = if fitting == 0 { NEAREST } else { fitting };
-    let identities: Vec<_> = ranked.into_iter().take(shown).map(|(_, candidate)| candidate).collect();
-    let of_identities = match identities.as_slice() {
+    let matching = ranked.iter().filter(|(_, candidate)| candidate.fits).count();
+    let limit = if matching == 0 { NEAREST } else { matching };
+    let identities: Vec<_> = ranked.into_iter().take(limit).map(|(_, candidate)| candidate).collect();
+    let identity_problem = match identities.as_slice() {
         [] => Some("no identity declares `authentication.issuer`: see `revolve help pipelines`".to_owned()),
         _ if !is_issuer_known => {
             Some("no identity has its issuer, which has to match to the letter".to_owned())
         }
         [nearest, ..] if !nearest.fits => {
-            let misfits = nearest.claims.iter().filter(|it| !it.fits).map(|it| format!("`{}`", it.claim));
-            let misfits = misfits.collect::<Vec<_>>().join(", ");
-            Some(format!("it fits no identity; the nearest, `{}`, differs in {misfits}", nearest.name))
+            let mismatches = nearest.claims.iter().filter(|it| !it.fits).map(|it| format!("`{}`", it.claim));
+            let mismatches = mismatches.collect::<Vec<_>>().join(", ");
+            Some(format!("it fits no identity; the nearest, `{}`, differs in {mismatches}", nearest.name))
         }
         [one] => one
             .locked
             .then(|| format!("it fits `{}`, which is locked: see `revolve identity unlock`", one.name)),
         several => Some(format!("it fits {} identities: name one with `--identity`", several.len())),
     };
-    let problems = of_time(claims.validity(now), now).into_iter().chain(of_identities).collect();
+    let problems = of_time(claims.validity(now), now).into_iter().chain(identity_problem).collect();
     Explanation { claims: claims.by_name(), identities, problems }
 }
 

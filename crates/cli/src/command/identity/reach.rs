@@ -1,4 +1,4 @@
-//! `revolve identity reach`: granted rights beside used ones.
+//! `revolve identity reach`: compares granted rights with used ones.
 
 use api::{
     document::{
@@ -94,7 +94,7 @@ mod tests {
     use crate::output::Format;
 
     #[test]
-    fn granted_stands_beside_used_and_what_the_target_said_stays_text() {
+    fn shows_granted_and_used_rights_and_escapes_target_text() {
         let right = |object: &str, verdict: &str, uses: u64| v1::RightUsage {
             action: "read".into(),
             object: object.into(),

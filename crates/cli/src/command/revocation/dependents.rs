@@ -1,4 +1,4 @@
-//! Names who depends on credentials, before a person confirms their revocation.
+//! Lists what depends on credentials before the user confirms their revocation.
 
 use api::{
     resource::{Kind, ResourceMessage as _},
@@ -8,10 +8,10 @@ use client::Client;
 
 use crate::{app::App, command::list, confirm::can_ask, exit::CommandError};
 
-/// The most credentials that get a line.
+/// Maximum number of credentials to list.
 const SHOWN: usize = 20;
 
-/// A failure is only reported: it must not stand in the way of a revocation.
+/// Prints the dependents if the user will be prompted. A failure is only reported: it must not block a revocation.
 pub async fn show(app: &App, client: &Client, yes: bool, is_revoked: impl Fn(&v1::Credential) -> bool) {
     if yes || !can_ask(&app.output) {
         return;
@@ -23,7 +23,7 @@ pub async fn show(app: &App, client: &Client, yes: bool, is_revoked: impl Fn(&v1
                 app.output.note(&format!("and {} more credentials", lines.len() - SHOWN));
             }
         }
-        Err(error) => app.output.note(&format!("who depends on it is unknown: {error}")),
+        Err(error) => app.output.note(&format!("failed to look up the dependents: {error}")),
     }
 }
 
@@ -45,16 +45,16 @@ async fn ask(
 
 fn describe(credential: &v1::Credential, consumers: &[v1::Consumer]) -> String {
     let reads = |it: &&v1::Consumer| credential.readers.contains(&it.name);
-    let named = |it: &v1::Consumer| format!("{} ({})", it.name, it.owner);
-    let told = consumers.iter().filter(|it| !reads(it) && it.concerns(credential));
+    let with_owner = |it: &v1::Consumer| format!("{} ({})", it.name, it.owner);
+    let subscribers = consumers.iter().filter(|it| !reads(it) && it.concerns(credential));
     let parts: [(&str, Vec<String>); 4] = [
         ("workloads", credential.workloads.clone()),
-        ("read by", consumers.iter().filter(reads).map(named).collect()),
-        ("other subscribers", told.map(named).collect()),
+        ("read by", consumers.iter().filter(reads).map(with_owner).collect()),
+        ("other subscribers", subscribers.map(with_owner).collect()),
         ("stores", credential.stores.iter().map(|it| format!("{} in {}", it.path, it.store)).collect()),
     ];
     let parts = parts.iter().filter(|(_, names)| !names.is_empty());
-    let parts: Vec<String> = parts.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
+    let parts: Vec<String> = parts.map(|(label, names)| format!("{label}: {}", names.join(", "))).collect();
     format!("depending on `{}`: {}", credential.name, parts.join("; "))
 }
 
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workloads_readers_and_subscribers_are_named_and_strangers_are_not() {
+    fn lists_workloads_readers_and_subscribers_but_not_unrelated_consumers() {
         let consumer = |name: &str, credential: &str| v1::Consumer {
             name: name.into(),
             owner: format!("team-{name}"),

@@ -4,90 +4,94 @@ use api::document::{Resource, schema};
 use regex::Regex;
 use serde_json::{Map, Value};
 
-/// What of the text does not fit the schema. Knows the keywords that ours has, and no others.
+/// Returns the schema violations in a YAML text. Supports only the keywords that our schema uses.
 fn misfits(text: &str) -> Vec<String> {
     let (root, documents) = (schema(), serde_saphyr::from_multiple::<Value>(text).unwrap());
-    let mut misfits = Vec::new();
+    let mut violations = Vec::new();
     for document in &documents {
-        check(root.as_value(), root.as_value(), document, "", &mut misfits);
+        check(root.as_value(), root.as_value(), document, "", &mut violations);
     }
     assert!(!documents.is_empty());
-    misfits
+    violations
 }
 
-fn check(root: &Value, schema: &Value, value: &Value, at: &str, misfits: &mut Vec<String>) {
+fn check(root: &Value, schema: &Value, value: &Value, at: &str, violations: &mut Vec<String>) {
     let fits = |schema: &Value| {
         let mut inner = Vec::new();
         check(root, schema, value, at, &mut inner);
         inner.is_empty()
     };
     let Some(schema) = schema.as_object() else { return assert_eq!(schema, &Value::Bool(true)) };
-    for (keyword, asked) in schema {
-        let list = || asked.as_array().unwrap().iter();
-        let is_so = match keyword.as_str() {
+    for (keyword, expected) in schema {
+        let list = || expected.as_array().unwrap().iter();
+        let is_valid = match keyword.as_str() {
             "$ref" => {
-                let place = asked.as_str().unwrap().strip_prefix('#').unwrap();
-                check(root, root.pointer(place).unwrap(), value, at, misfits);
+                let pointer = expected.as_str().unwrap().strip_prefix('#').unwrap();
+                check(root, root.pointer(pointer).unwrap(), value, at, violations);
                 true
             }
             "allOf" => {
-                list().for_each(|part| check(root, part, value, at, misfits));
+                list().for_each(|part| check(root, part, value, at, violations));
                 true
             }
             "if" => {
-                if fits(asked) {
-                    check(root, &schema["then"], value, at, misfits);
+                if fits(expected) {
+                    check(root, &schema["then"], value, at, violations);
                 }
                 true
             }
             "anyOf" => list().any(fits),
             "oneOf" => list().filter(|part| fits(part)).count() == 1,
-            "const" => value == asked,
+            "const" => value == expected,
             "enum" => list().any(|one| one == value),
-            "type" if asked.is_array() => list().any(|one| is_of_type(value, one)),
-            "type" => is_of_type(value, asked),
-            "pattern" => {
-                value.as_str().is_none_or(|text| Regex::new(asked.as_str().unwrap()).unwrap().is_match(text))
-            }
-            "maxLength" => value.as_str().is_none_or(|text| text.len() as u64 <= asked.as_u64().unwrap()),
-            "minimum" => value.as_f64().is_none_or(|number| number >= asked.as_f64().unwrap()),
+            "type" if expected.is_array() => list().any(|one| is_of_type(value, one)),
+            "type" => is_of_type(value, expected),
+            "pattern" => value
+                .as_str()
+                .is_none_or(|text| Regex::new(expected.as_str().unwrap()).unwrap().is_match(text)),
+            "maxLength" => value.as_str().is_none_or(|text| text.len() as u64 <= expected.as_u64().unwrap()),
+            "minimum" => value.as_f64().is_none_or(|number| number >= expected.as_f64().unwrap()),
             "required" => value
                 .as_object()
                 .is_none_or(|map| list().all(|name| map.contains_key(name.as_str().unwrap()))),
             "items" => {
                 let items = value.as_array().into_iter().flatten();
-                items.for_each(|item| check(root, asked, item, at, misfits));
+                items.for_each(|item| check(root, expected, item, at, violations));
                 true
             }
-            "properties" => value.as_object().is_none_or(|map| check_fields(root, schema, map, at, misfits)),
+            "properties" => {
+                value.as_object().is_none_or(|map| check_fields(root, schema, map, at, violations))
+            }
             "additionalProperties" if schema.contains_key("properties") => true,
             "additionalProperties" => {
                 let values = value.as_object().into_iter().flatten();
-                values.for_each(|(name, value)| check(root, asked, value, &format!("{at}.{name}"), misfits));
+                values.for_each(|(name, value)| {
+                    check(root, expected, value, &format!("{at}.{name}"), violations)
+                });
                 true
             }
             "then" | "$schema" | "definitions" | "title" | "description" | "default" | "format"
             | "writeOnly" => true,
             unknown => panic!("the schema has a keyword that this test does not know: {unknown}"),
         };
-        if !is_so {
-            misfits.push(format!("{at}: {keyword}"));
+        if !is_valid {
+            violations.push(format!("{at}: {keyword}"));
         }
     }
 }
 
-/// Whether there are no unknown fields.
+/// Checks the known fields, and returns false if the object has a field that is not allowed.
 fn check_fields(
     root: &Value,
     schema: &Map<String, Value>,
     map: &Map<String, Value>,
     at: &str,
-    misfits: &mut Vec<String>,
+    violations: &mut Vec<String>,
 ) -> bool {
     let (fields, is_open) = (&schema["properties"], schema.get("additionalProperties").is_none());
     for (name, value) in map {
         if let Some(field) = fields.get(name) {
-            check(root, field, value, &format!("{at}.{name}"), misfits);
+            check(root, field, value, &format!("{at}.{name}"), violations);
         }
     }
     is_open || map.keys().all(|name| fields.get(name).is_some())
@@ -107,9 +111,9 @@ fn is_of_type(value: &Value, name: &Value) -> bool {
 }
 
 #[test]
-fn every_example_fits_the_schema() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
-    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn every_example_matches_the_schema() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
+    let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let examples: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "yaml")).collect();
     assert!(examples.len() > 2);
     for path in examples {
@@ -118,7 +122,7 @@ fn every_example_fits_the_schema() {
 }
 
 #[test]
-fn what_is_shown_fits_the_schema() {
+fn printed_resources_match_the_schema() {
     let consumer = api::v1::Consumer { name: "edge".into(), owner: "team".into(), ..Default::default() };
     let yaml = crate::output::yaml(&Resource::of(&consumer.into()).unwrap()).unwrap();
     assert!(yaml.contains("status:"));
@@ -126,17 +130,17 @@ fn what_is_shown_fits_the_schema() {
 }
 
 #[test]
-fn what_apply_refuses_does_not_fit() {
+fn resources_that_apply_rejects_violate_the_schema() {
     let target =
         |spec: &str| format!("apiVersion: revolve/v1\nkind: Target\nmetadata: {{name: pg}}\nspec: {spec}");
     assert_eq!(misfits(&target("{provider: demo, params: {port: 5432, tls: true}}")), [""; 0]);
-    for (spec, misfit) in [
+    for (spec, violation) in [
         ("{provider: demo, adminPassword: hunter2}", ".spec.adminPassword: anyOf"),
         ("{provider: demo, breakGlasRoles: [dba]}", ".spec: properties"),
         ("{provider: demo, secrets: {length: 0}}", ".spec.secrets: anyOf"),
         ("{params: {}}", ".spec: required"),
     ] {
-        assert_eq!(misfits(&target(spec)), [misfit]);
+        assert_eq!(misfits(&target(spec)), [violation]);
     }
     assert_eq!(misfits(&target("{provider: demo}").replace("Target", "Taget")), [".kind: enum"]);
 }

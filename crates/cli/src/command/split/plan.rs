@@ -1,4 +1,4 @@
-//! What a split has done and still has to do, derived from what is declared.
+//! Derives the completed and remaining steps of a split from the declared resources.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,15 @@ use serde::Serialize;
 
 use crate::{agent::variable, command::resource::unknown_answer, exit::CommandError};
 
-/// The label of what a split declares. Its value is the shared credential.
+/// Label on the resources that a split creates. Its value is the name of the shared credential.
 const SPLIT_FROM: &str = "split-from";
 
-/// The cluster's resources, and the choices of the command line.
+/// The inputs of a plan: the cluster's resources and the command-line options.
 pub struct Declared {
     pub shared: v1::Resource,
     /// All identities, credentials, schedules and consumers.
     pub resources: Vec<v1::Resource>,
-    /// By consumer.
+    /// Usernames from `--user`, keyed by consumer.
     pub users: BTreeMap<String, Vec<String>>,
     pub every: Option<Span>,
 }
@@ -32,9 +32,9 @@ pub struct Plan {
     pub schedule: Option<String>,
     pub has_stores: bool,
     pub moves: Vec<Move>,
-    /// Consumers with a wide subscription that have not been seen to read it.
+    /// Consumers whose broad subscription covers the credential, but that have never been seen to read it.
     pub unseen: Vec<String>,
-    /// What the target lacks.
+    /// Problems at the target that must be fixed first.
     pub missing: Vec<String>,
 }
 
@@ -44,20 +44,20 @@ pub struct Move {
     pub consumer: String,
     pub credential: String,
     pub usernames: Vec<String>,
-    /// What the application's owner has to change.
+    /// The change that the application's owner has to make.
     pub change: String,
     pub has_moved: bool,
     /// False for a consumer that takes the login from a store.
     #[serde(skip)]
     pub must_read: bool,
-    /// Consumers that listen for the shared credential, and so for this one too.
+    /// Listen-only consumers of the shared credential. They are subscribed to the new one too.
     #[serde(skip)]
     pub listeners: Vec<String>,
     #[serde(skip)]
     pub to_declare: Vec<v1::Resource>,
 }
 
-/// The messages of one kind, each with its resource.
+/// Iterates over the resources of one kind, as pairs of the typed message and its enclosing resource.
 macro_rules! all {
     ($declared:expr, $kind:ident) => {
         $declared.resources.iter().filter_map(|resource| {
@@ -73,8 +73,8 @@ impl Plan {
         };
         let (mut moves, mut unseen) = (Vec::new(), Vec::new());
         for (consumer, _) in all!(declared, Consumer).filter(|(it, _)| !it.listen_only) {
-            let is_begun = declared.own_of(shared, consumer).is_some();
-            if is_begun || names(consumer, &shared.name) || shared.readers.contains(&consumer.name) {
+            let has_started = declared.own_of(shared, consumer).is_some();
+            if has_started || names(consumer, &shared.name) || shared.readers.contains(&consumer.name) {
                 moves.push(declared.move_of(shared, consumer)?);
             } else if consumer.concerns(shared) {
                 unseen.push(consumer.name.clone());
@@ -95,15 +95,15 @@ impl Plan {
     pub fn text(&self) -> String {
         let (name, users) = (&self.credential, self.usernames.join(", "));
         let mut lines = vec![format!("credential `{name}` ({users}) is split in this order:")];
-        for (at, one) in self.moves.iter().enumerate() {
-            let Move { consumer, credential, .. } = one;
-            let done = if one.has_moved { "  done" } else { "" };
+        for (index, migration) in self.moves.iter().enumerate() {
+            let Move { consumer, credential, .. } = migration;
+            let done = if migration.has_moved { "  done" } else { "" };
             lines.push(format!(
                 "{}. `{consumer}` moves to `{credential}` ({}){done}",
-                at + 1,
-                one.usernames.join(", ")
+                index + 1,
+                migration.usernames.join(", ")
             ));
-            lines.extend((!one.has_moved).then(|| format!("   {}", one.change)));
+            lines.extend((!migration.has_moved).then(|| format!("   {}", migration.change)));
         }
         let end = if self.has_stores { "is left for you to revoke" } else { "is revoked" };
         lines.push(format!("{}. `{name}` {end}", self.moves.len() + 1));
@@ -117,7 +117,7 @@ impl Plan {
             lines.push(format!(
                 "\nPrepare the target first. Give each new user those rights of {users} that it needs."
             ));
-            lines.extend(self.missing.iter().map(|what| format!("- {what}")));
+            lines.extend(self.missing.iter().map(|problem| format!("- {problem}")));
         }
         lines.join("\n") + "\n"
     }
@@ -126,52 +126,61 @@ impl Plan {
 impl Declared {
     fn check(&self, shared: &v1::Credential, moves: &[Move]) -> Result<(), CommandError> {
         let name = &shared.name;
-        let refuse = |why: String, next: &str| Err(CommandError::refused(why, next));
+        let refuse = |message: String, next: &str| Err(CommandError::refused(message, next));
         let signs = |it: &v1::Consumer| it.webhook.as_ref().is_some_and(|hook| hook.sign_with == *name);
         if !shared.access_for.is_empty() || all!(self, Consumer).any(|(it, _)| signs(it)) {
-            let why = format!("Revolve itself uses `{name}`, to log in or to sign");
-            return refuse(why, "give Revolve a credential of its own first");
+            let message = format!("Revolve itself uses `{name}`, to log in or to sign");
+            return refuse(message, "give Revolve a credential of its own first");
         }
-        if let Some(stranger) = self.users.keys().find(|it| !moves.iter().any(|one| one.consumer == **it)) {
-            return refuse(format!("consumer `{stranger}` does not use `{name}`"), "correct --user");
+        if let Some(unknown) =
+            self.users.keys().find(|it| !moves.iter().any(|migration| migration.consumer == **it))
+        {
+            return refuse(format!("consumer `{unknown}` does not use `{name}`"), "correct --user");
         }
-        let is_begun = moves.iter().any(|one| one.to_declare.is_empty());
-        let least = shared.workloads.len().max(if is_begun { 1 } else { 2 });
-        if moves.len() < least {
-            let why = format!(
-                "a split of `{name}` needs a consumer for each of its workloads, {least} at least, and it has {}",
+        let has_started = moves.iter().any(|migration| migration.to_declare.is_empty());
+        let minimum = shared.workloads.len().max(if has_started { 1 } else { 2 });
+        if moves.len() < minimum {
+            let message = format!(
+                "a split of `{name}` needs one consumer per workload and at least {minimum} in total, but it has {}",
                 moves.len()
             );
-            return refuse(why, &format!("revolve consumer register NAME --owner OWNER --credential {name}"));
+            return refuse(
+                message,
+                &format!("revolve consumer register NAME --owner OWNER --credential {name}"),
+            );
         }
         Ok(())
     }
 
     fn move_of(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> Result<Move, CommandError> {
-        let known = self.own_of(shared, consumer);
-        let own = known.cloned().unwrap_or_else(|| self.credential_for(shared, consumer));
+        let existing = self.own_of(shared, consumer);
+        let dedicated = existing.cloned().unwrap_or_else(|| self.credential_for(shared, consumer));
         let is_reader = shared.readers.contains(&consumer.name);
         let must_read = is_reader || shared.stores.is_empty();
-        let has_moved = own.current_version > 0
-            && names(consumer, &own.name)
+        let has_moved = dedicated.current_version > 0
+            && names(consumer, &dedicated.name)
             && !names(consumer, &shared.name)
-            && !consumer.unenforced.contains(&own.name)
-            && (!must_read || own.readers.contains(&consumer.name));
-        let is_declared = known.is_some() && (has_moved || self.schedule_of(&own.name).is_some());
+            && !consumer.unenforced.contains(&dedicated.name)
+            && (!must_read || dedicated.readers.contains(&consumer.name));
+        let is_declared = existing.is_some() && (has_moved || self.schedule_of(&dedicated.name).is_some());
         let listeners = all!(self, Consumer).filter(|(it, _)| it.listen_only && names(it, &shared.name));
         Ok(Move {
             consumer: consumer.name.clone(),
-            change: change(shared, &own, consumer, must_read),
-            to_declare: if is_declared { Vec::new() } else { self.resources_for(shared, &own, consumer)? },
+            change: change(shared, &dedicated, consumer, must_read),
+            to_declare: if is_declared {
+                Vec::new()
+            } else {
+                self.resources_for(shared, &dedicated, consumer)?
+            },
             listeners: listeners.map(|(it, _)| it.name.clone()).collect(),
-            credential: own.name,
-            usernames: own.usernames,
+            credential: dedicated.name,
+            usernames: dedicated.usernames,
             has_moved,
             must_read,
         })
     }
 
-    /// The credential that this split has declared for a consumer.
+    /// Returns the credential that this split has already created for a consumer.
     fn own_of(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> Option<&v1::Credential> {
         let name = own_name(shared, consumer);
         all!(self, Credential)
@@ -186,9 +195,9 @@ impl Declared {
     fn credential_for(&self, shared: &v1::Credential, consumer: &v1::Consumer) -> v1::Credential {
         let (name, suffix) = (own_name(shared, consumer), consumer.name.replace(['-', '.'], "_"));
         let derived = || shared.usernames.iter().map(|user| format!("{user}_{suffix}")).collect();
-        let beside = |place: &v1::Placement| v1::Placement {
-            path: format!("{}-{}", place.path, consumer.name),
-            ..place.clone()
+        let with_suffix = |placement: &v1::Placement| v1::Placement {
+            path: format!("{}-{}", placement.path, consumer.name),
+            ..placement.clone()
         };
         v1::Credential {
             identity: name.clone(),
@@ -196,32 +205,35 @@ impl Declared {
             target: shared.target.clone(),
             strategy: shared.strategy.clone(),
             usernames: self.users.get(&consumer.name).cloned().unwrap_or_else(derived),
-            stores: shared.stores.iter().map(beside).collect(),
+            stores: shared.stores.iter().map(with_suffix).collect(),
             ..v1::Credential::default()
         }
     }
 
-    /// The identity, the credential and the schedule of one consumer, which have one name.
+    /// Builds the identity, credential and schedule for one consumer. All three have the same name.
     fn resources_for(
         &self,
         shared: &v1::Credential,
-        own: &v1::Credential,
+        dedicated: &v1::Credential,
         consumer: &v1::Consumer,
     ) -> Result<Vec<v1::Resource>, CommandError> {
-        let name = &own.name;
+        let name = &dedicated.name;
         let identities = all!(self, Identity).map(|(it, resource)| (&it.name, resource));
         let credentials = all!(self, Credential).map(|(it, resource)| (&it.name, resource));
         let schedules = all!(self, Schedule).map(|(it, resource)| (&it.name, resource));
         if identities.chain(credentials).chain(schedules).any(|(it, row)| it == name && !is_of(row, shared)) {
-            let why = format!("an identity, credential or schedule is named `{name}` already");
-            return Err(CommandError::refused(why, "remove it, or register the consumer under another name"));
+            let message = format!("an identity, credential or schedule named `{name}` already exists");
+            return Err(CommandError::refused(
+                message,
+                "remove it, or register the consumer under another name",
+            ));
         }
         let (old, old_resource) =
             all!(self, Identity).find(|(it, _)| it.name == shared.identity).ok_or_else(unknown_answer)?;
         if old.locked {
-            let why =
+            let message =
                 format!("identity `{}` is locked, and a split would give its users new logins", old.name);
-            return Err(CommandError::refused(why, "unlock it first"));
+            return Err(CommandError::refused(message, "unlock it first"));
         }
         let identity = v1::Identity {
             name: name.clone(),
@@ -241,7 +253,7 @@ impl Declared {
         };
         Ok(vec![
             labelled(Message::Identity(identity), &old_resource.labels),
-            labelled(Message::Credential(own.clone()), &self.shared.labels),
+            labelled(Message::Credential(dedicated.clone()), &self.shared.labels),
             labelled(Message::Schedule(self.schedule_for(shared, name)?), &BTreeMap::new()),
         ])
     }
@@ -250,8 +262,8 @@ impl Declared {
         let old = self.schedule_of(&shared.name).cloned().unwrap_or_default();
         let every = self.every.map(|every| v1::Timing { every_ms: every.0, ..v1::Timing::default() });
         let Some(timing) = every.or_else(|| old.timing.clone()) else {
-            let why = format!("`{}` has no schedule for the new credentials to take over", shared.name);
-            return Err(CommandError::usage(why, "add --every 90d, or another interval"));
+            let message = format!("`{}` has no schedule for the new credentials to inherit", shared.name);
+            return Err(CommandError::usage(message, "add --every 90d, or another interval"));
         };
         Ok(v1::Schedule { name: name.to_owned(), credential: name.to_owned(), timing: Some(timing), ..old })
     }
@@ -269,19 +281,25 @@ fn names(consumer: &v1::Consumer, credential: &str) -> bool {
     consumer.subscription.iter().flat_map(|it| &it.credentials).any(|name| name == credential)
 }
 
-fn change(shared: &v1::Credential, own: &v1::Credential, consumer: &v1::Consumer, must_read: bool) -> String {
+fn change(
+    shared: &v1::Credential,
+    dedicated: &v1::Credential,
+    consumer: &v1::Consumer,
+    must_read: bool,
+) -> String {
     let how = if must_read {
-        let (old, new) = (variable(&shared.name, "password"), variable(&own.name, "password"));
+        let (old, new) = (variable(&shared.name, "password"), variable(&dedicated.name, "password"));
         format!(
             "read `{}` in place of `{}` (default variables too: {old} becomes {new})",
-            own.name, shared.name
+            dedicated.name, shared.name
         )
     } else {
-        let places: Vec<_> = own.stores.iter().map(|it| format!("`{}` in `{}`", it.path, it.store)).collect();
-        format!("read {}, and acknowledge its event", places.join(" or "))
+        let paths: Vec<_> =
+            dedicated.stores.iter().map(|it| format!("`{}` in `{}`", it.path, it.store)).collect();
+        format!("read {}, and acknowledge its event", paths.join(" or "))
     };
-    let is_wide = |it: &v1::Subscription| it.all || !it.targets.is_empty() || !it.labels.is_empty();
-    let narrow = if consumer.subscription.iter().any(is_wide) {
+    let is_broad = |it: &v1::Subscription| it.all || !it.targets.is_empty() || !it.labels.is_empty();
+    let narrow = if consumer.subscription.iter().any(is_broad) {
         ", and narrow its subscription, which may cover the others' credentials"
     } else {
         ""
@@ -334,12 +352,12 @@ mod tests {
     }
 
     #[test]
-    fn what_would_lock_somebody_out_or_overwrite_a_resource_is_refused() {
-        let refused = |declared: Declared, why: &str| {
-            let said = Plan::new(&declared).unwrap_err().to_string();
-            assert!(said.contains(why), "{said}");
+    fn a_split_that_would_lock_out_a_workload_or_overwrite_a_resource_is_refused() {
+        let refused = |declared: Declared, expected: &str| {
+            let message = Plan::new(&declared).unwrap_err().to_string();
+            assert!(message.contains(expected), "{message}");
         };
-        refused(declared(v1::Credential { workloads: texts(&["a", "b", "c"]), ..shared() }), "3 at least");
+        refused(declared(v1::Credential { workloads: texts(&["a", "b", "c"]), ..shared() }), "at least 3");
         refused(declared(v1::Credential { readers: Vec::new(), ..shared() }), "it has 1");
         refused(declared(v1::Credential { access_for: "target/pg".into(), ..shared() }), "Revolve itself");
         refused(Declared { every: None, ..declared(shared()) }, "no schedule");

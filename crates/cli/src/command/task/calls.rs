@@ -1,4 +1,4 @@
-//! `revolve task calls`.
+//! `revolve task calls`: shows the calls that a task made through gates.
 
 use std::path::PathBuf;
 
@@ -18,27 +18,27 @@ use crate::{
     output::{Cell, Show, in_line},
 };
 
-const UNKNOWN_TASK: &str = "a gate commits calls within 30 seconds, and callers with a fixed password have the listener's \
-                            name as their task; `revolve lease list` names the tasks that had a lease, and `--identity` \
-                            makes this error name the newest with calls";
+const UNKNOWN_TASK: &str = "gates take up to 30 seconds to commit calls; for callers with a fixed password, use the \
+                            listener's name as the task; `revolve lease list` shows the tasks that had a lease, and with \
+                            `--identity` this error lists the newest tasks with calls";
 
 #[derive(Debug, clap::Args)]
 pub struct Calls {
     /// The task; for callers with a fixed password, the listener
     #[arg(value_parser = text())]
     name: String,
-    /// Whose task it is, if several identities use the name
+    /// Identity that runs the task, if several use the same task name
     #[arg(long, value_parser = text())]
     identity: Option<String>,
-    /// The run that started at this instant; for a fixed password, the day [default: the newest]
+    /// The run that started at this time; for a fixed password, the day [default: the newest]
     #[arg(long, value_name = "INSTANT")]
     started: Option<Date>,
-    /// Check the records in a gate's `state` folder, and list every call; may be repeated
+    /// Check the records in a gate's `state` directory, and list every call; may be repeated
     #[arg(long, value_name = "DIR")]
     records: Vec<PathBuf>,
 }
 
-/// One call, from a segment.
+/// One call, read from a segment of a gate's records.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Call<'a> {
@@ -69,12 +69,14 @@ pub async fn run(app: &App, args: Calls) -> Outcome {
         identity: args.identity.unwrap_or_default(),
         started_ms: args.started.map_or(0, |at| at.0.max(1)),
     };
-    let answer = app.client()?.get_task_calls(request).await;
-    let answer = answer.map_err(|error| CommandError::advising(error, Code::UnknownTask, UNKNOWN_TASK))?;
-    if answer.runs > 1 && args.started.is_none() {
-        app.output.note(&format!("this is the newest of {} runs; `--started` selects another", answer.runs));
+    let response = app.client()?.get_task_calls(request).await;
+    let response =
+        response.map_err(|error| CommandError::advising(error, Code::UnknownTask, UNKNOWN_TASK))?;
+    if response.runs > 1 && args.started.is_none() {
+        app.output
+            .note(&format!("this is the newest of {} runs; `--started` selects another", response.runs));
     }
-    let calls = TaskCalls::from(answer);
+    let calls = TaskCalls::from(response);
     if args.records.is_empty() {
         app.output.screen(&calls)?;
         return Ok(Exit::Done);
@@ -82,38 +84,38 @@ pub async fn run(app: &App, args: Calls) -> Outcome {
     list(app, &calls, &args.records)
 }
 
-fn list(app: &App, of: &TaskCalls, folders: &[PathBuf]) -> Outcome {
-    let (mut faults, mut count) = (Vec::new(), 0_u64);
-    for head in &of.calls.heads {
-        let wanted = Wanted {
-            identity: &of.identity,
-            task: &of.task,
+fn list(app: &App, task_calls: &TaskCalls, dirs: &[PathBuf]) -> Outcome {
+    let (mut errors, mut count) = (Vec::new(), 0_u64);
+    for head in &task_calls.calls.heads {
+        let query = Wanted {
+            identity: &task_calls.identity,
+            task: &task_calls.task,
             chain: &head.chain,
             segments: head.first..=head.last,
             hash: &head.hash,
             began_ms: head.from.0..=head.until.0,
         };
-        let listed = record::list(folders, &wanted, |listed| {
+        let listed = record::list(dirs, &query, |listed| {
             count = count.saturating_add(listed.call.count);
             app.output.next(&Call::from(&listed)).map_err(Stop::Output)
         });
         match listed {
             Ok(()) => {}
-            Err(Stop::Records(fault)) => {
-                faults.push(format!("{} (gate {})", in_line(&fault.to_string()), head.gate))
+            Err(Stop::Records(error)) => {
+                errors.push(format!("{} (gate {})", in_line(&error.to_string()), head.gate))
             }
             Err(Stop::Output(error)) => return Err(error.into()),
         }
     }
-    let all = of.calls.totals.calls();
-    app.output.note(&format!("{count} of {all} calls are listed; their segments agree with the cluster"));
-    of.gaps.iter().for_each(|gap| app.output.note(&format!("- {}", in_line(gap))));
-    if faults.is_empty() {
-        return Ok(if count < all { Exit::Attention } else { Exit::Done });
+    let total = task_calls.calls.totals.calls();
+    app.output.note(&format!("{count} of {total} calls are listed; their segments agree with the cluster"));
+    task_calls.gaps.iter().for_each(|gap| app.output.note(&format!("- {}", in_line(gap))));
+    if errors.is_empty() {
+        return Ok(if count < total { Exit::Attention } else { Exit::Done });
     }
     Err(CommandError::failed(
-        faults.join("; "),
-        "give the `state` folder of each gate, or a copy from before the change; gates remove segments after `keep`",
+        errors.join("; "),
+        "pass each gate's `state` directory, or a copy from before it was modified; gates remove segments after `keep`",
     ))
 }
 
@@ -125,17 +127,17 @@ impl From<ListingError> for Stop {
 
 impl<'a> From<&'a ListedCall<'_>> for Call<'a> {
     fn from(ListedCall { segment, caller, call }: &'a ListedCall<'_>) -> Self {
-        let said = |text: &'a str| Some(text).filter(|text| !text.is_empty());
+        let optional = |text: &'a str| Some(text).filter(|text| !text.is_empty());
         Self {
             at: Timestamp(call.at_ms),
             took_us: call.took_us,
             protocol: &call.protocol,
-            database: said(&call.database),
+            database: optional(&call.database),
             what: &call.what,
             literals: call.literals.as_deref(),
             outcome: call.outcome.as_str(),
-            reason: said(&call.reason),
-            approved_by: said(&call.approved_by),
+            reason: optional(&call.reason),
+            approved_by: optional(&call.approved_by),
             count: call.count,
             rows: call.rows,
             bytes: call.bytes,

@@ -1,5 +1,5 @@
-//! Suggests next steps for nodes. Never advises removing a node that is merely unreachable: the reporting node may be partitioned
-//! or have a wrong clock.
+//! Suggests next steps for nodes. Never advises removing a node that is merely unreachable: the reporting node may be
+//! partitioned or have a wrong clock.
 
 use model::time::Span;
 
@@ -17,11 +17,11 @@ pub(super) fn next(cluster: &Cluster) -> Vec<String> {
     )]
 }
 
-/// Whether what is said of single nodes comes from a leader that most voters follow.
+/// Whether there is a leader and a majority of voters is reachable. Only then are the per-node reports reliable.
 fn hears_a_majority(cluster: &Cluster) -> bool {
     let voters = || cluster.members.iter().filter(|member| member.voter);
-    let heard = voters().filter(|member| member.reachable).count();
-    cluster.leader.is_some() && heard > voters().count() / 2
+    let reachable = voters().filter(|member| member.reachable).count();
+    cluster.leader.is_some() && reachable > voters().count() / 2
 }
 
 fn of_member(member: &Member) -> Option<String> {
@@ -49,29 +49,29 @@ mod tests {
 
     use super::*;
 
-    /// What node 1 of three says when it hears these, itself included.
+    /// Returns the advice of node 1 in a three-node cluster, when it can reach the nodes in `heard` (including itself).
     fn advice(leader: u64, heard: &[u64], change: impl FnOnce(&mut v1::GetClusterResponse)) -> String {
         let member =
             |id| v1::Member { id, voter: true, reachable: heard.contains(&id), ..Default::default() };
         let members = (1..=3).map(member).collect();
-        let mut answer = v1::GetClusterResponse { node: 1, leader, members, ..Default::default() };
-        change(&mut answer);
-        next(&Cluster::from(&answer)).join("\n")
+        let mut response = v1::GetClusterResponse { node: 1, leader, members, ..Default::default() };
+        change(&mut response);
+        next(&Cluster::from(&response)).join("\n")
     }
 
     #[test]
-    fn nothing_is_advised_where_all_is_well() {
+    fn a_healthy_cluster_gets_no_advice() {
         assert_eq!(advice(2, &[1, 2, 3], |_| {}), "");
     }
 
     #[test]
-    fn a_node_that_hears_no_majority_advises_nobody_to_remove_the_others() {
-        let awaited = |answer: &mut v1::GetClusterResponse| answer.members[2].awaited = true;
+    fn a_node_without_a_majority_never_advises_removing_nodes() {
+        let awaited = |response: &mut v1::GetClusterResponse| response.members[2].awaited = true;
         for advice in [
             advice(0, &[1], |_| {}),
-            // Its clock was wrong: nobody lets it in.
-            advice(0, &[1], |answer| answer.clock_off_ms = Some(7_920_000)),
-            // It leads, and has lost the others a moment ago.
+            // Its clock is wrong, so the other nodes reject it.
+            advice(0, &[1], |response| response.clock_off_ms = Some(7_920_000)),
+            // It is still the leader, but has just lost contact with the others.
             advice(1, &[1], |_| {}),
             advice(0, &[1, 2, 3], awaited),
         ] {
@@ -81,8 +81,8 @@ mod tests {
     }
 
     #[test]
-    fn one_that_a_majority_misses_is_started_and_replaced_only_when_it_is_lost() {
-        let advice = advice(1, &[1, 2], |answer| answer.members[2].silent_ms = Some(9_000));
+    fn an_unreachable_node_is_to_be_started_and_replaced_only_if_lost() {
+        let advice = advice(1, &[1, 2], |response| response.members[2].silent_ms = Some(9_000));
         assert!(advice.starts_with("node-3 does not answer since 9s: start it"), "{advice}");
         assert!(
             advice.contains("only if its machine is permanently lost") && !advice.contains("cluster remove")
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_never_came_may_be_taken_back() {
+    fn a_node_that_never_connected_may_be_removed() {
         let advice = advice(1, &[1, 2, 3], |answer| answer.members[2].awaited = true);
         assert!(advice.contains("`revolve cluster remove node-3`"), "{advice}");
     }
