@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-/// Messages that carry a secret: their `Debug` is written by hand and leaves it out.
+/// Messages that carry a secret. `src/redacted.rs` implements `Debug` for them without it.
 const SECRET: [&str; 17] = [
     "AdmitRequest",
     "AdmitResponse",
@@ -46,7 +46,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(PathBuf::from(std::env::var("OUT_DIR")?).join("kinds.rs"), conversions)?;
     tonic_prost_build::configure()
         .btree_map(".")
-        // Payloads that are shared, not copied.
+        // Generate `Bytes` for these payloads, so that they are shared instead of copied.
         .bytes(".revolve.v1.PeerEntry")
         .bytes(".revolve.v1.PeerProposeRequest")
         .bytes(".revolve.v1.PeerSnapshotFrame")

@@ -27,11 +27,12 @@ pub trait Ask<Message> {
     fn into_message(self) -> Result<Message, FieldError>;
 }
 
-/// Defines a request and its conversions. Each field goes to the message field of the same name, or the one after `=`.
-macro_rules! asked {
+/// Defines a request type and its conversions to gRPC messages. Each field is copied to the message field of the same
+/// name, or to the field named after `=`.
+macro_rules! requests {
     ($($(#[$meta:meta])* struct $name:ident $fields:tt for $($message:ident)*;)*) => {$(
-        asked! { @type $(#[$meta])* struct $name $fields }
-        $(asked! { @message $name $message $fields })*
+        requests! { @type $(#[$meta])* struct $name $fields }
+        $(requests! { @message $name $message $fields })*
     )*};
     (@type $(#[$meta:meta])* struct $name:ident {
         $($(#[$about:meta])* $field:ident: $type:ty $(= $to:ident)?,)*
@@ -48,28 +49,26 @@ macro_rules! asked {
             #[allow(unused_mut, clippy::field_reassign_with_default, reason = "some have no field")]
             fn into_message(self) -> Result<v1::$message, FieldError> {
                 let mut message = v1::$message::default();
-                $(asked!(@place message.$field $(= $to)?) = self.$field.into_value();)*
+                $(requests!(@field message.$field $(= $to)?) = self.$field.into_value();)*
                 Ok(message)
             }
         }
     };
-    (@place $message:ident.$field:ident) => { $message.$field };
-    (@place $message:ident.$field:ident = $to:ident) => { $message.$to };
+    (@field $message:ident.$field:ident) => { $message.$field };
+    (@field $message:ident.$field:ident = $to:ident) => { $message.$to };
 }
 
-// Declared here because it uses the macro.
+// These modules use the macro, so they must be declared after it.
+mod envelope;
 mod job;
 mod usage;
 
-// Below the macro, which it uses.
-mod envelope;
-
-/// Converts a field for a message; an omitted one becomes its default.
+/// Converts a request field to the type of the message field. An omitted field becomes the default value.
 trait IntoValue<W> {
     fn into_value(self) -> W;
 }
 
-macro_rules! plain {
+macro_rules! identity_conversions {
     ($($type:ty)*) => {$(
         impl IntoValue<$type> for $type {
             fn into_value(self) -> $type {
@@ -85,7 +84,7 @@ macro_rules! plain {
     )*};
 }
 
-plain!(String std::collections::BTreeMap<String, String> bool u32 u64 Vec<String>);
+identity_conversions!(String std::collections::BTreeMap<String, String> bool u32 u64 Vec<String>);
 
 impl IntoValue<u64> for Option<Span> {
     fn into_value(self) -> u64 {
@@ -94,7 +93,7 @@ impl IntoValue<u64> for Option<Span> {
 }
 
 impl IntoValue<u64> for Option<Date> {
-    /// The epoch must not read as no date.
+    /// Maps the Unix epoch to 1 ms, because 0 means "no date" on the wire.
     fn into_value(self) -> u64 {
         self.map_or(0, |date| date.0.max(1))
     }
@@ -141,7 +140,7 @@ impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         let number = text.strip_prefix("node-").unwrap_or(&text).parse().ok().filter(|number| *number > 0);
-        number.map(Self).ok_or_else(|| de::Error::custom("it is not a node such as `node-2`"))
+        number.map(Self).ok_or_else(|| de::Error::custom("expected a node such as `node-2`"))
     }
 }
 
@@ -155,7 +154,7 @@ impl JsonSchema for Node {
     }
 }
 
-asked! {
+requests! {
     struct NoParameters {} for
         GetStatusRequest GetClusterRequest GetKeyStatusRequest ListJoinTokensRequest VerifyAuditRequest GetLedgerRequest
         RenewTokenRequest GetAuthoritiesRequest;
@@ -179,7 +178,7 @@ asked! {
     struct SchedulePause {
         name: String,
         reason: String,
-        /// When it resumes by itself
+        /// When the schedule resumes automatically
         until: Option<Date> = until_ms,
     } for PauseScheduleRequest;
     struct SigningKeyRotation {
@@ -205,9 +204,9 @@ asked! {
         after: Option<String> = page_token,
     } for ListRevocationsRequest ListApprovalsRequest;
     struct Rotations {
-        /// Only of this credential
+        /// Only rotations of this credential
         credential: Option<String>,
-        /// Only those that have not ended
+        /// Only rotations that are still in progress
         open: Option<bool> = open_only,
         /// Maximum number of items
         limit: Option<u32>,
@@ -215,7 +214,7 @@ asked! {
         after: Option<String> = page_token,
     } for ListRotationsRequest;
     struct Grants {
-        /// Only those that are not closed
+        /// Only items that are still open
         open: Option<bool> = open_only,
         /// Maximum number of items
         limit: Option<u32>,
@@ -225,11 +224,11 @@ asked! {
 
     struct Confirmation {
         id: String,
-        /// Evidence that it is done, such as a ticket
+        /// Evidence that the manual step is done, such as a ticket
         evidence: String,
-        /// The new value's name at the target; the user by default
+        /// The name of the new value at the target; the username by default
         principal: Option<String>,
-        /// The new value, where one was made
+        /// The new value, if the step created one
         secret: Option<String>,
     } for ConfirmRotationRequest;
     struct Waiver {
@@ -237,7 +236,7 @@ asked! {
         name: String = consumer,
         /// The event; omit it and set `ttl` to waive all outstanding events
         revision: Option<u64>,
-        /// How long the waiver lasts; permanent by default
+        /// How long the waiver is valid; permanent by default
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
         #[serde(rename = "ttl", alias = "lasts")]
         lasts: Option<Span> = lasts_ms,
@@ -255,7 +254,7 @@ asked! {
         /// An RFC 5280 reason, such as `key-compromise`
         reason_code: String,
         reason: String,
-        /// Time that consumers have to enforce it; `15m` by default
+        /// Time that consumers have to enforce the revocation; `15m` by default
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
         ack_within: Option<Span> = ack_within_ms,
     } for RevokeCredentialsRequest;
@@ -263,7 +262,7 @@ asked! {
         target: String,
         /// One of the target's `breakGlassRoles`
         role: String,
-        /// How long access lasts after approval, at most `4h`
+        /// How long the access is valid after approval, at most `4h`
         #[serde(rename = "ttl", alias = "duration")]
         duration: Span = duration_ms,
         ticket: String,
@@ -271,7 +270,7 @@ asked! {
     } for RequestGrantRequest;
     struct Review {
         id: String,
-        /// What was found
+        /// The result of the review
         note: String,
     } for ReviewGrantRequest;
     struct LeaseWanted {
@@ -280,9 +279,9 @@ asked! {
         target: String,
         /// The role at the target whose privileges the lease gets
         role: String,
-        /// The task with which it ends
+        /// The task that the lease belongs to; the lease is revoked when the task ends
         task: String,
-        /// The part of the task with which it ends
+        /// The task step that the lease belongs to; the lease is revoked when the step ends
         step: Option<String>,
         /// Lifetime; the template's `maxTtl` by default
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
@@ -303,13 +302,13 @@ asked! {
     } for EndLeasesRequest;
     struct TaskWanted {
         name: String,
-        /// Who does it; the identity of the caller's token by default
+        /// The identity that runs the task; the identity of the caller's token by default
         identity: Option<String>,
-        /// In their order, each with its logins
+        /// The steps in order, each with its logins
         steps: Vec<TaskStep>,
         /// The parent task
         parent: Option<String>,
-        /// The person for whom it is done
+        /// The person on whose behalf the task runs
         on_behalf_of: Option<String>,
         /// Maximum lifetime; `24h` by default
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
@@ -318,16 +317,16 @@ asked! {
     } for StartTaskRequest;
     struct TaskDeclared {
         name: String,
-        /// Who does it
+        /// The identity that runs the task
         identity: String,
-        /// In their order, each with its logins
+        /// The steps in order, each with its logins
         steps: Vec<TaskStep>,
-        /// The person for whom it is done
+        /// The person on whose behalf the task runs
         on_behalf_of: Option<String>,
         /// Maximum lifetime; `24h` by default
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
         ttl: Option<Span> = ttl_ms,
-        /// What the workload's proof must say, such as `run_id` or `/kubernetes.io/pod/uid`
+        /// Claims that the workload's proof must contain, such as `run_id` or `/kubernetes.io/pod/uid`
         claims: Option<std::collections::BTreeMap<String, String>>,
     } for DeclareTaskRequest;
     struct StepWanted {
@@ -336,7 +335,7 @@ asked! {
         step: String,
     } for EnterStepRequest;
     struct Tasks {
-        /// Only those that are not over
+        /// Only tasks that are still open
         open: Option<bool> = open_only,
         /// Maximum number of items
         limit: Option<u32>,
@@ -346,23 +345,23 @@ asked! {
     struct ReceiptOfTask {
         /// The task
         name: String = task,
-        /// Whose task it is, if several identities use the name
+        /// The task's identity, if several identities use the task name
         identity: Option<String>,
-        /// When the run started; the newest by default
+        /// The start time of the run; the newest run by default
         started: Option<Date> = started_ms,
     } for GetTaskReceiptRequest;
     struct CallsOfTask {
         /// The task
         name: String = task,
-        /// Whose task it is, if several identities use the name
+        /// The task's identity, if several identities use the task name
         identity: Option<String>,
-        /// When the run started; the newest by default
+        /// The start time of the run; the newest run by default
         started: Option<Date> = started_ms,
     } for GetTaskCallsRequest;
     struct ReceiptsOfIdentity {
         /// The identity
         name: String = identity,
-        /// Leaves out tasks that ended before
+        /// Exclude tasks that ended before this date
         from: Option<Date> = from_ms,
         /// Maximum number of items
         limit: Option<u32>,
@@ -391,14 +390,14 @@ asked! {
         reason: String,
     } for SetRiskRequest;
     struct OwnerLeft {
-        /// The owner, as identities name them
+        /// The owner, as written in the `owner` field of identities
         owner: String,
-        /// Set when they are back
+        /// Set to true when the owner has returned
         returned: Option<bool>,
         reason: String,
     } for RecordDepartureRequest;
     struct Findings {
-        /// Only of this kind, such as `owner-gone`
+        /// Only findings of this kind, such as `owner-gone`
         kind: Option<String>,
     } for ListFindingsRequest;
     struct PoliciesToTry {
@@ -408,18 +407,18 @@ asked! {
         /// Policies to leave out of the simulation
         #[serde(default)]
         without: Vec<String>,
-        /// How far back, such as `7d`
+        /// How far back to evaluate requests, such as `7d`
         since: Span = since_ms,
     } for SimulatePoliciesRequest;
     struct TokenWanted {
         name: String,
         /// `admin`, `operator`, `approver`, `auditor`, `consumer` or `workload`
         role: String,
-        /// Who acts with it; its name by default
+        /// The principal that uses the token; the token's name by default
         principal: Option<String>,
         /// For role `consumer`: the consumer it acts for
         consumer: Option<String>,
-        /// Lifetime, at most 2 years, or 5 with a reason; by default it expires after 90 days without use
+        /// Lifetime, at most 2 years, or 5 with a reason; by default the token expires after 90 days without use
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
         ttl: Option<Span> = ttl_ms,
         reason: Option<String>,
@@ -464,7 +463,7 @@ pub struct RevocationWanted {
     /// An RFC 5280 reason, such as `key-compromise`
     pub reason_code: String,
     pub reason: String,
-    /// Time that consumers have to enforce it; `15m` by default
+    /// Time that consumers have to enforce the revocation; `15m` by default
     #[serde(default, deserialize_with = "scalar::nonzero_option")]
     pub ack_within: Option<Span>,
 }
@@ -481,7 +480,7 @@ impl Ask<v1::CreateRevocationRequest> for RevocationWanted {
             (None, None, None, Some(id)) => Subject::Grant(id),
             _ => {
                 let problem =
-                    "give one of `credential` (with `version`, where one is meant), `identity` and `grant`";
+                    "set exactly one of `credential` (optionally with `version`), `identity` and `grant`";
                 return Err(FieldError::new("credential", problem));
             }
         };
@@ -511,7 +510,7 @@ impl Ask<v1::RevokeCertificateRequest> for CertificateRevoked {
         let party = match (self.serial, self.node) {
             (Some(serial), None) => Party::Serial(serial),
             (None, Some(Node(node))) => Party::Node(node),
-            _ => return Err(FieldError::new("serial", "give it or `node`")),
+            _ => return Err(FieldError::new("serial", "set exactly one of `serial` and `node`")),
         };
         let (reason_code, reason) = (self.reason_code, self.reason);
         Ok(v1::RevokeCertificateRequest { party: Some(party), reason_code, reason })
@@ -526,7 +525,7 @@ pub struct TimingToPreview {
     pub phase: Option<Span>,
     pub cron: Option<String>,
     pub time_zone: Option<String>,
-    /// A declared schedule instead, with what its window, its stagger and freezes move
+    /// Preview this declared schedule instead, including delays from its window, its stagger and freezes
     pub schedule: Option<String>,
     /// Number of fire times; 5 by default
     #[schemars(range(min = 1, max = 100))]
@@ -547,7 +546,7 @@ impl Ask<v1::PreviewScheduleRequest> for TimingToPreview {
     }
 }
 
-/// Records of the audit log.
+/// Selects records of the audit log.
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AuditRecords {

@@ -48,12 +48,12 @@ impl From<FieldError> for Refusal {
     }
 }
 
-/// Reads the text of `field` as a name, an id or one of a set of words.
+/// Parses `text`, and reports a failure as an error of `field`.
 pub fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, FieldError> {
     text.parse().map_err(|error| FieldError::new(field, error))
 }
 
-/// Refuses a token in a field that is stored and audited as plain text.
+/// Rejects a token in a field that is stored and audited as plain text.
 pub fn check_no_token(field: &str, text: &str) -> Result<(), FieldError> {
     if crate::contains_token(text) {
         return Err(FieldError::new(
@@ -64,15 +64,15 @@ pub fn check_no_token(field: &str, text: &str) -> Result<(), FieldError> {
     Ok(())
 }
 
-/// Reads one of a set of words.
+/// Looks `text` up in a table of allowed values. The error lists the allowed values.
 pub(crate) fn word<T: Copy>(field: &str, text: &str, words: &[(&str, T)]) -> Result<T, FieldError> {
     words.iter().find(|(word, _)| *word == text).map(|(_, value)| *value).ok_or_else(|| {
-        let known = words.iter().map(|(word, _)| format!("`{word}`")).collect::<Vec<_>>().join(", ");
-        FieldError::new(field, format!("use one of {known}"))
+        let allowed = words.iter().map(|(word, _)| format!("`{word}`")).collect::<Vec<_>>().join(", ");
+        FieldError::new(field, format!("use one of {allowed}"))
     })
 }
 
-/// The words alone, as a schema lists them.
+/// Returns the names in a table of allowed values, for the `enum` of a schema.
 pub(crate) fn words<T>(words: &[(&'static str, T)]) -> Vec<&'static str> {
     words.iter().map(|(word, _)| *word).collect()
 }
@@ -81,7 +81,7 @@ pub(crate) fn parse_all<T: FromStr<Err: Display>, C: FromIterator<T>>(
     field: &str,
     texts: &[String],
 ) -> Result<C, FieldError> {
-    texts.iter().enumerate().map(|(at, text)| parse(&format!("{field}[{at}]"), text)).collect()
+    texts.iter().enumerate().map(|(index, text)| parse(&format!("{field}[{index}]"), text)).collect()
 }
 
 #[cfg(test)]
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_is_named_with_its_path() {
+    fn an_error_includes_the_path_of_the_field() {
         let error =
             parse::<TargetName>("name", "No Name").unwrap_err().within("target").within("resources[3]");
         assert_eq!(error.field(), "resources[3].target.name");
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_word_is_answered_with_those_there_are() {
+    fn the_error_for_an_unknown_value_lists_the_allowed_ones() {
         let error = word("misfire", "never", &[("run-once", 1), ("skip", 2)]).unwrap_err();
         assert_eq!(error.to_string(), "`misfire`: use one of `run-once`, `skip`");
     }

@@ -1,5 +1,5 @@
-//! The fuzz entry point: decodes any bytes as a request and converts it to the model's types. It must always return. The test
-//! below runs it briefly, the targets in `fuzz/` for hours.
+//! The fuzz entry point: decodes arbitrary bytes as a request and converts it to the model's types. It must never panic
+//! or hang. The test below runs it briefly, and the targets in `fuzz/` run it for hours.
 
 use model::{
     command::{

@@ -1,9 +1,9 @@
-//! The messages and services generated from `proto/`, the documents that people and programs read and write, and
-//! the conversions between both and the model. It refuses what does not fit the model's types, and knows nothing of sockets.
+//! The messages and services generated from `proto/`, the JSON and YAML documents of the API, and the conversions
+//! between both and the model. This crate rejects input that does not fit the model's types, and does no network IO.
 //!
-//! A request comes in through `TryFrom<v1::…>` for the model's commands; a row goes out through `From<&…>`, or through a function
-//! `to_wire` where more than the row is needed. Secrets are never converted: the server takes them out of a request first, and no
-//! row holds one that is not sealed.
+//! Requests become the model's commands through `TryFrom<v1::…>`. Rows become messages through `From<&…>`, or through a
+//! `to_wire` function if more than the row is needed. Secrets are never converted: the server removes them from a
+//! request first, and rows contain only sealed secrets.
 
 /// Package `revolve.v1`.
 #[allow(clippy::all, clippy::pedantic, unused_qualifications)]
@@ -45,23 +45,23 @@ pub use model::{placeholder, token_text::contains_token};
 #[cfg(feature = "documents")]
 use model::time::Time;
 
-/// The metadata of an acknowledgement that names which running copy of a consumer gives it.
+/// The gRPC metadata key that names the consumer instance that sends an acknowledgement.
 pub const INSTANCE: &str = "revolve-instance";
-/// The metadata of a watch that lists, separated by commas, the credentials that the instance follows.
+/// The gRPC metadata key of a watch that lists the credentials the instance follows, separated by commas.
 pub const INSTANCE_CREDENTIALS: &str = "revolve-instance-credentials";
-/// Largest request of an operator: a file of declarations.
+/// The maximum size of an operator's request, chosen to fit a file of declarations.
 pub const REQUEST_BYTES: usize = 4 << 20;
-/// Largest message of a node that a client takes: what `apply` says of a whole file of declarations, or a snapshot of the
-/// feed, of which each version takes some fifty bytes.
+/// The maximum size of a message that a client accepts from a node. It must fit the response of `apply` for a whole
+/// file of declarations, and a feed snapshot, which takes about fifty bytes per version.
 pub const MESSAGE_BYTES: usize = 64 << 20;
 
-/// How many bytes a message takes on the wire.
+/// Returns the encoded size of a message in bytes.
 #[must_use]
 pub fn wire_size(message: &impl prost::Message) -> usize {
     message.encoded_len()
 }
 
-/// An instant that may be missing, as the wire has it: 0 for none.
+/// Converts an optional instant to its wire form, in which 0 means none.
 #[cfg(feature = "documents")]
 fn or_zero(at: Option<Time>) -> u64 {
     at.map_or(0, |at| at.0)

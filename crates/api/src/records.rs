@@ -1,10 +1,11 @@
-//! What a gate and the cluster agree on about records.
+//! Limits and formats of gate records, shared by gates and the cluster.
 
-/// Longest texts of a summary, in bytes: a request, a reason or an approver, and a listener or a protocol.
+/// The maximum length in bytes of a request, a reason or an approver in a summary.
 pub const TEXT_BYTES: usize = 256;
+/// The maximum length in bytes of a listener or a protocol in a summary.
 pub const NAME_BYTES: usize = 63;
 
-/// What a chain's key signs of each segment. All but the number are in hex.
+/// Returns the text that a chain's key signs for each segment. All arguments except `number` are in hex.
 #[must_use]
 pub fn signed_text(chain: &str, number: u64, previous: &str, hash: &str) -> String {
     format!("revolve-records 1\n{chain}\n{number}\n{previous}\n{hash}\n")

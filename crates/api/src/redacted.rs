@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::v1;
 
-/// Stands where a secret is, if there is one.
+/// Returns the placeholder for a secret, or an empty string if there is no secret.
 const fn redacted(present: bool) -> &'static str {
     if present { "[redacted]" } else { "" }
 }

@@ -1,5 +1,5 @@
-//! Messages with a frozen set of fields. Programs name each field of a request, so a new field would break them. The client
-//! fills in the rest.
+//! Messages with a frozen set of fields. Existing programs build requests by naming every field, so a new field would
+//! break them. The client fills in the newer fields with defaults.
 
 use tonic::{IntoRequest, Request};
 
@@ -37,29 +37,29 @@ macro_rules! released {
 released! {
     /// Issues a token.
     IssueTokenRequest {
-        /// Its name.
+        /// The token's name.
         #[prost(string, tag = "1")]
         name: String,
-        /// Who acts with it; empty for the token's name.
+        /// The principal that uses the token; empty for the token's name.
         #[prost(string, tag = "2")]
         principal: String,
         /// `admin`, `operator`, `approver`, `auditor` or `consumer`.
         #[prost(string, tag = "3")]
         role: String,
-        /// For role `consumer`: whom it speaks for.
+        /// For role `consumer`: the consumer that the token acts for.
         #[prost(string, tag = "4")]
         consumer: String,
-        /// 0 for one that works while it is used, for 2 years at most.
+        /// The lifetime; 0 for a token that stays valid while it is used, for at most 2 years.
         #[prost(uint64, tag = "5")]
         ttl_ms: u64,
     }
 
     /// Excuses a consumer from an event.
     WaiveReceiptRequest {
-        /// Its name.
+        /// The consumer's name.
         #[prost(string, tag = "1")]
         consumer: String,
-        /// The event.
+        /// The revision of the event.
         #[prost(uint64, tag = "2")]
         revision: u64,
         /// The reason for the waiver.
@@ -69,7 +69,7 @@ released! {
 
     /// Pauses a schedule.
     PauseScheduleRequest {
-        /// Its name.
+        /// The schedule's name.
         #[prost(string, tag = "1")]
         name: String,
         /// The reason for the pause.
@@ -77,55 +77,55 @@ released! {
         reason: String,
     }
 
-    /// Asks for fire times.
+    /// Previews fire times.
     PreviewScheduleRequest {
-        /// Whose.
+        /// The timing to preview.
         #[prost(message, optional, tag = "1")]
         timing: Option<v1::Timing>,
-        /// 1 to 100; 0 for 5.
+        /// The number of fire times, 1 to 100; 0 for the default of 5.
         #[prost(uint32, tag = "2")]
         count: u32,
-        /// 0 for now.
+        /// The time to start after; 0 for now.
         #[prost(uint64, tag = "3")]
         after_ms: u64,
     }
 
-    /// Asks for the tokens.
+    /// Lists the tokens.
     #[derive(Copy)]
     ListTokensRequest {}
 
-    /// Asks for the certificates.
+    /// Lists the certificates.
     #[derive(Copy)]
     ListCertificatesRequest {}
 
-    /// Asks for rotations.
+    /// Lists rotations, newest first.
     ListRotationsRequest {
-        /// Whose; empty for those of every credential.
+        /// Only rotations of this credential; empty for all.
         #[prost(string, tag = "1")]
         credential: String,
-        /// Only those that have not ended.
+        /// Only rotations that are still in progress.
         #[prost(bool, tag = "2")]
         open_only: bool,
-        /// Newest first; 0 for 100.
+        /// The maximum number of rotations; 0 for the default of 100.
         #[prost(uint32, tag = "3")]
         limit: u32,
     }
 
-    /// Asks for revocations.
+    /// Lists revocations, newest first.
     #[derive(Copy)]
     ListRevocationsRequest {
-        /// Newest first; 0 for 100.
+        /// The maximum number of revocations; 0 for the default of 100.
         #[prost(uint32, tag = "1")]
         limit: u32,
     }
 
-    /// Asks for grants.
+    /// Lists grants, newest first.
     #[derive(Copy)]
     ListGrantsRequest {
-        /// Only those that have not been closed.
+        /// Only grants that have not been closed.
         #[prost(bool, tag = "1")]
         open_only: bool,
-        /// Newest first; 0 for 100.
+        /// The maximum number of grants; 0 for the default of 100.
         #[prost(uint32, tag = "2")]
         limit: u32,
     }
@@ -135,7 +135,7 @@ released! {
 mod first_kinds {
     use crate::v1;
 
-    /// What a resource is.
+    /// The kinds of a resource.
     pub mod resource {
         use crate::v1;
 
@@ -164,10 +164,10 @@ mod first_kinds {
         }
     }
 
-    /// Something that can be declared.
+    /// A declarable resource.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct Resource {
-        /// What it is; none for a kind of a later release.
+        /// The kind and its content; `None` for a kind that was added in a later release.
         #[prost(oneof = "resource::Kind", tags = "1, 2, 3, 4, 5, 6")]
         pub kind: Option<resource::Kind>,
     }
@@ -175,26 +175,26 @@ mod first_kinds {
     /// Declares resources.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct ApplyRequest {
-        /// In any order.
+        /// The resources, in any order.
         #[prost(message, repeated, tag = "1")]
         pub resources: Vec<Resource>,
-        /// Change nothing; say what would change.
+        /// Report what would change, without changing anything.
         #[prost(bool, tag = "2")]
         pub dry_run: bool,
-        /// Leave out of the answer what the resources were and are.
+        /// Omit `before` and `after` from the response.
         #[prost(bool, tag = "3")]
         pub brief: bool,
     }
 
-    /// What was declared.
+    /// The result of declaring resources.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct ApplyResponse {
-        /// In the order they were applied.
+        /// The changes, in the order in which they were applied.
         #[prost(message, repeated, tag = "1")]
         pub changes: Vec<ResourceChange>,
     }
 
-    /// What became of one resource.
+    /// The change to one resource.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct ResourceChange {
         /// Its kind.
@@ -206,10 +206,10 @@ mod first_kinds {
         /// What was done.
         #[prost(enumeration = "v1::ChangeAction", tag = "3")]
         pub action: i32,
-        /// As it was, without secrets.
+        /// The resource before the change, without secrets.
         #[prost(message, optional, tag = "4")]
         pub before: Option<Resource>,
-        /// As it is, without secrets.
+        /// The resource after the change, without secrets.
         #[prost(message, optional, tag = "5")]
         pub after: Option<Resource>,
         /// For schedules: the next five fire times.
@@ -218,7 +218,7 @@ mod first_kinds {
         /// Whether a write-only secret was part of the request.
         #[prost(bool, tag = "7")]
         pub secret_changed: bool,
-        /// What was found at the target, and what follows, for people.
+        /// Human-readable results of checking the target, and their consequences.
         #[prost(string, repeated, tag = "8")]
         pub notes: Vec<String>,
     }
@@ -260,7 +260,7 @@ pub use first_kinds::{
     resource,
 };
 
-/// Reads a message as one of another version: fields that it does not have are left out.
+/// Converts a message to another version of itself. Fields that the other version lacks are dropped.
 #[must_use]
 pub fn as_version<A: prost::Message, B: prost::Message + Default>(message: &A) -> B {
     B::decode(&*message.encode_to_vec())

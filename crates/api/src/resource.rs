@@ -1,4 +1,4 @@
-//! The kinds of resources. A new one is a line in the list below, and a file in `document/` that implements
+//! The kinds of resources. To add one, add a line to the `kinds!` list below, and a file in `document/` that implements
 //! [`ResourceMessage`] for its message.
 
 use std::{
@@ -25,16 +25,16 @@ use crate::{
 
 macro_rules! kinds {
     ($($kind:ident = $order:literal, $noun:literal, $about:literal;)*) => {
-        /// A kind of resource. One is greater than those that it refers to.
+        /// A kind of resource. Each kind sorts after the kinds that it refers to.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
         pub enum Kind { $(#[doc = $about] $kind = $order,)* }
 
-        /// What is declared of a resource.
+        /// The declared part of a resource.
         #[derive(Clone, Debug, PartialEq, Serialize)]
         #[serde(untagged)]
         pub enum Spec { $($kind(<v1::$kind as ResourceMessage>::Spec),)* }
 
-        /// What the cluster adds to a resource.
+        /// The read-only part of a resource, which the cluster maintains.
         #[derive(Clone, Debug, Serialize)]
         #[serde(untagged)]
         pub enum Status { $($kind(<v1::$kind as ResourceMessage>::Status),)* }
@@ -42,19 +42,19 @@ macro_rules! kinds {
         impl Kind {
             pub const ALL: [Self; [$(Self::$kind),*].len()] = [$(Self::$kind),*];
 
-            /// The kind in lower case, as it is typed.
+            /// Returns the kind's name in lower case, as it is typed on the command line.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$kind => $noun,)* }
             }
 
-            /// What resources of this kind are, in a few words.
+            /// Returns a short description of the kind.
             #[must_use]
             pub const fn about(self) -> &'static str {
                 match self { $(Self::$kind => $about,)* }
             }
 
-            /// The refusal code for an unknown name.
+            /// Returns the refusal code for an unknown name.
             #[must_use]
             pub const fn unknown(self) -> Code {
                 match self { $(Self::$kind => <v1::$kind as ResourceMessage>::UNKNOWN,)* }
@@ -64,12 +64,12 @@ macro_rules! kinds {
                 match self { $(Self::$kind => contains::<v1::$kind>(state, name),)* }
             }
 
-            /// The resource of that name, without its secrets.
+            /// Returns the named resource, without its secrets.
             pub fn get(self, state: &State, name: &str, now: Time) -> Result<Option<v1::Resource>, FieldError> {
                 match self { $(Self::$kind => get::<v1::$kind>(self, state, name, now),)* }
             }
 
-            /// The resources after `page_token`, by name and without secrets; all for "".
+            /// Lists the resources after `page_token` by name, without secrets. An empty token starts at the first.
             pub fn list<'a>(
                 self,
                 state: &'a State,
@@ -79,7 +79,7 @@ macro_rules! kinds {
                 self.list_wanted(state, page_token, now, |_| true)
             }
 
-            /// Like `list`, but converts only the resources whose name is `wanted`.
+            /// Like `list`, but converts only the resources whose name `wanted` accepts.
             pub fn list_wanted<'a>(
                 self,
                 state: &'a State,
@@ -90,7 +90,7 @@ macro_rules! kinds {
                 match self { $(Self::$kind => list::<v1::$kind>(self, state, page_token, now, wanted),)* }
             }
 
-            /// The command that removes the resource of that name.
+            /// Returns the command that removes the named resource.
             pub fn removal(self, name: &str) -> Result<Command, FieldError> {
                 Ok(match self { $(Self::$kind => v1::$kind::removal(parse("name", name)?),)* })
             }
@@ -115,7 +115,7 @@ macro_rules! kinds {
         }
 
         impl v1::Resource {
-            /// Its kind and name, if it is of any kind.
+            /// Returns the resource's kind and name, or `None` if no kind is set.
             #[must_use]
             pub fn key(&self) -> Option<(Kind, &str)> {
                 Some(match self.kind.as_ref()? {
@@ -123,7 +123,7 @@ macro_rules! kinds {
                 })
             }
 
-            /// Whether the credential is one of several that it concerns.
+            /// Returns whether `credential` is one of several credentials that the resource concerns.
             #[must_use]
             pub fn concerns(&self, credential: &v1::Credential) -> bool {
                 self.kind.as_ref().is_some_and(|kind| match kind {
@@ -137,7 +137,7 @@ macro_rules! kinds {
                 Ok(match kind { $(Kind::$kind => Self::$kind(map.next_value()?),)* })
             }
 
-            /// The message that declares it under a name.
+            /// Builds the message that declares this spec under `name`.
             pub fn declare<E>(self, name: String, secrets: ReadSecret<'_, E>) -> Result<v1::Resource, E> {
                 Ok(match self {
                     $(Self::$kind(spec) => v1::$kind { name, ..spec.into_wire(secrets)? }.into(),)*
@@ -146,7 +146,7 @@ macro_rules! kinds {
         }
 
         impl Resource {
-            /// The document of a resource; `None` for a kind of a later protocol.
+            /// Converts a message to its document. Returns `None` for a kind from a later protocol version.
             #[must_use]
             pub fn of(message: &v1::Resource) -> Option<Self> {
                 let (kind, name, spec, status, summary) = match message.kind.as_ref()? {
@@ -162,8 +162,8 @@ macro_rules! kinds {
     };
 }
 
-// Its name, here and on the wire. Its place in the order of references; schedules come last, since they set rotations off. What
-// it is called on the command line, and what it is.
+// Each line has the kind's name in Rust and protobuf, its sort order, its name on the command line, and a description.
+// A kind sorts after the kinds that it refers to. Schedules sort late, because they start rotations.
 kinds! {
     Identity = 1, "identity", "Named non-human principals";
     Target = 2, "target", "Systems that accept credentials";
@@ -178,11 +178,11 @@ kinds! {
     Freeze = 0, "freeze", "Dates on which schedules wait";
 }
 
-/// The message of a kind of resource, and all that the API has to know of the kind.
+/// Implemented by the message of each resource kind, to provide everything the API needs to handle that kind.
 pub trait ResourceMessage: Into<v1::Resource> {
     type Spec: for<'a> From<&'a Self>;
     type Status;
-    /// What the state holds of it.
+    /// The row type that stores this kind in the state.
     type Row: Row<Key: FromStr<Err: Display> + Display + 'static> + 'static;
 
     /// The refusal code for an unknown name.
@@ -190,7 +190,7 @@ pub trait ResourceMessage: Into<v1::Resource> {
 
     fn table(state: &State) -> &Table<Self::Row>;
 
-    /// The message of a row, without its secrets.
+    /// Converts a row to its message, without its secrets.
     fn of_row(state: &State, row: &Self::Row, now: Time) -> Self;
 
     fn removal(name: <Self::Row as Row>::Key) -> Command;
@@ -203,7 +203,7 @@ pub trait ResourceMessage: Into<v1::Resource> {
         Summary::default()
     }
 
-    /// Whether the credential is one of several that it concerns.
+    /// Returns whether the credential is one of several credentials that the resource concerns.
     fn concerns(&self, _credential: &v1::Credential) -> bool {
         false
     }
@@ -235,7 +235,7 @@ fn list<'a, M: ResourceMessage>(
     state: &'a State,
     page_token: &str,
     now: Time,
-    wanted: impl Fn(&str) -> bool + 'a,
+    filter: impl Fn(&str) -> bool + 'a,
 ) -> Result<NamedResources<'a>, FieldError> {
     let after: Bound<<M::Row as Row>::Key> = match page_token {
         "" => Bound::Unbounded,
@@ -244,7 +244,7 @@ fn list<'a, M: ResourceMessage>(
     let rows = M::table(state).range((after, Bound::Unbounded));
     Ok(Box::new(rows.filter_map(move |(name, row)| {
         let name = name.to_string();
-        wanted(&name).then(|| {
+        filter(&name).then(|| {
             let resource = labelled(kind, state, &name, M::of_row(state, row, now).into());
             (name, resource)
         })
@@ -252,7 +252,7 @@ fn list<'a, M: ResourceMessage>(
 }
 
 impl Kind {
-    /// The plural, as used in HTTP paths.
+    /// Returns the plural name, as used in HTTP paths.
     #[must_use]
     pub fn plural(self) -> String {
         match self.as_str().strip_suffix('y') {
@@ -265,7 +265,7 @@ impl Kind {
         Self::ALL
             .into_iter()
             .find(|kind| v1::ResourceKind::from(*kind) as i32 == wire)
-            .ok_or_else(|| FieldError::new("kind", "names no kind of resource"))
+            .ok_or_else(|| FieldError::new("kind", "is not a known resource kind"))
     }
 }
 
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_referred_to_comes_first_and_schedules_last() {
+    fn kinds_sort_after_the_kinds_they_refer_to() {
         let mut kinds = Kind::ALL;
         kinds.sort();
         assert_eq!(

@@ -25,36 +25,37 @@ pub struct ApplyBody {
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, String>")]
     pub secrets: BTreeMap<String, SecretString>,
-    /// Change nothing; say what would change
+    /// Report what would change, without changing anything
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// Names the invalid document in errors. Reads numbers in parameters and labels as strings, as YAML input does.
+/// Deserializes the declarations, and includes the index of an invalid one in the error. Numbers and booleans in
+/// parameters and labels become strings, as they do in YAML input.
 fn declarations<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Declaration>, D::Error> {
     let documents = Vec::<Value>::deserialize(deserializer)?.into_iter().enumerate();
-    let read = documents.map(|(place, mut document)| {
-        // JSON has no order of fields, and a declaration wants `kind` before `spec`.
+    let declarations = documents.map(|(index, mut document)| {
+        // JSON objects are unordered, but a declaration needs `kind` before `spec`.
         if let Some(fields) = document.as_object_mut() {
             fields.sort_keys();
         }
-        for texts in ["/spec/params", "/metadata/labels"] {
-            let Some(Value::Object(texts)) = document.pointer_mut(texts) else { continue };
-            for value in texts.values_mut().filter(|value| value.is_number() || value.is_boolean()) {
+        for pointer in ["/spec/params", "/metadata/labels"] {
+            let Some(Value::Object(map)) = document.pointer_mut(pointer) else { continue };
+            for value in map.values_mut().filter(|value| value.is_number() || value.is_boolean()) {
                 *value = value.to_string().into();
             }
         }
         serde_json::from_value(document)
-            .map_err(|error| de::Error::custom(format!("resources[{place}]: {error}")))
+            .map_err(|error| de::Error::custom(format!("resources[{index}]: {error}")))
     });
-    read.collect()
+    declarations.collect()
 }
 
 impl Ask<v1::ApplyRequest> for ApplyBody {
     fn into_message(self) -> Result<v1::ApplyRequest, FieldError> {
         let secrets = |reference: &SecretRef| match reference {
             SecretRef::Env(name) => self.secrets.get(name).cloned().ok_or_else(|| {
-                FieldError::new("secrets", format!("holds no `{name}`, which a document refers to"))
+                FieldError::new("secrets", format!("a document refers to `{name}`, which is missing"))
             }),
             SecretRef::File(_) => Err(FieldError::new(
                 "secrets",

@@ -25,22 +25,22 @@ impl IntoValue<Vec<v1::EnvelopeHolder>> for Vec<EnvelopeHolder> {
     }
 }
 
-asked! {
+requests! {
     struct EnvelopeWanted {
         target: String,
         /// One of the target's `breakGlassRoles`
         role: String,
-        /// How long it lasts after approval; two years by default
+        /// How long the envelope is valid after approval; two years by default
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
         ttl: Option<Span> = ttl_ms,
-        /// How many holders open it together, at least 2
+        /// How many holders are needed to open the envelope, at least 2
         threshold: u32,
         holders: Vec<EnvelopeHolder>,
         reason: String,
     } for SealEnvelopeRequest;
     struct Drill {
         id: String,
-        /// What `revolve breakglass drill` combines from the holders' shares
+        /// The proof that `revolve breakglass drill` computes from the holders' shares
         proof: String,
     } for DrillEnvelopeRequest;
 }

@@ -10,7 +10,7 @@ use crate::{FieldError, document::Span, v1};
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct FeedPlace {
-    /// The last revision that the reader holds; 0 at first
+    /// The last revision that the reader has received; 0 for the first poll
     #[serde(default)]
     pub after: u64,
     /// How long to wait for a new event; at most `60s`
@@ -19,10 +19,10 @@ pub struct FeedPlace {
     pub limit: Option<usize>,
     /// The consumer whose feed to read, for roles that may read any; this does not count as delivery
     pub consumer: Option<String>,
-    /// Every event, for the same roles
+    /// Read all events, for roles that may read any feed
     #[serde(default)]
     pub all: bool,
-    /// The instance that reads. It counts as running, and rotations wait for its acknowledgement, until it leaves
+    /// The instance that is reading. Until it leaves, it counts as running and rotations wait for its acknowledgement
     pub instance: Option<String>,
 }
 
@@ -51,20 +51,20 @@ pub struct Acknowledgement {
     pub instance: Option<String>,
 }
 
-/// How far a consumer is with an event
+/// How far a consumer has processed an event
 #[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
-    /// The consumer has stored it
+    /// The consumer has stored the event
     #[default]
     Received,
-    /// The consumer enforces it
+    /// The consumer enforces the event
     Enforced,
-    /// The consumer could not enforce it
+    /// The consumer failed to enforce the event
     Failed,
 }
 
-/// First and last revision, both included
+/// An inclusive range of revisions
 #[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Range {

@@ -10,14 +10,14 @@ use crate::{
     v1,
 };
 
-asked! {
+requests! {
     struct JobWanted {
-        /// Runs at the same time need different names
+        /// The job's name; concurrent runs need different names
         name: String,
         credential: String,
-        /// The version that the job has read; leave it out if it reads the login afterwards
+        /// The version that the job has read; omit it if the job reads the login later
         version: Option<u32>,
-        /// The job counts as dead when it is neither renewed nor ended for this long; `1h` by default
+        /// The job expires if it is neither renewed nor ended within this time; `1h` by default
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
         ttl: Option<Span> = ttl_ms,
     } for StartJobRequest;
@@ -25,11 +25,11 @@ asked! {
     struct JobEnded {
         name: String,
         credential: String,
-        /// Required unless the job is the caller's
+        /// Required unless the caller owns the job
         reason: Option<String>,
     } for EndJobRequest;
     struct Jobs {
-        /// Only of this credential
+        /// Only jobs that use this credential
         credential: Option<String>,
         /// Maximum number of items
         limit: Option<u32>,

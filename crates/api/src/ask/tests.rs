@@ -2,13 +2,13 @@ use serde_json::json;
 
 use super::*;
 
-fn ask<A: Ask<M> + for<'de> Deserialize<'de>, M>(body: serde_json::Value) -> Result<M, String> {
-    let asked: A = serde_json::from_value(body).map_err(|error| error.to_string())?;
-    asked.into_message().map_err(|error| error.to_string())
+fn to_message<A: Ask<M> + for<'de> Deserialize<'de>, M>(body: serde_json::Value) -> Result<M, String> {
+    let request: A = serde_json::from_value(body).map_err(|error| error.to_string())?;
+    request.into_message().map_err(|error| error.to_string())
 }
 
 #[test]
-fn a_secret_comes_beside_the_document_that_names_it() {
+fn apply_resolves_secret_references_from_the_secrets_field() {
     let target = |password| {
         json!({
             "apiVersion": "revolve/v1", "kind": "Target", "metadata": { "name": "db" },
@@ -16,10 +16,12 @@ fn a_secret_comes_beside_the_document_that_names_it() {
         })
     };
     let declared = |password, secrets| {
-        ask::<ApplyBody, v1::ApplyRequest>(json!({ "resources": [target(password)], "secrets": secrets }))
+        to_message::<ApplyBody, v1::ApplyRequest>(
+            json!({ "resources": [target(password)], "secrets": secrets }),
+        )
     };
-    let made = declared(json!({ "env": "ADMIN" }), json!({ "ADMIN": "canary" })).unwrap();
-    let Some(v1::resource::Kind::Target(target)) = &made.resources[0].kind else { panic!("a target") };
+    let request = declared(json!({ "env": "ADMIN" }), json!({ "ADMIN": "canary" })).unwrap();
+    let Some(v1::resource::Kind::Target(target)) = &request.resources[0].kind else { panic!("a target") };
     assert_eq!((target.admin_password.as_str(), target.params["port"].as_str()), ("canary", "5432"));
     for (password, secrets) in [
         (json!("canary"), json!({})),
@@ -32,11 +34,11 @@ fn a_secret_comes_beside_the_document_that_names_it() {
 }
 
 #[test]
-fn what_is_revoked_is_one_thing() {
+fn a_revocation_needs_exactly_one_subject() {
     let revoke = |mut body: serde_json::Value| {
         body["reasonCode"] = "hold".into();
         body["reason"] = "drill".into();
-        ask::<RevocationWanted, v1::CreateRevocationRequest>(body)
+        to_message::<RevocationWanted, v1::CreateRevocationRequest>(body)
     };
     assert!(revoke(json!({ "credential": "a", "version": 2, "ackWithin": "5m" })).is_ok());
     for wrong in [json!({}), json!({ "version": 2 }), json!({ "credential": "a", "identity": "b" })] {
@@ -50,24 +52,24 @@ fn what_is_revoked_is_one_thing() {
 fn a_body_takes_ttl_and_its_alias() {
     for name in ["ttl", "lasts"] {
         let waiver = json!({ "name": "edge", "reason": "drill", name: "1s" });
-        assert_eq!(ask::<Waiver, v1::WaiveReceiptRequest>(waiver).unwrap().lasts_ms, 1000);
+        assert_eq!(to_message::<Waiver, v1::WaiveReceiptRequest>(waiver).unwrap().lasts_ms, 1000);
         let task = json!({ "name": "report", "steps": [], name: "1s" });
-        assert_eq!(ask::<TaskWanted, v1::StartTaskRequest>(task).unwrap().lasts_ms, 1000);
+        assert_eq!(to_message::<TaskWanted, v1::StartTaskRequest>(task).unwrap().lasts_ms, 1000);
     }
     for name in ["ttl", "duration"] {
         let grant = json!({ "target": "db", "role": "dba", "ticket": "t", "reason": "drill", name: "1s" });
-        assert_eq!(ask::<GrantWanted, v1::RequestGrantRequest>(grant).unwrap().duration_ms, 1000);
+        assert_eq!(to_message::<GrantWanted, v1::RequestGrantRequest>(grant).unwrap().duration_ms, 1000);
     }
 }
 
 #[test]
 fn a_spec_takes_both_names_and_prints_the_alias() {
     let printed = |[ttl, exception, expires, escalate]: [&str; 4]| {
-        let why = json!({ "owner": "ann", "reason": "fixed key", expires: "2040-03-31" });
+        let details = json!({ "owner": "ann", "reason": "fixed key", expires: "2040-03-31" });
         let silence = json!({ escalate: "1h" });
         let specs = [
             ("SignIn", json!({ "issuer": "https://idp", "clientId": "cli", "roles": {}, ttl: "4h" })),
-            ("Credential", json!({ "identity": "orders", "target": "db", exception: why })),
+            ("Credential", json!({ "identity": "orders", "target": "db", exception: details })),
             ("Consumer", json!({ "owner": "ann", "subscription": { "all": true }, "silence": silence })),
         ];
         specs.map(|(kind, spec)| {

@@ -10,18 +10,18 @@ use crate::{
     v1,
 };
 
-asked! {
+requests! {
     struct ReachOf {
         name: String,
-        /// How far to look back; `90d` by default and at most
+        /// How far to look back; the default and upper limit is `90d`
         #[serde(default, deserialize_with = "scalar::nonzero_option")]
         window: Option<Span> = window_ms,
     } for GetReachRequest;
     struct SuggestionFor {
         name: String,
-        /// The wholly measured tasks that each identity needs; 10 by default
+        /// How many fully measured tasks each identity needs; 10 by default
         min_tasks: Option<u32>,
-        /// How long they must have been measured without a gap; `30d` by default
+        /// How long usage must have been measured without a gap; `30d` by default
         min_age: Option<Span> = min_age_ms,
     } for SuggestTemplateRequest;
 }

@@ -13,21 +13,21 @@ document! {
         state: String,
         identity: String,
         task: String,
-        /// The person for whom the task is done
+        /// The person on whose behalf the task runs
         on_behalf_of: Option<String>,
         gate: String,
         listener: String,
         target: String,
         /// The method and the tool
         what: String,
-        /// The whole call, in printable ASCII
+        /// The full call, in printable ASCII
         call: String,
         /// SHA-256 of `call`, as in the audit log
         digest: String,
         requested: Timestamp = requested_ms,
         expires: Timestamp = expires_ms,
         decided_by: Option<String>,
-        /// Why it was denied
+        /// The reason for a denial
         reason: Option<String>,
     }
 }

@@ -6,7 +6,7 @@ use super::{Hex, Timestamp, field::document};
 use crate::v1;
 
 document! {
-    /// Who did what
+    /// A record of the audit log
     struct AuditRecord shows v1::AuditRecord {
         sequence: u64,
         at: Timestamp = at_ms,
@@ -15,9 +15,9 @@ document! {
         action: String,
         object: String,
         detail: String,
-        /// The code of the refusal
+        /// The error code, if the action was refused
         refused: Option<String>,
-        /// Digests of the state
+        /// `before` and `after` are digests of the state
         before: Hex,
         after: Hex,
         previous: Hex,

@@ -17,12 +17,12 @@ pub struct Backup {
     pub ledger_entry: u64,
     pub ledger_hash: Hex,
     pub data_key: Option<u32>,
-    /// The root key that opens it, where the backup names one
+    /// The root key that decrypts the backup, if the backup names one
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root_key: Option<String>,
     pub digest: Hex,
     pub records: u64,
-    /// Whether every chunk was opened with the root key, and the state compared with its digest
+    /// Whether every chunk was decrypted with the root key and the state was checked against its digest
     pub opened: bool,
 }
 
@@ -30,7 +30,7 @@ pub struct Backup {
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSummary {
-    /// The data folder that was made
+    /// The data directory that was created
     pub data: String,
     pub backup_at: Timestamp,
     pub ledger: Option<String>,

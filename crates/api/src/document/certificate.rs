@@ -8,7 +8,7 @@ use super::{Timestamp, field::document};
 use crate::{or_zero, v1};
 
 document! {
-    /// A certificate of a client, or a node of which every certificate is revoked
+    /// A client certificate, or a node whose certificates are all revoked
     struct Certificate shows v1::Certificate {
         serial: Option<String>,
         node: Option<u64>,
@@ -18,13 +18,13 @@ document! {
         revoked: Timestamp = revoked_ms,
         reason_code: Option<String>,
         reason: Option<String>,
-        /// Its authority was replaced
+        /// Whether the authority that issued the certificate was replaced
         outdated: bool,
     }
 }
 
 document! {
-    /// A new certificate and the authorities that verify servers; PEM
+    /// A new certificate and the authorities for verifying servers, in PEM format
     struct CertificateIssued shows v1::IssueCertificateResponse {
         serial: String,
         expires: Timestamp = expires_ms,
@@ -34,10 +34,10 @@ document! {
 }
 
 document! {
-    /// The certificate authorities of the client port; PEM
+    /// The certificate authorities of the client port, in PEM format
     struct Authorities shows v1::GetAuthoritiesResponse {
         ca: String = ca_pem,
-        /// The caller's certificate is from the authority that is being replaced
+        /// Whether the caller's certificate was issued by the authority that is being replaced
         must_renew: bool,
     }
 }

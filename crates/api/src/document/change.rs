@@ -1,10 +1,10 @@
-//! What declaring a resource changes.
+//! The changes that result from applying resources.
 
 use super::{Fire, Resource, field::document};
 use crate::{resource::Kind, v1};
 
 document! {
-    /// What declaring a resource changes
+    /// The change to one resource
     struct Change shows v1::ResourceChange {
         /// Such as `target`
         kind: &'static str = (kind),
@@ -22,7 +22,7 @@ document! {
     }
 }
 
-/// What declaring resources has changed, or would
+/// The changes that were applied, or that would be applied in a dry run
 #[derive(Clone, Debug, serde::Serialize, schemars::JsonSchema)]
 pub struct Changes {
     pub changes: Vec<Change>,

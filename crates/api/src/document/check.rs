@@ -12,7 +12,7 @@ document! {
         /// `notice`, `missing`, `refused` or `unanswered`
         weight: String,
         what: String,
-        /// The statement that fixes it
+        /// The statement that fixes the problem
         fix: Option<String> = mend,
         /// Alias of `fix`
         #[schemars(extend("deprecated" = true))]
@@ -26,7 +26,7 @@ document! {
         name: String,
         /// `server`, `account` or `for consumers`
         kind: String,
-        /// Why nothing can be done there
+        /// Why Revolve cannot operate on this endpoint
         #[serde(skip_serializing_if = "Option::is_none")]
         hindrance: Option<String>,
     }
@@ -36,28 +36,28 @@ document! {
     /// An existing login at a target
     struct ExistingLogin shows v1::ExistingLogin {
         name: String,
-        /// The credential that has it
+        /// The credential that manages the login
         credential: Option<String>,
     }
 }
 
 impl Obstacle {
-    /// Whether it blocks an operation.
+    /// Returns whether the problem blocks an operation.
     #[must_use]
     pub fn is_in_the_way(&self) -> bool {
         self.weight != "notice"
     }
 }
 
-/// How bad a finding is
+/// The severity of a finding
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Promises are broken, or will be at the next fault
+    /// A guarantee is broken, or will be at the next fault
     Critical,
-    /// Someone must act
+    /// A person needs to act
     Warning,
-    /// Worth knowing
+    /// For information only
     Notice,
 }
 
@@ -72,19 +72,19 @@ pub struct Diagnosis {
     pub why: &'static str,
     /// What to do next
     pub next: String,
-    /// This and the following are set where `finding list` has it too
+    /// `kind` and the following fields are set if `finding list` also reports the problem
     pub kind: Option<String>,
     pub cause: Option<String>,
     pub since: Option<super::Timestamp>,
     pub owners: Vec<String>,
 }
 
-/// What was found, the worst first
+/// The problems that the checks found, most severe first
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Report {
-    /// How many nodes have answered
+    /// How many nodes responded
     pub answered: usize,
-    /// How many were asked
+    /// How many nodes were queried
     pub asked: usize,
     pub leader: Option<u64>,
     /// The checks that ran

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::{Timestamp, field::document};
 use crate::v1;
 
-/// The highest level that `featureLevel` says.
+/// The highest level that `featureLevel` reports.
 const RELEASED_LEVEL: u32 = 2;
 
 /// A file of a debug bundle
@@ -25,9 +25,9 @@ document! {
         last_log: u64,
         applied: u64,
         digest: String,
-        /// How far the node's wall clock is ahead of the time it trusts
+        /// How far the node's wall clock is ahead of its trusted time
         clock_off_ms: Option<i64>,
-        /// Whether a change of the voters is under way
+        /// Whether a change of the voter set is in progress
         changing: bool,
         /// The cluster's feature level
         level: u32 = feature_level,
@@ -62,25 +62,25 @@ document! {
         reachable: bool,
         version: String,
         storage: String,
-        /// How many entries it lacks
+        /// How many log entries the node is behind
         lag: Option<u64>,
         silent_ms: Option<u64>,
-        /// Whether it was admitted and has not connected yet
+        /// Whether the node was admitted but has not connected yet
         awaited: bool,
         stays_learner: bool,
-        /// The highest level that its program knows
+        /// The highest feature level that the node's binary supports
         known_level: Option<u32> = known_feature_level,
-        /// No higher than 2, as `featureLevel` of the cluster
+        /// Capped at 2, like the cluster's `featureLevel`
         known_feature_level: Option<u32> =
             (|member: &v1::Member| member.known_feature_level.map(|level| level.min(RELEASED_LEVEL))),
     }
 }
 
 impl Cluster {
-    /// Whether there is a leader, every node is reachable, all intended voters vote, and the clock is right.
+    /// Returns whether there is a leader, every node is reachable, all intended voters vote, and the clock is right.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        let is_whole = |member: &Member| member.reachable && (member.voter || member.stays_learner);
-        self.clock_off_ms.is_none() && self.leader.is_some() && self.members.iter().all(is_whole)
+        let is_member_healthy = |member: &Member| member.reachable && (member.voter || member.stays_learner);
+        self.clock_off_ms.is_none() && self.leader.is_some() && self.members.iter().all(is_member_healthy)
     }
 }

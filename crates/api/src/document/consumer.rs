@@ -24,29 +24,29 @@ document! {
     struct ConsumerSpec declares v1::Consumer {
         /// The responsible person or team
         owner: String,
-        /// Where it runs. It gets no credential of another environment, and shares none without `shared`
+        /// The environment it runs in. It gets no credentials of other environments, and shares none without `shared`
         #[serde(default, skip_serializing_if = "String::is_empty")]
         environment: String,
-        /// It receives events, and no secret
+        /// Whether it receives only events and no secrets
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         listen_only: bool,
-        /// It is a gate, which lets workloads in and holds their leases. Only an admin declares this
+        /// Whether it is a gate, which admits workloads and holds their leases. Only an admin may set this
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         gate: bool,
         /// The events it receives
         #[serde(default)]
         subscription: SubscriptionSpec,
-        /// Whether rotations wait for it and its silence is escalated
+        /// Whether rotations wait for it, and missing acknowledgements are escalated
         #[serde(default = "yes")]
         required: bool,
-        /// The fewest instances that must enforce an event; all running ones must in any case. 1 by default
+        /// The minimum number of instances that must enforce an event; 1 by default. All running instances always must
         #[serde(default, skip_serializing_if = "is_one", deserialize_with = "scalar::nonzero")]
         #[schemars(range(min = 1))]
         instances: u32,
-        /// Where each event is posted; without it the consumer asks for its stream, or polls
+        /// The webhook that receives each event; without one, the consumer streams or polls the feed
         #[serde(default, skip_serializing_if = "Option::is_none")]
         webhook: Option<WebhookSpec>,
-        /// What happens when it does not acknowledge
+        /// What happens when the consumer does not acknowledge an event
         #[serde(default, skip_serializing_if = "SilenceSpec::is_none")]
         silence: SilenceSpec,
     }
@@ -56,7 +56,7 @@ document! {
     /// Deadlines for a consumer, and what happens when it misses them
     #[serde(default)]
     struct SilenceSpec declares v1::Silence {
-        /// Whom to ask at the third party
+        /// The contact person at the third party
         #[serde(skip_serializing_if = "String::is_empty")]
         contact: String,
         /// Time to enforce a revoked version or ended grant; the event's deadline by default
@@ -65,11 +65,12 @@ document! {
         /// Time to switch to a new version; the event's deadline by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         rotated_within: Option<document::Span> = rotated_within_ms,
-        /// How long after a deadline the notification `consumer-silent` goes out; never by default
+        /// How long after a missed deadline the `consumer-silent` notification is sent; never by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         #[serde(rename(deserialize = "escalateAfter"), alias = "tellAfter")]
         tell_after: Option<document::Span> = tell_after_ms,
-        /// How long after a deadline it is suspended, and can read only the versions it must switch to; never by default
+        /// How long after a missed deadline the consumer is suspended; never by default. A suspended consumer can read
+        /// only the versions that it must switch to
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         suspend_after: Option<document::Span> = suspend_after_ms,
     }
@@ -82,18 +83,18 @@ impl SilenceSpec {
 }
 
 document! {
-    /// An address that is sent signed requests, as Standard Webhooks describes them
+    /// An endpoint that receives signed requests in the Standard Webhooks format
     struct WebhookSpec declares v1::Webhook {
-        /// `https`, or `http` on the node itself
+        /// An `https` URL, or an `http` URL on the node itself
         url: String,
-        /// The credential whose value signs: base64 text of 24 to 64 bytes. Without one, the cluster signs with Ed25519
+        /// The credential whose value (24 to 64 bytes, base64) signs requests; else the cluster signs with Ed25519
         #[serde(default, skip_serializing_if = "String::is_empty")]
         sign_with: String,
     }
 }
 
 document! {
-    /// `{all: true}`, or lists of credentials and targets, or labels
+    /// The events to receive: `{all: true}`, lists of credentials and targets, or labels
     #[serde(default)]
     struct SubscriptionSpec declares v1::Subscription {
         #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -119,7 +120,7 @@ document! {
         outstanding: u64,
         oldest_outstanding: String = (oldest_outstanding),
         last_answer: Timestamp = last_answer_ms,
-        /// Why delivery to its webhook fails
+        /// Why delivery to the consumer's webhook is failing
         #[serde(skip_serializing_if = "Option::is_none")]
         undelivered: Option<String>,
         /// How long it took to receive its newest event
@@ -141,8 +142,8 @@ fn oldest_outstanding(wire: &v1::Consumer) -> String {
     Span(wire.oldest_outstanding_ms).to_string()
 }
 
-/// 0 counts as 1.
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands a reference")]
+/// Treats 0 as 1.
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_one(instances: &u32) -> bool {
     *instances <= 1
 }
@@ -252,7 +253,7 @@ fn subscription(row: &Consumer) -> v1::Subscription {
     v1::Subscription { credentials, labels: labels.clone(), ..subscription }
 }
 
-/// A consumer with what is outstanding at `now`.
+/// Converts a consumer to its message, counting the events that are outstanding at `now`.
 #[must_use]
 pub fn to_wire(state: &State, row: &Consumer, now: Time) -> v1::Consumer {
     let (mut outstanding, mut overdue, mut oldest) = (0, 0, None);
@@ -333,10 +334,10 @@ impl ResourceMessage for v1::Consumer {
     }
 
     fn concerns(&self, credential: &v1::Credential) -> bool {
-        self.subscription.as_ref().is_some_and(|about| {
-            about.all
-                || about.credentials.contains(&credential.name)
-                || about.targets.contains(&credential.target)
+        self.subscription.as_ref().is_some_and(|subscription| {
+            subscription.all
+                || subscription.credentials.contains(&credential.name)
+                || subscription.targets.contains(&credential.target)
         })
     }
 }

@@ -6,21 +6,21 @@ use super::{Span, Timestamp, field::document};
 use crate::v1;
 
 document! {
-    /// Work of a consumer that must not lose its login
+    /// A consumer's job that must not lose its login
     struct ConsumerJob shows v1::ConsumerJob {
         name: String,
         credential: String,
         consumer: String,
-        /// The version that it keeps
+        /// The version that the job keeps in use
         version: u32,
-        /// `running`, or `revoked` when its version has ended
+        /// `running`, or `revoked` once its version is revoked
         state: String,
-        /// The rotation that waits for it
+        /// The rotation that is waiting for the job
         rotation: Option<String>,
-        /// How long it may be silent
+        /// How long the job may go without a renewal
         ttl: Span = ttl_ms,
         started: Timestamp = started_ms,
-        /// When it counts as dead, unless it is renewed
+        /// When the job expires unless it is renewed
         expires: Timestamp = expires_ms,
     }
 }

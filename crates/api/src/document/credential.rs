@@ -16,7 +16,7 @@ use model::{
 use super::{Date, SecretRef, Summary, Timestamp, Tone, field::document, scalar};
 use crate::{FieldError, or_zero, parse, resource::ResourceMessage, v1};
 
-/// Most versions shown with one credential: the newest, and all that still live.
+/// How many of the newest versions are shown with a credential. Older versions are shown only if they are live.
 const VERSIONS_SHOWN: usize = 20;
 
 document! {
@@ -36,45 +36,46 @@ document! {
         /// The database that its consumers use; the target's by default
         #[serde(default, skip_serializing_if = "String::is_empty")]
         database: String,
-        /// The host at which its consumers connect, such as a pooler; the target's by default. Only an admin declares this
+        /// The host that consumers connect to, such as a pooler; the target's by default. Only an admin may set this
         #[serde(default, skip_serializing_if = "String::is_empty")]
         consumer_host: String,
-        /// The port at which its consumers connect; the target's by default. Only an admin declares this
+        /// The port that consumers connect to; the target's by default. Only an admin may set this
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         #[schemars(range(min = 1, max = 65535))]
         consumer_port: Option<u32>,
-        /// Further stores; `builtin` holds every credential anyway
+        /// Additional stores; the `builtin` store always has every credential
         #[serde(default)]
         stores: Vec<PlacementSpec>,
-        /// The workload of the identity by default; more than one needs `shared`
+        /// The workloads that use it; the identity's workload by default. More than one requires `shared`
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         workloads: Vec<String>,
-        /// Why several workloads share it, and until when
+        /// The exception that lets several workloads share the credential
         #[serde(default, skip_serializing_if = "Option::is_none")]
         shared: Option<SharedExceptionSpec>,
-        /// Why no schedule rotates it, who owns that, and the exit date
+        /// The exception that lets the credential go without a rotation schedule
         #[serde(default, skip_serializing_if = "Option::is_none")]
         #[serde(rename(deserialize = "rotationException"), alias = "unrotated")]
         unrotated: Option<SharedExceptionSpec>,
-        /// What makes up for the missing rotation; needs `rotationException`
+        /// Controls that compensate for the missing rotation; requires `rotationException`
         #[serde(default, skip_serializing_if = "Option::is_none")]
         compensating_controls: Option<CompensatingControlsSpec>,
-        /// Revolve itself logs in with it: `target/NAME`, or `store/NAME#FIELD` with a field of the access
+        /// Makes this Revolve's own login for `target/NAME`, or for one `access` field of a store as `store/NAME#FIELD`
         #[serde(default, skip_serializing_if = "String::is_empty")]
         access_for: String,
-        /// The value in use today, taken over as version 1 of a new credential; it is tried, and refused when it does not log in
+        /// The value currently in use, adopted as version 1 of a new credential. It is refused if a test login fails
         #[serde(default, skip_serializing)]
         adopt_password: Option<SecretRef>,
     }
 }
 
 document! {
-    /// Where a credential is kept
+    /// Where a credential is written in a store
     struct PlacementSpec declares v1::Placement {
         store: String,
         #[serde(default, skip_serializing_if = "String::is_empty")]
         path: String,
-        /// Further keys that are written into the secret, such as `DB_PASSWORD: password`, or a text with `{{field}}` or `{{field|url}}` in it
+        /// Additional keys to write into the secret. Each value is a field name, as in `DB_PASSWORD: password`, or a
+        /// template with `{{field}}` or `{{field|url}}`
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         keys: BTreeMap<String, String>,
     }
@@ -91,18 +92,18 @@ document! {
 }
 
 document! {
-    /// What limits the harm of a key that is not rotated
+    /// Controls that limit the risk of a key that is not rotated
     struct CompensatingControlsSpec declares v1::CompensatingControls {
-        /// Where its sessions may come from, such as `10.2.0.0/16`
+        /// The networks that its sessions may come from, such as `10.2.0.0/16`
         #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         networks: Vec<String>,
-        /// All that its users may have, in the target's words, such as `SELECT on public.invoices`
+        /// All privileges that its users may have, in the target's syntax, such as `SELECT on public.invoices`
         #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         privileges: Vec<String>,
         /// Report the first use from each address
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         report_use: bool,
-        /// A control that Revolve cannot see, such as an allowlist at the vendor
+        /// A control that Revolve cannot verify, such as an allowlist at the vendor
         #[serde(default, skip_serializing_if = "String::is_empty")]
         unverified: String,
     }
@@ -112,10 +113,10 @@ document! {
     /// Read-only status
     struct CredentialStatus shows v1::Credential {
         current_version: u32,
-        /// The rotation under way
+        /// The rotation in progress
         rotation: Option<String>,
         versions: Vec<VersionStatus>,
-        /// The consumers that have read it, and still may
+        /// The consumers that have read the credential and still have access to it
         #[serde(skip_serializing_if = "Vec::is_empty")]
         readers: Vec<String>,
     }
@@ -155,7 +156,7 @@ document! {
 document! {
     /// The result of a test login
     struct LoginProbe shows v1::Look {
-        /// `live`, `refused`, `absent`, or `unknown` where it could not be asked
+        /// `live`, `refused`, `absent`, or `unknown` if the login could not be tested
         found: String,
         at: Timestamp = at_ms,
         note: String,
@@ -169,10 +170,11 @@ fn single_user() -> String {
 impl TryFrom<v1::Credential> for PutCredential {
     type Error = FieldError;
 
-    /// Leaves the adopted secret out: the server seals it.
+    /// Omits the adopted secret, which the server seals separately.
     fn try_from(wire: v1::Credential) -> Result<Self, FieldError> {
-        let port = u16::try_from(wire.consumer_port)
-            .map_err(|_| FieldError::new("consumerPort", "is at most 65535").with_code(Code::OutOfRange))?;
+        let port = u16::try_from(wire.consumer_port).map_err(|_| {
+            FieldError::new("consumerPort", "must be at most 65535").with_code(Code::OutOfRange)
+        })?;
         let address = ConsumerAddress { database: wire.database, host: wire.consumer_host, port };
         Ok(Self {
             address: (address != ConsumerAddress::default()).then(|| Box::new(address)),
@@ -194,7 +196,7 @@ impl TryFrom<v1::Credential> for PutCredential {
     }
 }
 
-/// A credential with its versions: the newest, and all that still live.
+/// Converts a credential to its message, with its newest versions and all live ones.
 #[must_use]
 pub fn to_wire(state: &State, row: &Credential) -> v1::Credential {
     let mut versions: Vec<_> = state
@@ -324,33 +326,38 @@ impl ResourceMessage for v1::Credential {
 
 fn strategy(name: &str, usernames: Vec<String>) -> Result<Strategy, FieldError> {
     let count = usernames.len();
-    let wrong = |wanted| FieldError::new("usernames", format!("`{name}` takes {wanted}, not {count}"));
-    let one = |usernames: Vec<String>| <[String; 1]>::try_from(usernames).map_err(|_| wrong("one username"));
+    let wrong_count =
+        |expected| FieldError::new("usernames", format!("`{name}` takes {expected}, not {count}"));
+    let one =
+        |usernames: Vec<String>| <[String; 1]>::try_from(usernames).map_err(|_| wrong_count("one username"));
     match name {
         "single-user" => one(usernames).map(|[username]| Strategy::SingleUser { username }),
         "overlapping" => one(usernames).map(|[username]| Strategy::Overlapping { username }),
         "alternating-users" => <[String; 2]>::try_from(usernames)
             .map(|usernames| Strategy::AlternatingUsers { usernames })
-            .map_err(|_| wrong("two usernames")),
+            .map_err(|_| wrong_count("two usernames")),
         _ => Err(FieldError::new("strategy", "use one of `single-user`, `alternating-users`, `overlapping`")),
     }
 }
 
-fn placement((at, wire): (usize, &v1::Placement)) -> Result<Placement, FieldError> {
-    let within = |error: FieldError| error.within(format_args!("stores[{at}]"));
+fn placement((index, wire): (usize, &v1::Placement)) -> Result<Placement, FieldError> {
+    let within = |error: FieldError| error.within(format_args!("stores[{index}]"));
     let store = parse("store", &wire.store).map_err(within)?;
     if wire.path.contains('\n') {
-        return Err(within(FieldError::new("path", "has more than one line")));
+        return Err(within(FieldError::new("path", "must be a single line")));
     }
     let is_key =
         |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
-    for (key, holds) in &wire.keys {
+    for (key, value) in &wire.keys {
         if !is_key(key) {
-            return Err(within(FieldError::new("keys", "letters, digits and _-. name a key")));
+            return Err(within(FieldError::new(
+                "keys",
+                "a key must consist of letters, digits, `_`, `-` and `.`",
+            )));
         }
-        if holds.is_empty() || holds.contains('\n') {
+        if value.is_empty() || value.contains('\n') {
             let problem = format!(
-                "`{key}` holds a field such as `password`, or one line with `{{{{password}}}}` in it"
+                "`{key}` must be a field such as `password`, or a single line that contains `{{{{password}}}}`"
             );
             return Err(within(FieldError::new("keys", problem)));
         }
@@ -365,12 +372,12 @@ mod tests {
     #[test]
     fn a_strategy_takes_exactly_its_number_of_users() {
         let users = |count: usize| (0..count).map(|n| format!("app{n}")).collect::<Vec<_>>();
-        for (name, wanted) in [("single-user", 1), ("overlapping", 1), ("alternating-users", 2)] {
+        for (name, expected) in [("single-user", 1), ("overlapping", 1), ("alternating-users", 2)] {
             for count in 0..4 {
-                let read = strategy(name, users(count));
-                assert_eq!(read.is_ok(), count == wanted, "{name} with {count}");
-                if let Ok(read) = read {
-                    assert_eq!((read.as_str(), read.usernames().len()), (name, wanted));
+                let parsed = strategy(name, users(count));
+                assert_eq!(parsed.is_ok(), count == expected, "{name} with {count}");
+                if let Ok(parsed) = parsed {
+                    assert_eq!((parsed.as_str(), parsed.usernames().len()), (name, expected));
                 }
             }
         }
@@ -378,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_placement_is_named_with_its_place() {
+    fn the_error_for_an_invalid_placement_includes_its_index() {
         let wire = v1::Credential {
             name: "c".into(),
             identity: "i".into(),

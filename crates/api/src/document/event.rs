@@ -31,7 +31,7 @@ document! {
         target: String,
         reason_code: String,
         revocation: Option<String>,
-        /// When it must be enforced
+        /// The deadline for enforcing the event
         deadline: Timestamp = deadline_ms,
     }
 }
@@ -55,7 +55,7 @@ document! {
 }
 
 document! {
-    /// Nothing is missing up to a revision
+    /// Confirms that the feed is complete up to a revision
     struct Heartbeat shows v1::Heartbeat {
         revision: u64,
         at: Timestamp = at_ms,
@@ -72,7 +72,7 @@ pub struct FeedPage {
     pub at: Timestamp,
     /// Changes when the subscription changes; read the snapshot then
     pub subscription: String,
-    /// Signed: up to which revision the feed is complete, and when; a JWS
+    /// A signed statement (JWS) that the feed was complete up to a revision at a given time
     pub checkpoint: String,
 }
 
@@ -86,38 +86,38 @@ pub struct Start {
 }
 
 document! {
-    /// How far a consumer has acted
+    /// The revision up to which the consumer has enforced all events
     struct AcknowledgeResult shows v1::AcknowledgeResponse {
         enforced_up_to: u64,
     }
 }
 
 fn kind(wire: &v1::Event) -> &'static str {
-    use event::EventKind as Word;
+    use event::EventKind as ModelKind;
     match wire.kind() {
         v1::EventKind::Unspecified => "unspecified",
-        v1::EventKind::CredentialRotated => Word::CredentialRotated.as_str(),
-        v1::EventKind::CredentialRevoked => Word::CredentialRevoked.as_str(),
-        v1::EventKind::CredentialRestored => Word::CredentialRestored.as_str(),
-        v1::EventKind::HoldLifted => Word::HoldLifted.as_str(),
-        v1::EventKind::GrantEnded => Word::GrantEnded.as_str(),
+        v1::EventKind::CredentialRotated => ModelKind::CredentialRotated.as_str(),
+        v1::EventKind::CredentialRevoked => ModelKind::CredentialRevoked.as_str(),
+        v1::EventKind::CredentialRestored => ModelKind::CredentialRestored.as_str(),
+        v1::EventKind::HoldLifted => ModelKind::HoldLifted.as_str(),
+        v1::EventKind::GrantEnded => ModelKind::GrantEnded.as_str(),
     }
 }
 
 impl From<event::EventKind> for v1::EventKind {
     fn from(kind: event::EventKind) -> Self {
-        use event::EventKind as Word;
+        use event::EventKind as ModelKind;
         match kind {
-            Word::CredentialRotated => Self::CredentialRotated,
-            Word::CredentialRevoked => Self::CredentialRevoked,
-            Word::CredentialRestored => Self::CredentialRestored,
-            Word::HoldLifted => Self::HoldLifted,
-            Word::GrantEnded => Self::GrantEnded,
+            ModelKind::CredentialRotated => Self::CredentialRotated,
+            ModelKind::CredentialRevoked => Self::CredentialRevoked,
+            ModelKind::CredentialRestored => Self::CredentialRestored,
+            ModelKind::HoldLifted => Self::HoldLifted,
+            ModelKind::GrantEnded => Self::GrantEnded,
         }
     }
 }
 
-/// An event, with the revision of the one before it in the same stream.
+/// Converts an event to its message. `previous_revision` is the revision of the preceding event in the same stream.
 #[must_use]
 pub fn to_wire(row: &event::Event, previous_revision: u64) -> v1::Event {
     let (credential, version, grant) = match &row.about {

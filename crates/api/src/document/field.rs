@@ -1,4 +1,4 @@
-//! Copies the fields of documents from and to messages, so that a field is one line in one file.
+//! Macros and traits that convert between documents and protobuf messages, so that each field is declared only once.
 //!
 //! ```text
 //! document! {
@@ -17,12 +17,12 @@ use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{Date, Hex, SecretRef, Span, Timestamp};
 
-/// A value of a document that is read from a field of a message. On the wire, 0 and "" say that there is none.
+/// Reads a document value from a message field. On the wire, 0 and "" mean "not set".
 pub trait FromWire<W> {
     fn from_wire(wire: &W) -> Self;
 }
 
-/// A value of a document that is written into a field of a message.
+/// Writes a document value into a message field.
 pub trait IntoWire<W> {
     fn into_wire<E>(self, secrets: ReadSecret<'_, E>) -> Result<W, E>;
 }
@@ -54,7 +54,7 @@ macro_rules! document {
         impl $crate::document::field::IntoWire<$wire> for $name {
             fn into_wire<E>(self, secrets: $crate::document::ReadSecret<'_, E>) -> Result<$wire, E> {
                 let mut wire = <$wire>::default();
-                $($crate::document::field::place!(wire.$field $(= $from)?) =
+                $($crate::document::field::wire_field!(wire.$field $(= $from)?) =
                     $crate::document::field::IntoWire::into_wire(self.$field, secrets)?;)*
                 Ok(wire)
             }
@@ -72,7 +72,7 @@ macro_rules! from_wire {
     ($name:ident, $wire:ty, $($field:ident $(= $from:tt)?,)*) => {
         impl From<&$wire> for $name {
             fn from(wire: &$wire) -> Self {
-                Self { $($field: $crate::document::field::value!(wire.$field $(= $from)?),)* }
+                Self { $($field: $crate::document::field::field_value!(wire.$field $(= $from)?),)* }
             }
         }
 
@@ -90,7 +90,7 @@ macro_rules! from_wire {
     };
 }
 
-macro_rules! value {
+macro_rules! field_value {
     ($wire:ident.$field:ident) => {
         $crate::document::field::FromWire::from_wire(&$wire.$field)
     };
@@ -102,7 +102,7 @@ macro_rules! value {
     };
 }
 
-macro_rules! place {
+macro_rules! wire_field {
     ($wire:ident.$field:ident) => {
         $wire.$field
     };
@@ -111,9 +111,9 @@ macro_rules! place {
     };
 }
 
-pub(crate) use {document, from_wire, place, value};
+pub(crate) use {document, field_value, from_wire, wire_field};
 
-macro_rules! same {
+macro_rules! identity_conversions {
     ($($type:ty)*) => {$(
         impl FromWire<$type> for $type {
             fn from_wire(wire: &$type) -> Self {
@@ -129,7 +129,7 @@ macro_rules! same {
     )*};
 }
 
-same!(String bool u32 u64 i64 BTreeMap<String, String>);
+identity_conversions!(String bool u32 u64 i64 BTreeMap<String, String>);
 
 macro_rules! none_is_empty {
     ($($type:ty: $wire:ty;)*) => {$(
@@ -203,7 +203,7 @@ impl<W, T: IntoWire<W>> IntoWire<Vec<W>> for Vec<T> {
     }
 }
 
-// A secret is never shown: no document is made from one.
+// Secrets are never shown, so reading one from a message always yields an empty value.
 
 impl FromWire<String> for Option<SecretRef> {
     fn from_wire(_secret: &String) -> Self {
@@ -226,7 +226,7 @@ impl FromWire<BTreeMap<String, String>> for BTreeMap<String, SecretRef> {
 
 impl IntoWire<BTreeMap<String, String>> for BTreeMap<String, SecretRef> {
     fn into_wire<E>(self, secrets: ReadSecret<'_, E>) -> Result<BTreeMap<String, String>, E> {
-        let read = self.into_iter().map(|(key, it)| Ok((key, secrets(&it)?.expose_secret().to_owned())));
-        read.collect()
+        let resolved = self.into_iter().map(|(key, it)| Ok((key, secrets(&it)?.expose_secret().to_owned())));
+        resolved.collect()
     }
 }

@@ -10,7 +10,7 @@ document! {
     struct Finding shows v1::Finding {
         /// Such as `owner-gone`
         kind: String,
-        /// What it is about, such as `identity/orders`
+        /// The affected object, such as `identity/orders`
         object: String,
         since: Timestamp = since_ms,
         text: String,
@@ -19,28 +19,28 @@ document! {
         /// The command to run next
         next: String,
         severity: Severity = (|wire: &v1::Finding| Severity::named(&wire.severity)),
-        /// Findings with the same cause follow each other
+        /// The underlying cause; findings with the same cause are listed together
         cause: String,
     }
 }
 
 impl From<finding::Finding> for v1::Finding {
-    fn from(found: finding::Finding) -> Self {
+    fn from(row: finding::Finding) -> Self {
         Self {
-            kind: found.kind.to_string(),
-            object: found.object,
-            since_ms: found.since.0,
-            text: found.text,
-            owners: found.owners,
-            next: found.next,
-            severity: found.kind.severity().as_str().to_owned(),
-            cause: found.cause,
+            kind: row.kind.to_string(),
+            object: row.object,
+            since_ms: row.since.0,
+            text: row.text,
+            owners: row.owners,
+            next: row.next,
+            severity: row.kind.severity().as_str().to_owned(),
+            cause: row.cause,
         }
     }
 }
 
 impl Severity {
-    /// An unknown word counts as a warning.
+    /// Parses a severity. An unknown name is treated as a warning.
     #[must_use]
     pub fn named(word: &str) -> Self {
         match word {

@@ -17,7 +17,7 @@ use super::{Moment, Summary, Timestamp, Tone, field::document, scalar};
 use crate::{FieldError, field_error::parse_all, or_zero, parse, resource::ResourceMessage, v1};
 
 document! {
-    /// Dates on which schedules start no rotation; triggers and revocations go on
+    /// Dates on which schedules start no rotations; manual triggers and revocations still work
     struct FreezeSpec declares v1::Freeze {
         /// The responsible person or team
         owner: String,
@@ -26,7 +26,7 @@ document! {
         /// An IANA time zone, such as `Europe/Prague`; UTC by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         time_zone: Option<String>,
-        /// The credentials that it is for; all by default
+        /// The credentials that the freeze applies to; all by default
         #[serde(default, skip_serializing_if = "is_all")]
         selector: FreezeSelectorSpec,
     }
@@ -64,7 +64,7 @@ document! {
     /// Read-only status
     struct FreezeStatus shows v1::Freeze {
         active: bool,
-        /// Of the present or next period; null when all are over
+        /// The start of the current or next period; null once all periods are over
         start: Timestamp = start_ms,
         end: Timestamp = end_ms,
     }

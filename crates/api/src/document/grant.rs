@@ -34,9 +34,9 @@ document! {
         failed_attempts: u32,
         failure: Option<String>,
         ended_revision: Option<u64>,
-        /// Why it could not be activated, and what was left behind at the target
+        /// Why activation failed, and what was left behind at the target
         notes: Vec<String>,
-        /// For an envelope: how many of its holders open it together
+        /// For an envelope: how many holders are needed to open it
         threshold: Option<u32>,
         /// For an envelope: each holder's name and the fingerprint of their key
         holders: Vec<String>,
@@ -53,7 +53,7 @@ document! {
     }
 }
 
-/// A grant that was asked for
+/// The id of a requested grant
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct GrantReference {
     pub id: String,

@@ -29,36 +29,36 @@ use crate::{
     v1,
 };
 
-// Nothing is required here: the cluster says why each field must be there.
+// All fields are optional here, so that the cluster can explain why a missing one is required.
 document! {
     /// A named non-human principal
     #[serde(default)]
     struct IdentitySpec declares v1::Identity {
-        /// The one responsible person or team
+        /// The single responsible person or team
         owner: String,
-        /// The one thing it is for
+        /// The single purpose of the identity
         purpose: String,
-        /// The one workload that acts as it
+        /// The single workload that uses the identity
         workload: String,
-        /// Where that runs, such as `production`
+        /// The environment that the workload runs in, such as `production`
         environment: String,
         /// When its next review is due; must be in the future
         review_by: Option<Date> = review_by_ms,
         /// How the workload authenticates to get a cluster token
         #[serde(skip_serializing_if = "Option::is_none")]
         authentication: Option<AuthenticationSpec>,
-        /// How much it decides by itself, which limits its leases; `scripted` by default
+        /// How autonomously the workload acts, which limits its leases; `scripted` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         #[schemars(extend("enum" = words(&AUTONOMY)))]
         autonomy: Option<String>,
         /// Its working hours; sessions and leases outside them raise a finding
         #[serde(skip_serializing_if = "Option::is_none")]
         hours: Option<WindowSpec>,
-        /// With `declared` it has leases only in tasks that others declare; `own` by default
+        /// With `declared`, it gets leases only within tasks that others declare for it; `own` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         #[schemars(extend("enum" = words(&TASKS)))]
         tasks: Option<String>,
-        /// The identities that may declare its tasks, beside admins and operators
+        /// The identities that may declare its tasks, in addition to admins and operators
         #[serde(skip_serializing_if = "Vec::is_empty")]
         tasks_from: Vec<String>,
     }
@@ -67,11 +67,11 @@ document! {
 document! {
     /// Read-only status
     struct IdentityStatus shows v1::Identity {
-        /// It gets no access until someone unlocks it
+        /// Whether the identity is locked; it gets no access until it is unlocked
         locked: bool,
         /// `low`, `elevated` or `high`, as last set
         risk: String,
-        /// When it had a lease or read a secret last, to the day
+        /// The day on which it last had a lease or read a secret
         last_used: Timestamp = used_ms,
         review: Option<IdentityReview>,
     }
@@ -102,7 +102,7 @@ pub(super) const AUTONOMY: [(&str, Autonomy); 3] = [
 ];
 
 const DECLARED: &str = "declared";
-/// Whether others declare its tasks.
+/// The values of `tasks`, and whether each means that others declare the identity's tasks.
 const TASKS: [(&str, bool); 2] = [("own", false), (DECLARED, true)];
 
 fn declared_tasks(wire: &v1::Identity) -> Result<Option<Box<DeclaredTasks>>, FieldError> {
@@ -112,54 +112,56 @@ fn declared_tasks(wire: &v1::Identity) -> Result<Option<Box<DeclaredTasks>>, Fie
     if wire.tasks_from.is_empty() {
         Ok(None)
     } else {
-        Err(FieldError::new("tasksFrom", "it needs `tasks: declared`"))
+        Err(FieldError::new("tasksFrom", "requires `tasks: declared`"))
     }
 }
 
-/// Parses an autonomy level, with `otherwise` as the default.
-pub(super) fn autonomy(text: &str, otherwise: Autonomy) -> Result<Autonomy, FieldError> {
-    if text.is_empty() { Ok(otherwise) } else { word("autonomy", text, &AUTONOMY) }
+/// Parses an autonomy level. An empty string yields `default`.
+pub(super) fn autonomy(text: &str, default: Autonomy) -> Result<Autonomy, FieldError> {
+    if text.is_empty() { Ok(default) } else { word("autonomy", text, &AUTONOMY) }
 }
 
 document! {
-    /// What the workload already has: tokens of an issuer (JWT), or a certificate
+    /// How a workload proves its identity: with a JWT from an issuer, or with a certificate
     #[serde(default)]
     struct AuthenticationSpec declares v1::Authentication {
-        /// The `iss` claim, such as `https://token.actions.githubusercontent.com`, or a trust domain such as `spiffe://corp`
+        /// The `iss` claim, such as `https://token.actions.githubusercontent.com`, or a trust domain such as
+        /// `spiffe://corp`
         #[serde(skip_serializing_if = "String::is_empty")]
         issuer: String,
-        /// What `aud` must name, such as `revolve`
+        /// The required `aud` claim, such as `revolve`
         #[serde(skip_serializing_if = "String::is_empty")]
         audience: String,
-        /// Claims with the one value that each must have; `/kubernetes.io/namespace` leads into an object
+        /// Required claims and their values; a path such as `/kubernetes.io/namespace` selects a nested claim
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         claims: BTreeMap<String, String>,
-        /// The keys of the issuer (JWKS), where the nodes cannot read them from it
+        /// The issuer's keys (JWKS), for when the nodes cannot fetch them from the issuer
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         keys: Option<String>,
-        /// In place of an issuer: its SPIFFE ID, such as `spiffe://corp/reports`, or the name of a certificate of this cluster
+        /// Instead of an issuer: the workload's SPIFFE ID, such as `spiffe://corp/reports`, or the name in a
+        /// certificate that this cluster issued
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         certificate: Option<String>,
-        /// Who issues such certificates (PEM); this cluster by default
+        /// The authorities that issue the workload's certificate (PEM); this cluster by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         authorities: Option<String>,
-        /// Where nodes read the keys and authorities; by OpenID discovery unless given
+        /// Where nodes fetch the keys and authorities; OpenID discovery by default
         #[serde(skip_serializing_if = "Option::is_none")]
         keys_from: Option<KeySourceSpec>,
     }
 }
 
 document! {
-    /// Where nodes read the keys of an issuer, or the bundle of a SPIFFE trust domain
+    /// Where nodes fetch the keys of an issuer, or the bundle of a SPIFFE trust domain
     #[serde(default)]
     struct KeySourceSpec declares v1::KeySource {
-        /// A JWKS or a SPIFFE bundle endpoint; by OpenID discovery unless given
+        /// The URL of a JWKS or a SPIFFE bundle endpoint; found by OpenID discovery by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         url: Option<String>,
-        /// A file on every node with the authorities of that server (PEM); the system's by default
+        /// A file on every node with the CA certificates for that server (PEM); the system's by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         ca_file: Option<String>,
-        /// A file on every node with a JWT that is sent to `url`, such as that of a service account
+        /// A file on every node with a JWT to send to `url`, such as a service account token
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         token_file: Option<String>,
         /// The SPIFFE ID of the bundle endpoint, for the profile `https_spiffe`

@@ -4,14 +4,14 @@ use super::{Timestamp, field::document};
 use crate::v1;
 
 document! {
-    /// All keys
+    /// The status of the data keys and root keys
     struct Keys shows v1::GetKeyStatusResponse {
         data_keys: Vec<DataKey>,
         root_keys: Vec<RootKey>,
         nodes: Vec<u64>,
-        /// Clients whose certificates are all from a replaced authority
+        /// Clients whose certificates were all issued by a replaced authority
         outdated_clients: Vec<String>,
-        /// What is left to do, in order; the command line fills it in with its commands
+        /// The remaining steps, in order; only the CLI fills this in, with its commands
         next: Vec<String> = (|_| Vec::new()),
     }
 }
@@ -52,7 +52,7 @@ document! {
 }
 
 document! {
-    /// The root key that wraps the data keys now, and the one before
+    /// The root key that now wraps the data keys, and the previous one
     struct RootKeyRotated shows v1::RotateRootKeyResponse {
         id: String,
         former: String,
@@ -67,7 +67,7 @@ document! {
 }
 
 document! {
-    /// The new key that signs for partners
+    /// The new key that signs tokens for partners
     struct SigningKeyRotated shows v1::RotateSigningKeyResponse {
         id: u32,
         signs_from: Timestamp = signs_from_ms,
@@ -75,7 +75,7 @@ document! {
 }
 
 impl Keys {
-    /// How many values are left under data key `id`; `None` once it is destroyed.
+    /// Returns how many values are still sealed under data key `id`, or `None` once the key is destroyed.
     #[must_use]
     pub fn values_left(&self, id: u32) -> Option<u64> {
         let key = self.data_keys.iter().find(|key| key.id == id && key.state != "destroyed");

@@ -1,4 +1,4 @@
-//! Documents and conversions of leases: temporary logins for machines.
+//! Documents and conversions of leases: temporary logins for workloads.
 
 use model::{
     command::{EndLeases, IssueLease, RenewLease},
@@ -13,7 +13,7 @@ use super::{Timestamp, field::document, grant::end_reason, secret::exposed};
 use crate::{FieldError, check_no_token, or_zero, parse, v1};
 
 document! {
-    /// A temporary login of a machine, without its secret
+    /// A workload's temporary login, without its secret
     struct Lease shows v1::Lease {
         id: String,
         identity: String,
@@ -22,7 +22,7 @@ document! {
         task: String,
         step: Option<String>,
         template: String,
-        /// Who asked for it
+        /// The principal that requested the lease
         requester: String,
         /// `starting`, `active`, `ending` or `ended`
         state: String,
@@ -37,13 +37,13 @@ document! {
 }
 
 document! {
-    /// When a lease that was renewed ends
+    /// The new expiry of a renewed lease
     struct LeaseRenewed shows v1::RenewLeaseResponse {
         expires: Timestamp = expires_ms,
     }
 }
 
-/// A lease with its login, which is shown this once
+/// A lease with its login, which is shown only once
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct LeaseIssued {
     pub id: String,
@@ -52,7 +52,7 @@ pub struct LeaseIssued {
     #[schemars(with = "String")]
     pub password: SecretString,
     pub expires: Timestamp,
-    /// What the target's provider needs, such as host and port
+    /// Connection parameters of the target, such as host and port
     pub connection: std::collections::BTreeMap<String, String>,
     pub target: String,
     pub role: String,
@@ -117,7 +117,7 @@ impl TryFrom<v1::EndLeasesRequest> for EndLeases {
 }
 
 impl v1::Lease {
-    /// The message of a row, if it is of a lease.
+    /// Converts a grant row to its message, or returns `None` if the row is not a lease.
     #[must_use]
     pub fn of(row: &Grant) -> Option<Self> {
         let lease = row.lease.as_ref()?;

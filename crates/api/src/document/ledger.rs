@@ -1,4 +1,4 @@
-//! The ledger: its entries and its end.
+//! Documents and conversions of ledger entries and the ledger's head.
 
 use model::ledger::LedgerEntry;
 
@@ -10,16 +10,16 @@ document! {
     struct LedgerHead shows v1::GetLedgerResponse {
         sequence: u64,
         hash: Hex,
-        /// The revision of the last event, where the cluster was asked
+        /// The revision of the last event; set only if the head was read from the cluster
         #[serde(skip_serializing_if = "Option::is_none")]
         revision: Option<u64> = (|wire: &v1::GetLedgerResponse| Some(wire.revision)),
-        /// What `revolve ledger verify --key` checks signatures with, where the cluster was asked
+        /// The key for `revolve ledger verify --key`; set only if the head was read from the cluster
         #[serde(skip_serializing_if = "Option::is_none")]
         public_key: Option<String>,
     }
 }
 
-/// An entry with what it states, as far as this build can read it.
+/// Converts a ledger entry to its message, including the decoded statement if this build can decode it.
 #[must_use]
 pub fn to_wire(entry: &LedgerEntry) -> v1::LedgerEntry {
     let bare = v1::LedgerEntry {
@@ -30,13 +30,13 @@ pub fn to_wire(entry: &LedgerEntry) -> v1::LedgerEntry {
         ..v1::LedgerEntry::default()
     };
     let Ok(statement) = entry.statement() else { return bare };
-    let what = &statement.what;
+    let content = &statement.what;
     v1::LedgerEntry {
         at_ms: statement.at.0,
-        subject: what.subject(),
-        statement: what.verb(),
-        reason_code: what.code().map(|code| code.as_str().to_owned()).unwrap_or_default(),
-        revision: what.revision().unwrap_or_default(),
+        subject: content.subject(),
+        statement: content.verb(),
+        reason_code: content.code().map(|code| code.as_str().to_owned()).unwrap_or_default(),
+        revision: content.revision().unwrap_or_default(),
         actor: statement.actor,
         action: statement.action,
         why: statement.why,
@@ -44,10 +44,10 @@ pub fn to_wire(entry: &LedgerEntry) -> v1::LedgerEntry {
     }
 }
 
-/// The entry that was sent. Checking that it follows is left to the caller.
+/// Converts a message to a ledger entry. The caller must check that it continues the hash chain.
 ///
 /// # Errors
-/// A hash does not have 32 bytes.
+/// Fails if a hash is not 32 bytes long.
 pub fn from_wire(entry: &v1::LedgerEntry) -> Result<LedgerEntry, std::array::TryFromSliceError> {
     Ok(LedgerEntry {
         sequence: entry.sequence,

@@ -1,5 +1,6 @@
-//! The documents that people and programs read and write: what `apply` takes, and what answers look like in JSON and YAML.
-//! Each noun has a file with its documents, and with the conversions between them, its messages and the model.
+//! The JSON and YAML documents of the API: the input of `apply`, and the bodies of responses.
+//!
+//! Each module defines the documents of one concept, and the conversions between documents, messages and the model.
 
 pub mod approval;
 pub mod audit;

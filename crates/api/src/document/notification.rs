@@ -31,7 +31,7 @@ document! {
         selector: SelectorSpec,
         /// Such as `smtp` or `slack`
         kind: String,
-        /// What the kind needs
+        /// Parameters specific to the kind
         #[serde(default)]
         #[schemars(with = "BTreeMap<String, scalar::Text>")]
         params: BTreeMap<String, String>,
@@ -71,7 +71,7 @@ document! {
         /// Alias of `lastSent`
         #[schemars(extend("deprecated" = true))]
         last_told: Timestamp = last_told_ms,
-        /// Why the last message did not arrive
+        /// Why the last message was not delivered
         failure: Option<String>,
         failed_attempts: u32,
         failed: Timestamp = failed_ms,
@@ -107,7 +107,7 @@ fn is_all(selector: &SelectorSpec) -> bool {
 impl TryFrom<v1::Notification> for PutNotification {
     type Error = FieldError;
 
-    /// Leaves the access out: the server seals it.
+    /// Omits the access secrets, which the server seals separately.
     fn try_from(wire: v1::Notification) -> Result<Self, FieldError> {
         let selector = wire.selector.unwrap_or_default();
         Ok(Self {

@@ -32,15 +32,15 @@ document! {
         resource: String,
         /// True if it would now be denied, false if it would now be allowed
         denied: bool,
-        /// By which policies, or why not
+        /// The policies that deny the request, or why none does
         why: String,
     }
 }
 
 document! {
-    /// What other policies would change
+    /// The decisions that a policy change would alter
     struct PolicySimulation shows v1::SimulatePoliciesResponse {
-        /// Requests that were evaluated again
+        /// How many requests were evaluated again
         judged: u32,
         changed: Vec<ChangedAnswer>,
     }

@@ -1,4 +1,4 @@
-//! Resources of any kind: as they are declared, and as they are shown.
+//! Resources of any kind, both as `apply` reads them and as `get` shows them.
 
 use std::{
     borrow::Cow,
@@ -22,7 +22,7 @@ use crate::{
 
 pub const API_VERSION: &str = "revolve/v1";
 
-/// A resource as `apply` reads it, strictly. `Name` may carry the position in the file.
+/// A resource as `apply` reads it; unknown fields are rejected. `Name` may carry the position in the file.
 #[derive(Clone, Debug)]
 pub struct Declaration<Name = String> {
     pub kind: Kind,
@@ -31,7 +31,7 @@ pub struct Declaration<Name = String> {
     pub spec: Spec,
 }
 
-/// A resource as it can be applied, with what the cluster adds.
+/// A resource as `get` shows it: the declaration, which can be applied again, and the status.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Resource {
@@ -63,7 +63,7 @@ pub struct Summary {
     pub state: String,
     pub tone: Tone,
     pub moment: Option<Moment>,
-    /// Set if it concerns exactly one credential; for several see [`v1::Resource::concerns`].
+    /// Set if the resource concerns exactly one credential; for several see [`v1::Resource::concerns`].
     pub credential: Option<String>,
     /// Owner, environment and target are set only if the resource declares them itself.
     pub owner: Option<String>,
@@ -91,18 +91,18 @@ pub enum Tone {
     Bad,
 }
 
-/// The instant that matters most of a resource.
+/// The most relevant point in time of a resource.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
-    /// What happens or happened then, such as `next`.
+    /// What happens or happened at that time, such as `next`.
     pub what: &'static str,
     /// 0 for never.
     pub at: Time,
-    /// Whether it must not pass.
+    /// Whether the time is a deadline that must not be missed.
     pub is_deadline: bool,
 }
 
-/// The JSON Schema of what `apply` reads. It is of draft 7, which editors know best.
+/// Returns the JSON Schema of the input of `apply`. It uses draft 7, which editors support best.
 #[must_use]
 pub fn schema() -> Schema {
     let settings = SchemaSettings::draft07()
@@ -113,7 +113,7 @@ pub fn schema() -> Schema {
     schema
 }
 
-/// The names of all fields that `apply` reads, at any depth.
+/// Returns the names of all fields that `apply` reads, at any depth.
 #[must_use]
 pub fn fields() -> BTreeSet<String> {
     fn collect(schema: &Value, fields: &mut BTreeSet<String>) {
@@ -145,14 +145,15 @@ fn allow_aliases(schema: &mut Schema) {
             properties.insert(alias.to_owned(), json!({ "description": format!("Alias of `{name}`") }));
         }
         let Some(Value::Array(required)) = schema.get_mut("required") else { continue };
-        if let Some(at) = required.iter().position(|field| field.as_str() == Some(name)) {
-            required.remove(at);
+        if let Some(index) = required.iter().position(|field| field.as_str() == Some(name)) {
+            required.remove(index);
             schema.insert("oneOf".to_owned(), json!([{ "required": [name] }, { "required": [alias] }]));
         }
     }
 }
 
-/// An empty default means "not set". An editor would offer it as a value, and a generated client would send it.
+/// Removes an empty `default`, which means "not set". Otherwise an editor would suggest it as a value, and a generated
+/// client would send it.
 pub fn drop_empty_default(schema: &mut Schema) {
     let is_empty = schema.get("default").is_some_and(|value| match value {
         Value::Null => true,
@@ -224,7 +225,7 @@ enum Key {
     Kind,
     Metadata,
     Spec,
-    /// Shown by `get`; not read, so that what was shown can be applied.
+    /// Printed by `get` and ignored here, so that the output of `get` can be applied.
     Status,
 }
 
@@ -253,7 +254,7 @@ impl<'de, Name: Deserialize<'de>> de::Visitor<'de> for Fields<Name> {
                 Key::Kind => kind = Some(map.next_value::<Kind>()?),
                 Key::Metadata => metadata = Some(map.next_value::<Metadata<Name>>()?),
                 Key::Spec => {
-                    let kind = kind.ok_or_else(|| M::Error::custom("`kind` must stand before `spec`"))?;
+                    let kind = kind.ok_or_else(|| M::Error::custom("`kind` must come before `spec`"))?;
                     spec = Some(Spec::read(kind, &mut map)?);
                 }
                 Key::Status => {
@@ -264,7 +265,7 @@ impl<'de, Name: Deserialize<'de>> de::Visitor<'de> for Fields<Name> {
         let version = version.ok_or_else(|| M::Error::missing_field("apiVersion"))?;
         if version != API_VERSION {
             return Err(M::Error::custom(format!(
-                "apiVersion `{version}` is not known; write `{API_VERSION}`"
+                "apiVersion `{version}` is not supported; write `{API_VERSION}`"
             )));
         }
         let metadata = metadata.ok_or_else(|| M::Error::missing_field("metadata"))?;

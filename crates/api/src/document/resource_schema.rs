@@ -1,4 +1,4 @@
-//! The schemas of resources in the HTTP API. Each kind has its own, so that a generated client knows which `spec` it holds.
+//! The schemas of resources in the HTTP API. Each kind has its own, so that a generated client knows its `spec` type.
 
 use std::borrow::Cow;
 
@@ -20,12 +20,12 @@ impl JsonSchema for Resource {
 }
 
 impl Kind {
-    /// A resource of this kind: as it is shown if the generator describes responses, otherwise as it is declared.
+    /// Returns the schema of this kind: the response form if the generator describes responses, else the declared form.
     pub fn resource_schema(self, generator: &mut SchemaGenerator) -> Schema {
         let (metadata, status) = if generator.contract().is_serialize() {
             (generator.subschema_for::<Metadata>(), self.status_schema(generator))
         } else {
-            let ignored = json_schema!({ "description": "Ignored, so that what was read can be applied" });
+            let ignored = json_schema!({ "description": "Ignored, so that a resource from a response can be applied again" });
             (define(generator, "Metadata", declared_metadata()), ignored)
         };
         let mut properties = json!({
@@ -47,7 +47,7 @@ impl Kind {
         define(generator, &format!("{self:?}Resource"), schema)
     }
 
-    /// A page of resources of this kind.
+    /// Returns the schema of a page of resources of this kind.
     pub fn page_schema(self, generator: &mut SchemaGenerator) -> Schema {
         let mut page = Page::<()>::json_schema(generator);
         let items = page.pointer_mut("/properties/items/items").expect("a page has items");
@@ -56,7 +56,7 @@ impl Kind {
     }
 }
 
-/// Gives a schema a name, and returns the reference to it.
+/// Registers a schema under `name`, and returns a reference to it.
 fn define(generator: &mut SchemaGenerator, name: &str, schema: Schema) -> Schema {
     generator.definitions_mut().insert(name.to_owned(), schema.into());
     Schema::new_ref(format!("#{}/{name}", generator.settings().definitions_path))

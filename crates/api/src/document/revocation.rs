@@ -23,7 +23,7 @@ use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
 
 /// The default time that consumers have to enforce a revocation.
 const ACK_WITHIN: Span = Span::minutes(15);
-/// The state of a gate's fixed password that the revocation could not end.
+/// The state of a gate's fixed password that the revocation could not invalidate.
 const UNVERIFIED: &str = "unverified";
 
 document! {
@@ -39,12 +39,12 @@ document! {
         revisions: Vec<u64>,
         lifted: Timestamp = lifted_ms,
         lifted_by: Option<String>,
-        /// Whether no required consumer has anything outstanding
+        /// Whether every required consumer has settled the revocation
         acked: bool,
     }
 }
 
-/// A revocation that was made or lifted, and its events
+/// A revocation that was created or lifted, and the revisions of its events
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct RevocationResult {
     pub id: String,
@@ -79,7 +79,7 @@ document! {
 }
 
 document! {
-    /// What was seen at the target
+    /// What test logins found at the target
     struct Evidence shows v1::Evidence {
         subject: String,
         state: String,
@@ -102,14 +102,14 @@ fn receipt_state(wire: &v1::ReceiptStanding) -> &'static str {
 }
 
 impl Evidence {
-    /// What an operator has to do now that a listener refuses its fixed password.
+    /// Returns what an operator must do now that a gate's listener refuses its fixed password.
     #[must_use]
     pub fn next_step(&self) -> Option<&str> {
         let is_password = self.subject.starts_with(PasswordEvidence::SUBJECT) && self.refused.0 > 0;
         self.places.first().map(|at| at.note.as_str()).filter(|note| is_password && !note.is_empty())
     }
 
-    /// The places that were not seen to refuse it, with what is known of them.
+    /// Describes each place that is not yet known to refuse the login, with its status.
     #[must_use]
     pub fn open_places(&self) -> Vec<String> {
         let open = self.places.iter().filter(|at| at.found != PlaceStatus::Refused.as_str());
@@ -122,13 +122,13 @@ impl Evidence {
 }
 
 impl RevocationStatus {
-    /// Whether a login was refused with everything that it revokes.
+    /// Returns whether a test login was refused for everything that the revocation covers.
     #[must_use]
     pub fn is_refused(&self) -> bool {
         !self.evidence.is_empty() && self.evidence.iter().all(|evidence| evidence.refused.0 > 0)
     }
 
-    /// What can still be seen to be refused, or was ended without being seen everywhere.
+    /// Returns whether every revoked login was refused, or is destroyed or unverified and will get no further evidence.
     #[must_use]
     pub fn is_ended(&self) -> bool {
         let is_over = |it: &Evidence| {
@@ -137,7 +137,7 @@ impl RevocationStatus {
         !self.evidence.is_empty() && self.evidence.iter().all(is_over)
     }
 
-    /// Whether nothing is left to be done at the targets; a hold changes nothing there.
+    /// Returns whether nothing is left to do at the targets. A hold changes nothing there.
     #[must_use]
     pub fn is_carried_out(&self) -> bool {
         self.revocation.reason_code == "hold" || self.evidence.is_empty() || self.is_refused()
@@ -179,7 +179,7 @@ impl TryFrom<v1::RevokeCredentialsRequest> for Revoke {
 
     fn try_from(wire: v1::RevokeCredentialsRequest) -> Result<Self, FieldError> {
         if wire.credentials.is_empty() {
-            return Err(FieldError::new("credentials", "name at least one"));
+            return Err(FieldError::new("credentials", "must list at least one credential"));
         }
         Ok(Self {
             subject: Subject::Credentials(parse_all("credentials", &wire.credentials)?),
@@ -190,7 +190,7 @@ impl TryFrom<v1::RevokeCredentialsRequest> for Revoke {
     }
 }
 
-/// A revocation, and whether every required consumer has settled it.
+/// Converts a revocation to its message, including whether every required consumer has settled it.
 #[must_use]
 pub fn to_wire(state: &State, row: &event::Revocation) -> v1::Revocation {
     v1::Revocation {
@@ -207,7 +207,7 @@ pub fn to_wire(state: &State, row: &event::Revocation) -> v1::Revocation {
     }
 }
 
-/// The receipts for all events of the revocation, including events that are no longer kept.
+/// Returns the receipts for all events of the revocation, including events that are no longer retained.
 #[must_use]
 pub fn receipts(state: &State, row: &event::Revocation, now: Time) -> Vec<v1::ReceiptStanding> {
     let standings = |revision: &u64| {
@@ -220,7 +220,7 @@ pub fn receipts(state: &State, row: &event::Revocation, now: Time) -> Vec<v1::Re
     row.revisions.iter().flat_map(standings).collect()
 }
 
-/// The evidence for every version or grant that the revocation covers, and then for the fixed passwords of gates.
+/// Returns the evidence for every version or grant that the revocation covers, then for the fixed passwords of gates.
 #[must_use]
 pub fn evidence(state: &State, row: &event::Revocation) -> Vec<v1::Evidence> {
     let mut all = target_evidence(state, row);
@@ -230,18 +230,18 @@ pub fn evidence(state: &State, row: &event::Revocation) -> Vec<v1::Evidence> {
 
 fn target_evidence(state: &State, row: &event::Revocation) -> Vec<v1::Evidence> {
     let events = row.revisions.iter().filter_map(|revision| state.events().get(revision));
-    let mut about: Vec<&EventSubject> = Vec::new();
+    let mut subjects: Vec<&EventSubject> = Vec::new();
     for event in events {
-        if !about.contains(&&event.about) {
-            about.push(&event.about);
+        if !subjects.contains(&&event.about) {
+            subjects.push(&event.about);
         }
     }
-    if about.is_empty() {
+    if subjects.is_empty() {
         return subject_evidence(state, &row.subject);
     }
-    about
+    subjects
         .into_iter()
-        .filter_map(|about| match about {
+        .filter_map(|subject| match subject {
             EventSubject::Version { credential, version } => {
                 state.versions().get(&(credential.clone(), *version)).map(v1::Evidence::from)
             }
@@ -297,7 +297,7 @@ fn standing(consumer: &Consumer, revision: u64, deadline: Time, now: Time) -> v1
     let enforced = consumer.enforced.contains(revision);
     let received = enforced || consumer.received.contains(revision);
     // A webhook gets events in order, so a failure of the first blocks them all.
-    let undelivered = Some(consumer.why_untold()).filter(|why| !received && !why.is_empty());
+    let undelivered = Some(consumer.why_untold()).filter(|reason| !received && !reason.is_empty());
     v1::ReceiptStanding {
         consumer: consumer.name.to_string(),
         revision,
@@ -315,7 +315,7 @@ fn standing(consumer: &Consumer, revision: u64, deadline: Time, now: Time) -> v1
     }
 }
 
-/// The evidence when the events are no longer kept, or when there are none yet: from the subject itself.
+/// Derives the evidence from the subject itself, for when the events are no longer retained or do not exist yet.
 fn subject_evidence(state: &State, subject: &Subject) -> Vec<v1::Evidence> {
     match subject {
         Subject::Grant(id) => state.grants().get(id).map(v1::Evidence::from).into_iter().collect(),

@@ -29,24 +29,24 @@ document! {
         failed_attempts: u32,
         failure_class: Option<String>,
         failure: Option<String>,
-        /// Required consumers that have not moved yet
+        /// Required consumers that have not switched yet
         waiting_for: Vec<String>,
-        /// Their running instances that have not moved yet, as `CONSUMER/INSTANCE`
+        /// Their running instances that have not switched yet, as `CONSUMER/INSTANCE`
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         waiting_for_instances: Vec<String>,
-        /// When its window opens or the freeze ends, if it has changed nothing and waits for that
+        /// When the window opens or the freeze ends, if the rotation has changed nothing yet and is waiting for that
         #[serde(skip_serializing_if = "Option::is_none")]
         deferred_until: Option<Timestamp> = (deferred_until),
         attempt_node: Option<String>,
-        /// What a person has to do before it goes on
+        /// The manual step that a person must do before the rotation continues
         by_hand: Option<String>,
         /// Who still used the old version after consumers acknowledged the switch
         #[serde(skip_serializing_if = "Option::is_none")]
         used_by: Option<String>,
-        /// Running jobs that keep it in its stage
+        /// Running jobs that keep the rotation in its current stage
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         waiting_for_jobs: Vec<ConsumerJob>,
-        /// When it stops waiting for them at the latest
+        /// The latest time until which the rotation waits for those jobs
         #[serde(skip_serializing_if = "Option::is_none")]
         job_wait_until: Option<Timestamp> = (job_wait_until),
         due: Timestamp = due_ms,
@@ -67,7 +67,7 @@ fn deferred_until(wire: &v1::Rotation) -> Option<Timestamp> {
 }
 
 document! {
-    /// When it came into a stage
+    /// When a rotation entered a stage
     struct HistoryEntry shows v1::Passage {
         stage: String,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -82,7 +82,7 @@ pub struct RotationReference {
     pub rotation: String,
 }
 
-/// A rotation, with the consumers and jobs it waits for.
+/// Converts a rotation to its message, including the consumers and jobs that it waits for.
 #[must_use]
 pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
     let (cause, schedule, due_ms) = match &row.cause {
@@ -125,12 +125,12 @@ pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
     }
 }
 
-/// Who has to do what, in the words of the target's declaration.
+/// Describes the pending manual step and its assignee, using the text from the target's parameters if there is one.
 fn by_hand(state: &State, row: &rotation::Rotation) -> Option<String> {
     let job = Job::Rotation(row.id);
     let step = state.waits_for_person(job)?;
     let params = &state.target_of_job(job)?.params;
-    let (name, param) = match step {
+    let (default_text, param) = match step {
         Step::Install => ("make a new value", "install"),
         Step::Rollback => ("see the old value work, and end the new one", "rollback"),
         Step::Prepare
@@ -143,8 +143,8 @@ fn by_hand(state: &State, row: &rotation::Rotation) -> Option<String> {
         | Step::Remove
         | Step::Watch => ("end the old value, and see it refused", "retire"),
     };
-    let mut what = params.get(param).map_or(name, String::as_str).to_owned();
-    let ending: &[u32] = match step {
+    let mut instruction = params.get(param).map_or(default_text, String::as_str).to_owned();
+    let retiring: &[u32] = match step {
         Step::Prepare | Step::Install | Step::Publish => &[],
         Step::Rollback => row.to.as_slice(),
         Step::Probe
@@ -155,24 +155,25 @@ fn by_hand(state: &State, row: &rotation::Rotation) -> Option<String> {
         | Step::Remove
         | Step::Watch => &row.retiring,
     };
-    let keys = ending.iter().filter_map(|number| state.versions().get(&(row.credential.clone(), *number)));
+    let keys = retiring.iter().filter_map(|number| state.versions().get(&(row.credential.clone(), *number)));
     let keys: Vec<String> = keys.map(|version| format!("`{}`", version.principal)).collect();
     if !keys.is_empty() {
-        what = format!("{what} ({})", keys.join(", "));
+        instruction = format!("{instruction} ({})", keys.join(", "));
     }
     if let Some(until) = state.by_hand_until(row) {
         let text = until.to_string();
-        what = format!("{what}, by {}", text.split_once('T').map_or(text.as_str(), |(day, _)| day));
+        instruction =
+            format!("{instruction}, by {}", text.split_once('T').map_or(text.as_str(), |(day, _)| day));
     }
     Some(match params.get("assignee") {
-        Some(assignee) => format!("{assignee}: {what}"),
-        None => what,
+        Some(assignee) => format!("{assignee}: {instruction}"),
+        None => instruction,
     })
 }
 
 impl From<&rotation::HistoryEntry> for v1::Passage {
-    fn from(passage: &rotation::HistoryEntry) -> Self {
-        Self { at_ms: passage.at.0, stage: passage.stage.as_str().to_owned(), note: passage.note.clone() }
+    fn from(entry: &rotation::HistoryEntry) -> Self {
+        Self { at_ms: entry.at.0, stage: entry.stage.as_str().to_owned(), note: entry.note.clone() }
     }
 }
 

@@ -13,11 +13,11 @@ const DAY_MS: u64 = 86_400_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span(pub u64);
 
-/// A declared instant in milliseconds since the Unix epoch; a date alone is its first instant in UTC.
+/// A declared instant in milliseconds since the Unix epoch. A date without a time means midnight UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Date(pub u64);
 
-/// An instant that is shown, in milliseconds since the Unix epoch; 0 for none, which is written as null.
+/// An instant in a response, in milliseconds since the Unix epoch. 0 means none and is serialized as null.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timestamp(pub u64);
 
@@ -32,52 +32,53 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("`{text}` is not a span such as `30d`, `10m` or `1h 30m`");
+        let invalid = || format!("`{text}` is not a span such as `30d`, `10m` or `1h 30m`");
         if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
             return Err(format!(
                 "`{text}` could be minutes or months: write `m` for minutes, and months in days"
             ));
         }
-        let span = humantime::parse_duration(text).map_err(|_| wrong())?;
+        let span = humantime::parse_duration(text).map_err(|_| invalid())?;
         if !span.is_zero() && span.as_millis() == 0 {
             return Err(format!("`{text}` is shorter than `1ms`"));
         }
-        u64::try_from(span.as_millis()).map(Self).map_err(|_| wrong())
+        u64::try_from(span.as_millis()).map(Self).map_err(|_| invalid())
     }
 }
 
 impl Span {
-    /// Refuses 0, which would mean "not set".
+    /// Parses a span and rejects 0, which would mean "not set".
     pub fn parse_nonzero(text: &str) -> Result<Self, String> {
         match text.parse::<Self>()? {
-            Self(0) => Err(format!("`{text}` is no time at all: leave it out, or write `1s` or more")),
+            Self(0) => Err(format!("`{text}` must not be zero: omit it, or use `1s` or more")),
             span => Ok(span),
         }
     }
 }
 
-/// Refuses 0, which the wire reads as "not set".
+/// Rejects 0, which means "not set" on the wire.
 pub(crate) fn nonzero<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + PartialEq>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(nonzero_option(deserializer)?.unwrap_or_default())
 }
 
-/// The same for a field that may be left out.
+/// Like [`nonzero`], for an optional field.
 pub(crate) fn nonzero_option<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + PartialEq>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     refuse_default(deserializer, "0 has no meaning here: leave the field out, or use a larger value")
 }
 
-/// Refuses an empty text, list or map where the wire reads that as "not set", which would lift a restriction or select a default.
+/// Rejects an empty string, list or map. On the wire it means "not set", which would lift a restriction or select a
+/// default.
 pub(crate) fn nonempty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + PartialEq>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(nonempty_option(deserializer)?.unwrap_or_default())
 }
 
-/// The same for an optional field.
+/// Like [`nonempty`], for an optional field.
 pub(crate) fn nonempty_option<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + PartialEq>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
@@ -91,25 +92,25 @@ fn refuse_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default + Par
     deserializer: D,
     message: &str,
 ) -> Result<Option<T>, D::Error> {
-    let given = Option::<T>::deserialize(deserializer)?;
-    if given == Some(T::default()) {
+    let value = Option::<T>::deserialize(deserializer)?;
+    if value == Some(T::default()) {
         return Err(de::Error::custom(message));
     }
-    Ok(given)
+    Ok(value)
 }
 
 impl fmt::Display for Span {
-    /// All units that are not zero, such as `1d 4h 30m`.
+    /// Writes all non-zero units, such as `1d 4h 30m`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [(u64, &str); 5] =
             [(DAY_MS, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")];
         let mut rest = self.0;
-        let mut gap = "";
+        let mut separator = "";
         for (size, unit) in UNITS {
             if rest >= size {
-                write!(f, "{gap}{}{unit}", rest / size)?;
+                write!(f, "{separator}{}{unit}", rest / size)?;
                 rest %= size;
-                gap = " ";
+                separator = " ";
             }
         }
         if self.0 == 0 { f.write_str("0s") } else { Ok(()) }
@@ -120,21 +121,21 @@ impl FromStr for Date {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || {
+        let invalid = || {
             format!(
                 "`{text}` is not a date such as `2027-01-31` or an RFC 3339 instant such as `2027-01-31T18:00:00Z`"
             )
         };
         let ms = match text.parse::<NaiveDate>() {
             Ok(date) => date.and_time(NaiveTime::MIN).and_utc().timestamp_millis(),
-            Err(_) => DateTime::parse_from_rfc3339(text).map_err(|_| wrong())?.timestamp_millis(),
+            Err(_) => DateTime::parse_from_rfc3339(text).map_err(|_| invalid())?.timestamp_millis(),
         };
-        u64::try_from(ms).map(Self).map_err(|_| wrong())
+        u64::try_from(ms).map(Self).map_err(|_| invalid())
     }
 }
 
 impl fmt::Display for Date {
-    /// The date alone where it says everything.
+    /// Omits the time if it is midnight UTC.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = Time(self.0).to_string();
         match text.split_once('T') {

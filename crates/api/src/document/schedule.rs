@@ -36,7 +36,7 @@ const OVERLAP_ENDS: [(&str, OverlapEnd); 3] =
 document! {
     /// When a credential must rotate
     struct ScheduleSpec declares v1::Schedule {
-        /// At most one schedule each
+        /// The credential to rotate; each credential has at most one schedule
         credential: String,
         timing: TimingSpec,
         /// Maximum delay of each fire time; the actual delay is derived from the name
@@ -53,16 +53,16 @@ document! {
         window: Option<WindowSpec>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stagger: Option<StaggerSpec>,
-        /// A rotation that window, stagger or a freeze would defer for longer is a finding; `7d` by default
+        /// Raise a finding if the window, the stagger or a freeze would defer a rotation for longer; `7d` by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         max_delay: Option<scalar::Span> = max_delay_ms,
     }
 }
 
 document! {
-    /// Lets a due rotation wait for others at its target
+    /// Makes a due rotation wait for other rotations at the same target
     struct StaggerSpec declares v1::Stagger {
-        /// Most rotations at the target that are at work, or have started within `gap`
+        /// Maximum number of rotations at the target that are running, or have started within `gap`
         #[schemars(range(min = 1))]
         at_once: u32,
         /// `1m` by default
@@ -71,7 +71,7 @@ document! {
     }
 }
 
-/// When it is due: `every` with `phase`, or `cron` with `timeZone`
+/// When a rotation is due: `every` with `phase`, or `cron` with `timeZone`
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct TimingSpec {
@@ -91,7 +91,7 @@ pub struct TimingSpec {
 
 from_wire! { TimingSpec, v1::Timing, every = every_ms, phase = (given_phase), cron, time_zone, }
 
-/// A phase of zero differs from none.
+/// Returns the phase if one is set. A phase of zero is different from no phase.
 fn given_phase(wire: &v1::Timing) -> Option<scalar::Span> {
     (wire.has_phase || wire.phase_ms > 0).then_some(scalar::Span(wire.phase_ms))
 }
@@ -110,7 +110,7 @@ impl IntoWire<Option<v1::Timing>> for TimingSpec {
 }
 
 document! {
-    /// How rotations run; what is left out takes the default
+    /// How rotations run; omitted fields take their defaults
     #[serde(default)]
     struct RotationPolicySpec declares v1::RotationPolicy {
         /// Minimum overlap of old and new version, even if every consumer has switched
@@ -119,7 +119,7 @@ document! {
         /// Maximum overlap of old and new version; `24h` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         overlap_max: Option<scalar::Span> = overlap_max_ms,
-        /// How long an old version that was seen in use must be idle before it is ended; `5m` by default
+        /// How long an old version that was seen in use must be idle before it is retired; `5m` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         overlap_quiet: Option<scalar::Span> = overlap_quiet_ms,
         /// What happens at `overlapMax` if a consumer has not switched; `hold` by default
@@ -129,14 +129,14 @@ document! {
         /// Time that consumers have for each event; `15m` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         ack_within: Option<scalar::Span> = ack_within_ms,
-        /// Attempts of one step before it is quarantined; 8 by default
+        /// Maximum attempts of one step before the rotation is quarantined; 8 by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         #[schemars(range(min = 1))]
         max_attempts: Option<u32>,
-        /// Longest time of one attempt; `30s` by default
+        /// Timeout of one attempt; `30s` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         step_timeout: Option<scalar::Span> = step_timeout_ms,
-        /// Longest wait for running jobs before a rotation begins; `1h` by default
+        /// Maximum time to wait for running jobs before a rotation begins; `1h` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         job_wait: Option<scalar::Span> = job_wait_ms,
     }
@@ -150,7 +150,7 @@ document! {
         next: Timestamp = next_ms,
         last: Timestamp = last_ms,
         paused_until: Timestamp = paused_until_ms,
-        /// What moves `next`, such as its window or a freeze
+        /// What delays `next`, such as the window or a freeze
         deferred_by: Option<String>,
     }
 }
@@ -159,14 +159,15 @@ document! {
     /// An instant at which a schedule fires
     struct Fire shows v1::FireTime {
         at: Timestamp = at_ms,
-        /// In the schedule's own zone
+        /// The same instant in the schedule's time zone
         local: String,
-        /// Set where the clock changes, or the rotation is deferred
+        /// Set if a clock change affects this time, or the rotation is deferred
         note: Option<String>,
     }
 }
 
-/// Parses a schedule that may replace `old`. Refuses an interval under `floor` and a cron that never fires after `now`.
+/// Parses a schedule that may replace `old`. Rejects an interval shorter than `floor`, and a cron expression that never
+/// fires after `now`.
 pub fn declared(
     wire: &v1::Schedule,
     old: Option<&Schedule>,
@@ -198,7 +199,8 @@ pub fn declared(
     })
 }
 
-/// Offsets a new interval, so that equal schedules do not fire in the same second. An existing one keeps its phase.
+/// Derives the phase of a new interval from the schedule's name, so that schedules with equal intervals do not fire in
+/// the same second. An unchanged interval keeps its phase.
 fn spread(timing: Timing, name: &ScheduleName, old: Option<&Schedule>) -> Timing {
     match (timing, old.map(|old| &old.timing)) {
         (Timing::Every { period, .. }, Some(Timing::Every { period: same, phase })) if period == *same => {
@@ -211,26 +213,29 @@ fn spread(timing: Timing, name: &ScheduleName, old: Option<&Schedule>) -> Timing
     }
 }
 
-/// Reads a timing: an interval or a cron expression, never both.
+/// Parses a timing: either an interval or a cron expression.
 pub fn timing(wire: &v1::Timing, floor: Span, now: Time) -> Result<Timing, FieldError> {
-    let refused = |field: &str, error| FieldError::new(field, error).with_code(Code::InvalidTiming);
+    let invalid = |field: &str, error| FieldError::new(field, error).with_code(Code::InvalidTiming);
     match (wire.every_ms, wire.cron.as_str()) {
-        (0, "") => Err(FieldError::new("every_ms", "give it, or `cron`").with_code(Code::InvalidTiming)),
+        (0, "") => {
+            Err(FieldError::new("every_ms", "is required unless `cron` is set")
+                .with_code(Code::InvalidTiming))
+        }
         (0, _) if given_phase(wire).is_some() => {
-            Err(FieldError::new("phase_ms", "goes with `every_ms`, not with `cron`")
+            Err(FieldError::new("phase_ms", "can be used only with `every_ms`, not with `cron`")
                 .with_code(Code::InvalidTiming))
         }
         (0, expression) => {
             let zone = if wire.time_zone.is_empty() { "UTC" } else { &wire.time_zone };
-            Timing::cron(expression, zone, now).map_err(|error| refused("cron", error))
+            Timing::cron(expression, zone, now).map_err(|error| invalid("cron", error))
         }
         (every, "") if wire.time_zone.is_empty() => {
-            Timing::every(Span(every), Span(wire.phase_ms), floor).map_err(|error| refused("every_ms", error))
+            Timing::every(Span(every), Span(wire.phase_ms), floor).map_err(|error| invalid("every_ms", error))
         }
-        (_, "") => Err(FieldError::new("time_zone", "goes with `cron`, not with `every_ms`")
+        (_, "") => Err(FieldError::new("time_zone", "can be used only with `cron`, not with `every_ms`")
             .with_code(Code::InvalidTiming)),
         (_, _) => {
-            Err(FieldError::new("cron", "give it or `every_ms`, not both").with_code(Code::InvalidTiming))
+            Err(FieldError::new("cron", "cannot be combined with `every_ms`").with_code(Code::InvalidTiming))
         }
     }
 }
@@ -404,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_spread_by_name_unless_a_phase_is_given_and_a_schedule_keeps_its_own() {
+    fn the_phase_is_derived_from_the_name_unless_it_is_given_or_already_stored() {
         const MONTH: Span = Span::days(30);
         let read = |name: &str, timing: v1::Timing, old: Option<&Schedule>| {
             let wire = v1::Schedule {
@@ -425,7 +430,7 @@ mod tests {
         let given = v1::Timing { has_phase: true, ..every(MONTH.0) };
         assert_eq!(phase(&read("a", given.clone(), None)), Span(0), "zero can be given");
 
-        // As one was declared before schedules spread.
+        // An existing schedule with a phase of zero.
         let put = read("a", given, None);
         let old = Schedule {
             name: put.name,
@@ -447,17 +452,17 @@ mod tests {
             deferral: None,
         };
         assert_eq!(phase(&read("a", every(MONTH.0), Some(&old))), Span(0));
-        assert_ne!(phase(&read("a", every(Span::days(7).0), Some(&old))), Span(0), "it is another interval");
+        assert_ne!(phase(&read("a", every(Span::days(7).0), Some(&old))), Span(0), "the interval changed");
         let written = v1::Schedule::from(&old).timing.unwrap();
         assert_eq!(
             TimingSpec::from(&written).phase,
             Some(scalar::Span(0)),
-            "what is shown can be applied elsewhere"
+            "the output includes the phase, so it can be applied to another cluster"
         );
     }
 
     #[test]
-    fn what_a_policy_leaves_out_takes_the_default() {
+    fn omitted_policy_fields_take_the_default() {
         assert_eq!(policy(None), Ok(RotationPolicy::default()));
         assert_eq!(policy(Some(&v1::RotationPolicy::default())), Ok(RotationPolicy::default()));
         let written = v1::RotationPolicy::from(&RotationPolicy::default());

@@ -9,10 +9,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use super::Timestamp;
 use crate::v1;
 
-/// Where a secret is; never the secret itself.
+/// The location of a secret, never the secret itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecretRef {
-    /// Relative to the folder of the document.
+    /// A path relative to the directory of the document.
     File(PathBuf),
     /// An environment variable.
     Env(String),
@@ -27,13 +27,13 @@ pub struct Login {
     #[serde(serialize_with = "exposed", skip_serializing_if = "is_empty")]
     #[schemars(with = "String")]
     pub password: SecretString,
-    /// What there is beside or instead of a password, by name
+    /// Secrets in addition to or instead of the password, by name
     #[serde(serialize_with = "all_exposed", skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, String>")]
     pub secrets: BTreeMap<String, SecretString>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
-    /// What the target's provider needs, such as host and port
+    /// Connection parameters of the target, such as host and port
     pub connection: BTreeMap<String, String>,
 }
 
@@ -84,19 +84,19 @@ impl JsonSchema for SecretRef {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let place = |name: &str, what: &str| {
+        let variant = |name: &str, description: &str| {
             json_schema!({
                 "type": "object",
-                "properties": { name: { "type": "string", "description": what } },
+                "properties": { name: { "type": "string", "description": description } },
                 "required": [name],
                 "additionalProperties": false,
             })
         };
         json_schema!({
-            "description": "Where the secret is: a literal is refused",
+            "description": "The location of the secret; a literal value is not allowed",
             "oneOf": [
-                place("file", "A path, relative to the folder of this file; only its owner and group may read it"),
-                place("env", "An environment variable"),
+                variant("file", "A path relative to this file's directory; only the file's owner and group may read it"),
+                variant("env", "An environment variable"),
             ],
         })
     }
@@ -108,7 +108,8 @@ impl<'de> Deserialize<'de> for SecretRef {
     }
 }
 
-const LITERAL: &str = "a secret must not stand in the file: write `{file: PATH}` or `{env: VARIABLE}`";
+const LITERAL: &str =
+    "a literal secret is not allowed in the file: write `{file: PATH}` or `{env: VARIABLE}`";
 
 #[derive(Deserialize)]
 #[serde(field_identifier, rename_all = "lowercase")]
@@ -119,7 +120,7 @@ enum Key {
 
 struct Reference;
 
-/// Refuses a literal of any type without repeating it.
+/// Rejects a literal of any type, without including it in the error.
 macro_rules! refuse {
     ($($visit:ident($type:ty))*) => {$(
         fn $visit<E: de::Error>(self, _secret: $type) -> Result<SecretRef, E> {
@@ -138,18 +139,18 @@ impl<'de> de::Visitor<'de> for Reference {
     refuse! { visit_str(&str) visit_bool(bool) visit_i64(i64) visit_u64(u64) visit_f64(f64) }
 
     fn visit_map<M: de::MapAccess<'de>>(self, mut map: M) -> Result<SecretRef, M::Error> {
-        let found = match map.next_key::<Key>()? {
+        let reference = match map.next_key::<Key>()? {
             Some(Key::File) => SecretRef::File(map.next_value()?),
             Some(Key::Env) => SecretRef::Env(map.next_value()?),
             None => {
                 return Err(de::Error::custom(
-                    "say where the secret is: `{file: PATH}` or `{env: VARIABLE}`",
+                    "the location of the secret is missing: write `{file: PATH}` or `{env: VARIABLE}`",
                 ));
             }
         };
         match map.next_key::<Key>()? {
-            None => Ok(found),
-            Some(Key::File | Key::Env) => Err(de::Error::custom("give `file` or `env`, not both")),
+            None => Ok(reference),
+            Some(Key::File | Key::Env) => Err(de::Error::custom("set `file` or `env`, not both")),
         }
     }
 }

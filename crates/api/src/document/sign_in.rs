@@ -23,16 +23,16 @@ const GROUPS_CLAIM: &str = "groups";
 const LASTS: Span = Span::hours(8);
 
 document! {
-    /// How people sign in: at an OpenID provider, whose groups have roles here
+    /// Single sign-on through an OpenID provider, whose groups are mapped to roles
     struct SignInSpec declares v1::SignIn {
         /// The `iss` claim, such as `https://login.example.com`
         issuer: String,
         /// Revolve's client id at the provider
         client_id: String,
-        /// Where the provider wants one; omit to keep that of the same issuer and client
+        /// The client secret, if the provider requires one; omit to keep the current one for the same issuer and client
         #[serde(default, skip_serializing)]
         client_secret: Option<SecretRef>,
-        /// `device` for `revolve login` alone, `browser` for the dashboard alone; both by default
+        /// `device` for `revolve login` only, `browser` for the dashboard only; both by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         flow: Option<String>,
         /// The role of each group, such as `platform: operator`
@@ -50,7 +50,7 @@ document! {
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
         #[serde(rename(deserialize = "ttl"), alias = "lasts")]
         lasts: Option<scalar::Span> = lasts_ms,
-        /// The keys of the provider (JWKS), where the nodes cannot read them from it
+        /// The provider's keys (JWKS), for when the nodes cannot fetch them from the provider
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         keys: Option<String>,
     }
@@ -63,7 +63,8 @@ document! {
     }
 }
 
-/// The scopes to request. Most providers refuse the default's `groups`, and do not list it as supported.
+/// Returns the scopes to request. Drops `groups` from the default scopes if the provider does not list it as supported,
+/// because most providers reject it.
 #[must_use]
 pub fn scope_for<'a>(declared: &'a str, supported: &[String]) -> &'a str {
     let lacks_groups = !supported.is_empty() && !supported.iter().any(|scope| scope == "groups");
@@ -73,9 +74,10 @@ pub fn scope_for<'a>(declared: &'a str, supported: &[String]) -> &'a str {
 impl TryFrom<v1::SignIn> for PutSignIn {
     type Error = FieldError;
 
-    /// Leaves the client secret out: the server seals it.
+    /// Omits the client secret, which the server seals separately.
     fn try_from(wire: v1::SignIn) -> Result<Self, FieldError> {
-        let or = |text: String, usual: &str| if text.is_empty() { usual.to_owned() } else { text };
+        let or_default =
+            |text: String, default: &str| if text.is_empty() { default.to_owned() } else { text };
         let role = |(group, role): (String, String)| Ok((group, parse::<Role>("roles", &role)?));
         let flow = [Flow::Device, Flow::Browser].into_iter().find(|flow| flow.as_str() == wire.flow);
         if flow.is_none() && !wire.flow.is_empty() {
@@ -85,9 +87,9 @@ impl TryFrom<v1::SignIn> for PutSignIn {
             name: parse("name", &wire.name)?,
             issuer: wire.issuer,
             client_id: wire.client_id,
-            scope: or(wire.scope, SCOPE),
-            name_claim: or(wire.name_claim, NAME_CLAIM),
-            groups_claim: or(wire.groups_claim, GROUPS_CLAIM),
+            scope: or_default(wire.scope, SCOPE),
+            name_claim: or_default(wire.name_claim, NAME_CLAIM),
+            groups_claim: or_default(wire.groups_claim, GROUPS_CLAIM),
             roles: wire.roles.into_iter().map(role).collect::<Result<_, FieldError>>()?,
             lasts: if wire.lasts_ms == 0 { LASTS } else { Span(wire.lasts_ms) },
             keys: wire.keys,
@@ -99,15 +101,16 @@ impl TryFrom<v1::SignIn> for PutSignIn {
 
 impl From<&SignIn> for v1::SignIn {
     fn from(row: &SignIn) -> Self {
-        let unless = |text: &String, usual: &str| if text == usual { String::new() } else { text.clone() };
+        let unless_default =
+            |text: &String, default: &str| if text == default { String::new() } else { text.clone() };
         let role = |(group, role): (&String, &Role)| (group.clone(), role.as_str().to_owned());
         Self {
             name: row.name.to_string(),
             issuer: row.issuer.clone(),
             client_id: row.client_id.clone(),
-            scope: unless(&row.scope, SCOPE),
-            name_claim: unless(&row.name_claim, NAME_CLAIM),
-            groups_claim: unless(&row.groups_claim, GROUPS_CLAIM),
+            scope: unless_default(&row.scope, SCOPE),
+            name_claim: unless_default(&row.name_claim, NAME_CLAIM),
+            groups_claim: unless_default(&row.groups_claim, GROUPS_CLAIM),
             roles: row.roles.iter().map(role).collect(),
             lasts_ms: if row.lasts == LASTS { 0 } else { row.lasts.0 },
             keys: row.keys.clone(),

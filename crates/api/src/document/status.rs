@@ -20,9 +20,9 @@ document! {
         quarantined: Vec<Rotation>,
         /// Rotations that wait for a manual step
         by_hand: Vec<Rotation>,
-        /// Consumers with events that they have not answered
+        /// Consumers with unacknowledged events
         unacknowledged: Vec<Resource> = (unacknowledged),
-        /// Grants that nobody has decided on
+        /// Grants that await a decision
         waiting_grants: Vec<Grant>,
         live_grants: Vec<Grant>,
         awaiting_review: Vec<Grant>,
@@ -30,15 +30,15 @@ document! {
         observing: Option<UnconfirmedRestore>,
         /// Credentials whose current secret was not in the restored backup
         lost_secrets: Vec<String>,
-        /// Versions in use that did not log in when they were tried last
+        /// Versions in use whose last test login failed
         refused_logins: Vec<String>,
-        /// Stores that do not hold the version in use, or do not let Revolve write
+        /// Stores that do not have the version in use, or that Revolve cannot write to
         outdated_stores: Vec<String>,
-        /// Notifications whose messages do not arrive
+        /// Notifications whose messages are not delivered
         failing_notifications: Vec<String>,
-        /// Everything that needs a person, the worst first
+        /// All problems that need a person, most severe first
         findings: Vec<Finding>,
-        /// False from older nodes, which leave out what the other lists imply
+        /// False from older nodes, which omit the findings that the other lists imply
         has_all_findings: bool,
     }
 }
@@ -53,7 +53,7 @@ document! {
         ledger_entry: u64,
         /// Why a loss was accepted
         accepted_loss: Option<String>,
-        /// How many versions are tried
+        /// How many versions get a test login
         to_look_at: u32,
         log_in: u32,
         refused: u32,

@@ -16,11 +16,11 @@ use super::{SecretRef, Summary, field::document, scalar};
 use crate::{FieldError, parse, resource::ResourceMessage, v1};
 
 document! {
-    /// A place where consumers read values
+    /// A system from which consumers read credential values
     struct StoreSpec declares v1::Store {
-        /// Such as `aws-secrets-manager`; the store `builtin` is always there and is not declared
+        /// Such as `aws-secrets-manager`; the `builtin` store always exists and is not declared
         kind: String,
-        /// What the store needs
+        /// Parameters specific to the kind
         #[serde(default)]
         #[schemars(with = "BTreeMap<String, scalar::Text>")]
         params: BTreeMap<String, String>,
@@ -40,7 +40,7 @@ document! {
 impl TryFrom<v1::Store> for PutStore {
     type Error = FieldError;
 
-    /// Leaves the access out: the server seals it.
+    /// Omits the access secrets, which the server seals separately.
     fn try_from(wire: v1::Store) -> Result<Self, FieldError> {
         Ok(Self { name: parse("name", &wire.name)?, kind: wire.kind, params: wire.params, access: None })
     }
@@ -86,6 +86,6 @@ impl ResourceMessage for v1::Store {
     }
 
     fn concerns(&self, credential: &v1::Credential) -> bool {
-        credential.stores.iter().any(|place| place.store == self.name)
+        credential.stores.iter().any(|placement| placement.store == self.name)
     }
 }

@@ -32,7 +32,7 @@ document! {
     struct TargetSpec declares v1::Target {
         /// The kind of system, such as `postgres`
         provider: String,
-        /// What the provider needs; the guide of each provider lists them
+        /// Parameters specific to the provider; each provider's guide lists them
         #[serde(default)]
         #[schemars(with = "BTreeMap<String, scalar::Text>")]
         params: BTreeMap<String, String>,
@@ -45,10 +45,10 @@ document! {
         /// How secrets are generated
         #[serde(default, skip_serializing_if = "Option::is_none")]
         secrets: Option<SecretPolicySpec>,
-        /// Roles that break-glass grants may ask for
+        /// Roles that break-glass grants may request
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         break_glass_roles: Vec<String>,
-        /// The private network whose workers reach it; nodes do by default
+        /// The private network whose remote workers connect to the target; by default the nodes connect directly
         #[serde(default, skip_serializing_if = "String::is_empty")]
         network: String,
     }
@@ -79,7 +79,7 @@ document! {
 impl TryFrom<v1::Target> for PutTarget {
     type Error = FieldError;
 
-    /// Leaves the administrative secret out: the server seals it.
+    /// Omits the administrative secret, which the server seals separately.
     fn try_from(wire: v1::Target) -> Result<Self, FieldError> {
         Ok(Self {
             name: parse("name", &wire.name)?,
@@ -138,9 +138,9 @@ impl ResourceMessage for v1::Target {
     fn summary(&self) -> Summary {
         // Only a check knows whether the target works.
         let state = if self.has_admin_password { "declared" } else { "no access secrets" };
-        let place = if self.network.is_empty() { String::new() } else { format!(" in {}", self.network) };
+        let network = if self.network.is_empty() { String::new() } else { format!(" in {}", self.network) };
         Summary {
-            about: format!("{}{place}", self.provider),
+            about: format!("{}{network}", self.provider),
             state: state.to_owned(),
             target: Some(self.name.clone()),
             ..Summary::default()
@@ -157,8 +157,9 @@ fn secret_policy(wire: Option<&v1::SecretPolicy>) -> Result<SecretPolicy, FieldE
     let Some(wire) = wire else { return Ok(default) };
     let length = match wire.length {
         0 => default.length,
-        length => u16::try_from(length)
-            .map_err(|_| FieldError::new("length", "is far too long").with_code(Code::OutOfRange))?,
+        length => u16::try_from(length).map_err(|_| {
+            FieldError::new("length", "must be between 16 and 256").with_code(Code::OutOfRange)
+        })?,
     };
     let alphabet = match wire.alphabet.as_str() {
         "" => default.alphabet,

@@ -22,7 +22,7 @@ document! {
 }
 
 document! {
-    /// A step, with the logins that come and end with it
+    /// A task step, with the logins that are valid only during the step
     struct TaskStep declares v1::TaskStep {
         name: String,
         #[serde(default)]
@@ -36,11 +36,11 @@ document! {
         name: String,
         identity: String,
         steps: Vec<TaskStep>,
-        /// The present step
+        /// The current step
         step: Option<String>,
         /// The parent task
         parent: Option<String>,
-        /// The person for whom it is done
+        /// The person on whose behalf the task runs
         on_behalf_of: Option<String>,
         started: Timestamp = started_ms,
         expires: Timestamp = ends_ms,
@@ -49,10 +49,10 @@ document! {
         ends: Timestamp = ends_ms,
         /// `open` or `over`
         state: String,
-        /// Who wrote it for its identity
+        /// The principal that declared the task for its identity
         #[serde(skip_serializing_if = "Option::is_none")]
         declared_by: Option<String>,
-        /// What the workload's proof must say
+        /// Claims that the workload's proof must contain
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         claims: BTreeMap<String, String>,
     }
@@ -140,7 +140,7 @@ pub fn to_wire(row: &Row, now: Time) -> v1::Task {
     }
 }
 
-/// The tasks after `after`, by name.
+/// Lists the tasks after `after`, ordered by name.
 pub fn list<'a>(
     state: &'a State,
     after: std::ops::Bound<TaskName>,

@@ -35,31 +35,32 @@ use crate::{
 };
 
 document! {
-    /// What may be leased: one role, or some data, at one target
+    /// What may be leased: one role, or access to specific data, at one target
     struct LeaseTemplateSpec declares v1::LeaseTemplate {
-        /// Where the login is: one target
+        /// The single target at which the login is created
         #[serde(deserialize_with = "one_target")]
         target: String,
-        /// The role at the target whose privileges the lease gets. With `may`, only the name by which leases are asked for: the template's by default
+        /// The role at the target whose privileges the lease gets. With `may`, this is only the name under which leases
+        /// are requested, and defaults to the template's name
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         role: Option<String>,
-        /// Exactly what the lease may do, in place of a role
+        /// The exact permissions of the lease, instead of a role
         #[serde(default, skip_serializing_if = "Option::is_none")]
         may: Option<PermissionsSpec>,
-        /// Longest time until a lease ends or is renewed, at most `12h`
+        /// Maximum lifetime of a lease without a renewal, at most `12h`
         max_ttl: scalar::Span = max_ttl_ms,
         /// The identities that may request a lease
         identities: Vec<String>,
-        /// Lend only through these gates, so that no workload has the password
+        /// Issue leases only through these gates, so that no workload gets the password
         #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
         gates: Vec<String>,
         /// Maximum concurrent leases; unlimited by default
         #[serde(default, deserialize_with = "scalar::nonzero", skip_serializing_if = "is_zero")]
         at_once: u32,
-        /// Maximum leases per minute; an identity that asks for more is locked. Unlimited by default
+        /// Maximum leases per minute; an identity that requests more is locked. Unlimited by default
         #[serde(default, deserialize_with = "scalar::nonzero", skip_serializing_if = "is_zero")]
         per_minute: u32,
-        /// The minutes in which leases are issued and renewed; any by default
+        /// When leases may be issued and renewed; always by default
         #[serde(default, skip_serializing_if = "Option::is_none")]
         window: Option<WindowSpec>,
         /// The highest autonomy level allowed; any by default
@@ -73,7 +74,7 @@ document! {
 }
 
 document! {
-    /// Tables as `schema.table` or `database.table`; at Redis, key patterns
+    /// Permissions on tables, named `schema.table` or `database.table`; for Redis, on key patterns
     struct PermissionsSpec declares v1::Permissions {
         /// What may be read
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -81,17 +82,17 @@ document! {
         /// What may be inserted, updated and deleted; reading is not included
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         write: Vec<String>,
-        /// By table: only these columns
+        /// Restricts each listed table to these columns
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "scalar::nonempty")]
         columns: BTreeMap<String, Vec<String>>,
-        /// By table: only the rows in which each of these columns has its value
+        /// Restricts each listed table to the rows in which all of these columns have the given values
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "scalar::nonempty")]
         #[schemars(with = "BTreeMap<String, BTreeMap<String, scalar::Text>>")]
         rows: BTreeMap<String, BTreeMap<String, String>>,
     }
 }
 
-/// A map of protobuf holds neither lists nor maps, so each value is a message with one field.
+/// A protobuf map cannot have lists or maps as values, so each value is wrapped in a message with one field.
 macro_rules! by_table {
     ($($type:ty: $wire:ident.$field:ident;)*) => {$(
         impl FromWire<BTreeMap<String, v1::$wire>> for BTreeMap<String, $type> {
@@ -114,7 +115,7 @@ by_table! {
 }
 
 document! {
-    /// Minutes of the week, or of the month
+    /// A recurring time window, given as a cron expression
     struct WindowSpec declares v1::Timing {
         /// Such as `* 8-17 * * mon-fri`; see crontab(5)
         cron: String,
@@ -124,14 +125,13 @@ document! {
     }
 }
 
-/// An instant after which every window opens once more.
+/// A fixed instant in the past. Every valid window opens at least once after it.
 const LONG_AGO: Time = Time(1_600_000_000_000);
 
 pub(super) fn window(field: &str, wire: &v1::Timing) -> Result<Timing, FieldError> {
     let every_minute = wire.cron.trim_start().starts_with("* ");
     if !every_minute {
-        let problem =
-            "must begin with `*`, for every minute of the hours that follow, as in `* 8-17 * * mon-fri`";
+        let problem = "must begin with `*` to cover every minute of its hours, as in `* 8-17 * * mon-fri`";
         return Err(FieldError::new("cron", problem).within(field).with_code(Code::InvalidTiming));
     }
     schedule::timing(wire, timing::PERIOD_FLOOR, LONG_AGO).map_err(|error| error.within(field))
@@ -141,7 +141,7 @@ pub(super) fn window(field: &str, wire: &v1::Timing) -> Result<Timing, FieldErro
 #[serde(untagged)]
 enum Targets {
     One(String),
-    #[expect(dead_code, reason = "what they are does not matter")]
+    #[expect(dead_code, reason = "only the presence of a list matters")]
     Many(Vec<IgnoredAny>),
 }
 
@@ -154,7 +154,7 @@ fn one_target<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::E
     }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_zero(count: &u32) -> bool {
     *count == 0
 }

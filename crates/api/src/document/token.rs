@@ -31,7 +31,7 @@ document! {
 }
 
 document! {
-    /// When the token that was renewed ends
+    /// The new expiry of a renewed token
     struct TokenRenewed shows v1::RenewTokenResponse {
         expires: Timestamp = expires_ms,
     }
@@ -50,7 +50,7 @@ document! {
     }
 }
 
-/// A token that was just issued; it is shown this once
+/// A newly issued token, which is shown only once
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct IssuedToken {
     pub name: String,

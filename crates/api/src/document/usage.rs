@@ -4,38 +4,38 @@ use super::{Resource, Span, Timestamp, field::document};
 use crate::v1;
 
 document! {
-    /// What an identity is granted, beside what it has used
+    /// The rights that an identity is granted, compared with those it has used
     struct Reach shows v1::GetReachResponse {
         identity: String,
         /// How far the verdicts look back
         window: Span = window_ms,
         accesses: Vec<AccessUsage>,
-        /// How many more templates and credentials it has
+        /// How many more templates and credentials the identity has that are not listed
         unlisted: u64,
     }
 }
 
 document! {
-    /// The use of one template or credential
+    /// The usage of one template or credential
     struct AccessUsage shows v1::AccessUsage {
         /// `template` or `credential`
         kind: String,
         name: String,
         target: String,
-        /// The first measurement; all counts are from then on
+        /// The first measurement; all counts start at this time
         since: Timestamp = since_ms,
         /// The last measurement
         measured: Timestamp = measured_ms,
-        /// Leases that have ended, or looks at a standing login
+        /// The number of finished leases, or of measurements of a long-lived login
         runs: u64,
-        /// Those of them in which all use could be seen
+        /// The number of runs that were fully measured
         whole_runs: u64,
-        /// What counted, such as `pg_stat_statements`
+        /// The source of the counts, such as `pg_stat_statements`
         source: Option<String>,
-        /// What could not be seen within the window
+        /// What could not be measured within the window
         gap: Option<String>,
         rights: Vec<RightUsage>,
-        /// How many more rights are granted
+        /// How many more rights are granted but not listed
         unlisted: u64,
     }
 }
@@ -47,7 +47,7 @@ document! {
         action: String,
         object: String,
         granted: bool,
-        /// Within the window: `used`, `unused`, `refused`, or `unknown` if its use could not be seen
+        /// Within the window: `used`, `unused`, `refused`, or `unknown` if usage could not be measured
         verdict: String,
         uses: u64,
         /// When the last use was measured
@@ -61,11 +61,11 @@ document! {
     /// A template with only the rights that were used
     struct TemplateSuggestion shows v1::SuggestTemplateResponse {
         template: Option<Resource> = (|wire: &v1::SuggestTemplateResponse| wire.template.as_ref().and_then(Resource::of)),
-        /// The rights that it no longer has
+        /// The rights that the suggestion removes
         dropped: Vec<String>,
-        /// The wholly measured tasks that it rests on
+        /// The number of fully measured tasks that the suggestion is based on
         tasks: u64,
-        /// What to look at before it is applied
+        /// What to check before applying the suggestion
         notes: Vec<String>,
     }
 }

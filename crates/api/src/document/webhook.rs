@@ -1,4 +1,4 @@
-//! What webhooks are sent: the payload of Standard Webhooks, with an event or a snapshot in it.
+//! The body of webhook requests: a Standard Webhooks payload that contains an event or a snapshot.
 
 use serde::Serialize;
 
@@ -32,7 +32,7 @@ impl WebhookBody {
         Self { r#type: data.kind, timestamp: data.at, revision: event.revision, data: Data::Event(data) }
     }
 
-    /// The state as it was at `at_ms`.
+    /// Builds the body for a snapshot of the state at `at_ms`.
     #[must_use]
     pub fn snapshot(snapshot: &v1::Snapshot, at_ms: u64) -> Self {
         Self {
@@ -43,7 +43,7 @@ impl WebhookBody {
         }
     }
 
-    /// What its `webhook-id` begins with.
+    /// Returns the prefix of the request's `webhook-id` header.
     #[must_use]
     pub fn id(&self) -> String {
         let kind = match self.data {
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_webhook_is_sent_what_the_feed_shows_under_an_id_that_stays() {
+    fn the_body_matches_the_feed_document_and_has_a_stable_id() {
         let event = v1::Event {
             revision: 7,
             previous_revision: 3,
