@@ -1,4 +1,4 @@
-//! The client for programs that were written against 0.1.0. New programs use [`revolve_client`], which this crate wraps.
+//! The client for programs written against 0.1.0. New programs use [`revolve_client`], which this crate wraps.
 
 pub mod v1;
 
@@ -7,7 +7,7 @@ use std::ops::Deref;
 use prost::Message;
 pub use revolve_client::*;
 
-/// Has every method of [`revolve_client::Client`].
+/// A client that dereferences to [`revolve_client::Client`], and so has all of its methods.
 #[derive(Clone, Debug)]
 pub struct Client(revolve_client::Client);
 
@@ -54,7 +54,7 @@ impl Client {
     }
 }
 
-/// Reads a message as another version of itself.
+/// Converts a message to another version of itself.
 fn convert<M: Message + Default>(message: &impl Message) -> M {
     M::decode(&*message.encode_to_vec()).expect("versions of a message agree on the fields that they share")
 }

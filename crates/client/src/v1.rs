@@ -1,4 +1,5 @@
-//! Resources with exactly the fields of 0.1.0, and the messages that contain them. Programs name each field, so none is ever added.
+//! Resources with exactly the fields of 0.1.0, and the messages that contain them. Existing programs name every field,
+//! so no field may be added.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -300,7 +301,7 @@ macro_rules! kinds {
 
 kinds!(Identity = "1", Target = "2", Store = "3", Credential = "4", Schedule = "5", Consumer = "6");
 
-// Today's messages leave their secrets out.
+// Delegates to the current messages, whose `Debug` redacts secrets.
 impl fmt::Debug for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         convert::<proto::Target>(self).fmt(f)

@@ -7,10 +7,10 @@ use crate::{
 };
 
 impl Client {
-    /// For a gate: uses up the approval of a call if there is one, and otherwise asks for one.
+    /// For gates: consumes the approval of a call if there is one, and otherwise requests an approval.
     ///
     /// # Errors
-    /// [`Error`] says whether it was refused, never sent, or may have been carried out.
+    /// [`Error`] tells whether the call was refused, was never sent, or may have taken effect.
     pub async fn ask_approval(
         &self,
         request: v1::AskApprovalRequest,

@@ -1,4 +1,4 @@
-//! Calls to a cluster, which fail over to its next address when one does not answer.
+//! The client, which sends calls to a cluster and fails over to the next address when one does not respond.
 
 use std::{
     fmt,
@@ -42,7 +42,7 @@ pub struct Client {
 
 struct Inner {
     nodes: Vec<Node>,
-    /// The address that answered last.
+    /// The index of the node that responded last.
     preferred: AtomicUsize,
     authorization: Option<MetadataValue<Ascii>>,
     timeout: Duration,
@@ -64,7 +64,7 @@ impl Node {
 pub(crate) enum Effect {
     Read,
     Idempotent,
-    /// A repeat could take effect twice.
+    /// Repeating the call could make it take effect twice.
     Once,
 }
 
@@ -76,7 +76,7 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Creates a client. It connects with the first call, and again when a connection was lost.
+    /// Creates a client. It connects on the first call, and reconnects when a connection is lost.
     /// Must be called inside a tokio runtime.
     ///
     /// # Errors
@@ -93,24 +93,25 @@ impl Client {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Follows the feed from `options.after` on.
+    /// Follows the feed, starting after `options.after`.
     #[must_use]
     pub fn subscribe(&self, options: SubscribeOptions) -> Subscriber {
         self.subscribe_as("", options)
     }
 
-    /// Follows the feed as a named instance of the token's consumer. Rotations wait until every running instance has acknowledged,
-    /// so call [`Subscriber::leave`] on a clean shutdown. An empty name means no instance.
+    /// Follows the feed as a named instance of the token's consumer. An empty name means no instance.
+    ///
+    /// Rotations wait until every running instance has acknowledged, so call [`Subscriber::leave`] on a clean shutdown.
     #[must_use]
     pub fn subscribe_as(&self, instance: &str, options: SubscribeOptions) -> Subscriber {
         Subscriber::new(self.clone(), instance.to_owned(), options)
     }
 
-    /// Acknowledges events for the token's consumer. Success means that a quorum has committed it; a repeat changes nothing.
-    /// Returns the revision up to which the consumer has enforced everything that it must.
+    /// Acknowledges events for the token's consumer. Success means that a quorum has committed the acknowledgement, and
+    /// repeating it changes nothing. Returns the revision up to which the consumer has enforced all its events.
     ///
     /// # Errors
-    /// [`Error::Refused`] when a range is reversed, was never delivered, or belongs to someone else.
+    /// [`Error::Refused`] when a range is reversed, was never delivered, or belongs to another consumer.
     pub async fn acknowledge(
         &self,
         stage: ReceiptStage,
@@ -120,7 +121,7 @@ impl Client {
         self.acknowledge_as("", stage, ranges, detail).await
     }
 
-    /// Acknowledges events for one of several instances of the consumer, by the name of the instance.
+    /// Acknowledges events for a named instance of the consumer.
     ///
     /// # Errors
     /// As [`Client::acknowledge`].
@@ -136,7 +137,7 @@ impl Client {
         let instance = instance_metadata(instance)?;
         let request =
             AcknowledgeRequest { stage: stage.into(), ranges: ranges.collect(), detail: detail.to_owned() };
-        let answer = self
+        let response = self
             .call(Effect::Idempotent, request, |channel, mut request| {
                 if let Some(instance) = &instance {
                     request.metadata_mut().insert(api::INSTANCE, instance.clone());
@@ -144,38 +145,40 @@ impl Client {
                 async move { FeedServiceClient::new(channel).acknowledge(request).await }
             })
             .await?;
-        Ok(answer.enforced_up_to)
+        Ok(response.enforced_up_to)
     }
 
-    /// Asks whether this instance may switch to the event's version now; false means ask again shortly. While the old version
-    /// works, instances switch a few at a time. The turn ends when the instance acknowledges the event as enforced. A server that
-    /// does not support turns lets every instance switch.
+    /// Asks whether this instance may switch to the event's version now. If it returns false, ask again shortly.
+    ///
+    /// While the old version works, instances switch a few at a time. The turn ends when the instance acknowledges the
+    /// event as enforced. A server that does not support turns lets every instance switch.
     ///
     /// # Errors
-    /// [`Error`] says whether it was refused, or why no node has answered. An error does not grant a turn.
+    /// [`Error`] tells whether the call was refused, or why no node responded. An error does not grant a turn.
     pub async fn take_turn(&self, instance: &str, revision: u64) -> Result<bool, Error> {
         let request = TakeTurnRequest { instance: instance.to_owned(), revision };
-        let answer = self.call(Effect::Idempotent, request, |channel, request| async move {
+        let response = self.call(Effect::Idempotent, request, |channel, request| async move {
             default_if_unimplemented(TurnServiceClient::new(channel).take_turn(request).await)
         });
-        Ok(!answer.await?.wait)
+        Ok(!response.await?.wait)
     }
 
-    /// Reports that an instance has shut down cleanly, so that rotations stop waiting for it. Drop its [`Subscriber`] first. An
-    /// instance whose application has failed acknowledges the event as failed instead. Does nothing at a server that does not
-    /// track instances.
+    /// Reports that an instance has shut down cleanly, so that rotations stop waiting for it.
+    ///
+    /// Drop the instance's [`Subscriber`] first. An instance whose application has failed should acknowledge the event
+    /// as failed instead. This has no effect on a server that does not track instances.
     ///
     /// # Errors
-    /// [`Error`] says whether it was refused, or why no node has answered.
+    /// [`Error`] tells whether the call was refused, or why no node responded.
     pub async fn leave_as(&self, instance: &str) -> Result<(), Error> {
         let request = LeaveInstanceRequest { instance: instance.to_owned() };
-        let answer = self.call(Effect::Idempotent, request, |channel, request| async move {
+        let response = self.call(Effect::Idempotent, request, |channel, request| async move {
             default_if_unimplemented(InstanceServiceClient::new(channel).leave(request).await)
         });
-        answer.await.map(drop)
+        response.await.map(drop)
     }
 
-    /// Sends `message` to one address after the other, for as long as it had no effect yet or may be repeated.
+    /// Sends `message` to each address in turn, as long as the call has had no effect yet or is safe to repeat.
     pub(crate) async fn call<M, R, F, T>(&self, effect: Effect, message: M, send: F) -> Result<R, Error>
     where
         M: Clone,
@@ -198,36 +201,36 @@ impl Client {
         T: Future<Output = Result<Response<R>, Status>>,
     {
         let start = self.inner.preferred.load(Ordering::Relaxed);
-        let mut tried = Vec::new();
-        let mut last = None;
+        let mut failures = Vec::new();
+        let mut last_error = None;
         for step in 0..self.inner.nodes.len() {
             let index = (start + step) % self.inner.nodes.len();
             let node = &self.inner.nodes[index];
             let error = match self.call_one(node, message.clone(), send).await {
-                Ok(answer) => {
+                Ok(response) => {
                     self.inner.preferred.store(index, Ordering::Relaxed);
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(Error::Unreachable { tried: causes }) => {
-                    tried.extend(causes);
+                    failures.extend(causes);
                     continue;
                 }
                 Err(error) => error,
             };
-            // A read has no outcome that could matter.
+            // A read changes nothing, so an unknown outcome counts as an unreachable node.
             if effect == Effect::Read
                 && let Error::Unknown { message } = error
             {
-                tried.push((node.address.clone(), message));
+                failures.push((node.address.clone(), message));
                 continue;
             }
             let may_repeat = error.had_no_effect() || (error.is_transient() && effect != Effect::Once);
             if !may_repeat {
                 return Err(error);
             }
-            last = Some(error);
+            last_error = Some(error);
         }
-        Err(last.unwrap_or(Error::Unreachable { tried }))
+        Err(last_error.unwrap_or(Error::Unreachable { tried: failures }))
     }
 
     async fn call_one<M, R, F, T>(&self, node: &Node, message: M, send: &F) -> Result<R, Error>
@@ -238,9 +241,9 @@ impl Client {
         let timeout = self.inner.timeout;
         let request = self.request(message);
         match tokio::time::timeout(timeout, send(node.transport.channel.clone(), request)).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(node.error(status).await),
-            Err(_) => Err(Error::Unknown { message: format!("no answer within {timeout:?}") }),
+            Err(_) => Err(Error::Unknown { message: format!("no response within {timeout:?}") }),
         }
     }
 
@@ -248,13 +251,13 @@ impl Client {
         self.inner.nodes.len()
     }
 
-    /// The index of the address after `last`, or else of the one that answered last.
+    /// Returns the index of the address after `last`, or without `last` the index of the one that responded last.
     pub(crate) fn address_after(&self, last: Option<usize>) -> usize {
         let preferred = || self.inner.preferred.load(Ordering::Relaxed);
         last.map_or_else(preferred, |last| (last + 1) % self.addresses())
     }
 
-    /// Opens a stream of the feed at the address with this index.
+    /// Opens a feed stream to the node at `index`.
     pub(crate) async fn watch(
         &self,
         message: WatchRequest,
@@ -279,7 +282,7 @@ impl Client {
         }
     }
 
-    /// The first node, and the timeout of a call.
+    /// Returns the first node, and the timeout of a call.
     pub(crate) fn first_node(&self) -> (&Node, Duration) {
         (&self.inner.nodes[0], self.inner.timeout)
     }
@@ -297,10 +300,10 @@ pub(crate) fn admin(channel: Channel) -> AdminServiceClient<Channel> {
     AdminServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES)
 }
 
-/// The value of the metadata `revolve-instance`; none for an empty name.
+/// Converts an instance name to the value of the `revolve-instance` metadata. Returns `None` for an empty name.
 pub(crate) fn instance_metadata(instance: &str) -> Result<Option<MetadataValue<Ascii>>, Error> {
     let value = MetadataValue::try_from(instance).map_err(|_| Error::Failed {
-        message: "the name of an instance is ASCII, such as the name of a pod".to_owned(),
+        message: "an instance name must be ASCII, such as the name of a pod".to_owned(),
     })?;
     Ok(Some(value).filter(|value| !value.is_empty()))
 }

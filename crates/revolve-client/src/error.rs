@@ -1,4 +1,4 @@
-//! The errors of a call, read from its status and `google.rpc.ErrorInfo`.
+//! The errors of a call, parsed from its gRPC status and `google.rpc.ErrorInfo`.
 
 use std::{error::Error as StdError, iter::successors};
 
@@ -18,14 +18,14 @@ pub enum Error {
     /// The token is missing, unknown, expired or revoked.
     #[error("{0}")]
     Unauthenticated(Refused),
-    /// The token's role does not allow it.
+    /// The token's role does not allow the call.
     #[error("{0}")]
     PermissionDenied(Refused),
-    /// The cluster has no leader at present. Nothing has changed; safe to try again.
+    /// The cluster currently has no leader. Nothing has changed, so it is safe to retry.
     #[error("{0}")]
     NoLeader(Refused),
-    /// No address could be reached. Nothing was sent; safe to try again.
-    #[error("no address answers: {}", join_causes(.tried))]
+    /// No address could be reached. Nothing was sent, so it is safe to retry.
+    #[error("failed to reach any node: {}", join_causes(.tried))]
     Unreachable {
         /// Each address with its error.
         tried: Vec<(String, String)>,
@@ -38,7 +38,7 @@ pub enum Error {
         /// What is wrong.
         problem: CertificateProblem,
     },
-    /// The connection or the wait ended after the request was sent: it may or may not have been carried out.
+    /// The connection was lost or the call timed out after the request was sent. It may or may not have taken effect.
     #[error("the outcome is unknown: {message}")]
     Unknown {
         /// What happened.
@@ -47,17 +47,19 @@ pub enum Error {
     /// The server failed.
     #[error("the server failed: {message}")]
     Failed {
-        /// What it says.
+        /// The server's error message.
         message: String,
     },
-    /// An event of the feed is missing, and asking again did not bring it.
-    #[error("the feed has a gap: event {revision} follows {previous}, but only {held} is held")]
+    /// An event of the feed is missing, even after reconnecting.
+    #[error(
+        "the feed has a gap: event {revision} follows {previous}, but the last revision received is {held}"
+    )]
     Gap {
-        /// The event that shows it.
+        /// The revision of the event after the gap.
         revision: u64,
-        /// The event that must come before it.
+        /// The revision of the missing event that precedes it.
         previous: u64,
-        /// The revision up to which everything is held.
+        /// The revision up to which all events were received.
         held: u64,
     },
     /// The options of the client are not valid.
@@ -65,7 +67,7 @@ pub enum Error {
     Options(#[from] OptionsError),
 }
 
-/// A refusal, in words.
+/// The details of a refusal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refused {
@@ -94,28 +96,28 @@ impl Refused {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateProblem {
     /// The server requires a client certificate and got none.
-    #[error("the server wants a client certificate")]
+    #[error("the server requires a client certificate")]
     Wanted,
-    /// The client's has expired.
+    /// The client certificate has expired.
     #[error("the client certificate has expired")]
     Expired,
-    /// The client's was revoked.
+    /// The client certificate was revoked.
     #[error("the client certificate is revoked")]
     Revoked,
-    /// The client's was not issued by the cluster's authority, or is malformed.
+    /// The client certificate was not issued by the cluster's authority, or is malformed.
     #[error("the server does not accept the client certificate")]
     NotAccepted,
-    /// The server's was not issued by the authority in the options.
-    #[error("the certificate of the server is not of the given authority")]
+    /// The server certificate was not issued by the authority in the options.
+    #[error("the server certificate was not issued by the given certificate authority")]
     ServerUnknown,
-    /// The server's is for another name.
-    #[error("the certificate of the server is for another name")]
+    /// The server certificate is for another name.
+    #[error("the server certificate is for another name")]
     ServerName,
-    /// The server's has expired or is not valid yet.
-    #[error("the certificate of the server has expired, or is not valid yet by the clock of this machine")]
+    /// The server certificate has expired or is not valid yet.
+    #[error("the server certificate has expired, or is not valid yet according to this host's clock")]
     ServerExpired,
-    /// The server's is malformed.
-    #[error("the certificate of the server cannot be used")]
+    /// The server certificate is malformed.
+    #[error("the server certificate cannot be used")]
     ServerUnusable,
 }
 
@@ -133,7 +135,7 @@ const ALERTS: [(AlertDescription, CertificateProblem); 9] = [
 ];
 
 impl CertificateProblem {
-    /// Whether the client's own certificate is the one that is wrong.
+    /// Returns whether the problem is with the client's own certificate.
     #[must_use]
     pub const fn is_of_the_client(self) -> bool {
         matches!(self, Self::Wanted | Self::Expired | Self::Revoked | Self::NotAccepted)
@@ -147,8 +149,8 @@ impl CertificateProblem {
         use rustls::CertificateError as Bad;
         Some(match error {
             rustls::Error::AlertReceived(alert) => {
-                let known = ALERTS.iter().find(|(known, _)| known == alert);
-                return known.map(|(_, problem)| *problem);
+                let entry = ALERTS.iter().find(|(entry, _)| entry == alert);
+                return entry.map(|(_, problem)| *problem);
             }
             rustls::Error::InvalidCertificate(bad) => match bad {
                 Bad::UnknownIssuer | Bad::BadSignature => Self::ServerUnknown,
@@ -163,10 +165,10 @@ impl CertificateProblem {
         })
     }
 
-    /// For an alert on an open connection, of which HTTP/2 keeps only the text.
+    /// Parses a TLS alert from an error message. For an alert on an open connection, HTTP/2 keeps only the text.
     fn from_text(text: &str) -> Option<Self> {
         let alert = text.split("received fatal alert: ").nth(1)?;
-        ALERTS.iter().find(|(known, _)| alert.starts_with(&format!("{known:?}"))).map(|(_, problem)| *problem)
+        ALERTS.iter().find(|(entry, _)| alert.starts_with(&format!("{entry:?}"))).map(|(_, problem)| *problem)
     }
 
     fn from_status(status: &Status) -> Option<Self> {
@@ -177,7 +179,7 @@ impl CertificateProblem {
 }
 
 impl Error {
-    /// The refusal, where there is one.
+    /// Returns the details if the cluster refused the call.
     #[must_use]
     pub const fn refused(&self) -> Option<&Refused> {
         match self {
@@ -194,7 +196,7 @@ impl Error {
         }
     }
 
-    /// Whether a retry of the same call may succeed.
+    /// Returns whether a retry of the same call may succeed.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
         match self {
@@ -223,13 +225,13 @@ impl Error {
         }
     }
 
-    /// The error behind the status with which an open stream ended.
+    /// Converts the status with which an open stream ended.
     #[must_use]
     pub fn of_stream(status: &Status) -> Self {
         Self::from_status("", status)
     }
 
-    /// Reads a status that came from `address`.
+    /// Converts a status that came from `address`.
     pub(crate) fn from_status(address: &str, status: &Status) -> Self {
         if let Some(problem) = CertificateProblem::from_status(status) {
             return Self::Certificate { address: address.to_owned(), problem };
@@ -238,7 +240,7 @@ impl Error {
             return Self::Unreachable { tried: vec![(address.to_owned(), innermost(status))] };
         }
         if is_answer_too_large(status) {
-            let message = format!("the answer is too large to be sent: {}", status.message());
+            let message = format!("the response is too large to be sent: {}", status.message());
             return Self::Unknown { message };
         }
         let refused = refusal(status);
@@ -253,7 +255,7 @@ impl Error {
             | Code::FailedPrecondition
             | Code::Aborted
             | Code::OutOfRange => Self::Refused(refused),
-            // With a reason, the cluster must be upgraded first; without one, the server does not know the call.
+            // With error details, the cluster must be upgraded first. Without them, the server does not know the call.
             Code::Unimplemented if status.get_details_error_info().is_some() => Self::Refused(refused),
             Code::Ok | Code::Unimplemented | Code::Internal | Code::DataLoss => {
                 Self::Failed { message: status.message().to_owned() }
@@ -266,8 +268,8 @@ impl Error {
 }
 
 fn join_causes(tried: &[(String, String)]) -> String {
-    let each: Vec<_> = tried.iter().map(|(address, cause)| format!("{address} ({cause})")).collect();
-    each.join(", ")
+    let causes: Vec<_> = tried.iter().map(|(address, cause)| format!("{address} ({cause})")).collect();
+    causes.join(", ")
 }
 
 fn refusal(status: &Status) -> Refused {
@@ -289,14 +291,14 @@ fn snake(code: Code) -> String {
     text
 }
 
-/// Whether the server carried the call out and could not send the answer. For a request that is too large, tonic uses the same
-/// code with another text.
+/// Whether the server executed the call but could not send the response. For a request that is too large, tonic uses
+/// the same code with a different message.
 fn is_answer_too_large(status: &Status) -> bool {
     status.code() == Code::OutOfRange && status.message().contains("encoded message length too large")
 }
 
-/// Whether the request was certainly not carried out: there was no connection, it ended while the request was queued, or the
-/// server says that it did not process it (RFC 9113, section 8.7).
+/// Whether the request was certainly not executed: there was no connection, the connection closed while the request was
+/// queued, or the server reports that it did not process the request (RFC 9113, section 8.7).
 fn was_not_processed(status: &Status) -> bool {
     let is_unprocessed = |error: &h2::Error| {
         error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM))
@@ -308,18 +310,18 @@ fn was_not_processed(status: &Status) -> bool {
     })
 }
 
-/// Whether the status may hide why the connection has failed: it ended while the request was queued, or what the server sent
-/// was no HTTP/2.
+/// Whether the status may hide why the connection failed: it closed while the request was queued, or the server's
+/// response was not HTTP/2.
 pub(crate) fn lacks_cause(status: &Status) -> bool {
-    let is_no_http =
+    let is_not_http2 =
         |error: &h2::Error| !error.is_remote() && error.reason() == Some(Reason::FRAME_SIZE_ERROR);
     causes(status).any(|error| {
         error.downcast_ref().is_some_and(hyper::Error::is_canceled)
-            || error.downcast_ref().is_some_and(is_no_http)
+            || error.downcast_ref().is_some_and(is_not_http2)
     })
 }
 
-/// The innermost cause, which says more than that the transport failed.
+/// Returns the innermost cause, which is more specific than tonic's "transport error".
 pub(crate) fn innermost(status: &Status) -> String {
     let not_tls = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
     if causes(status).any(|error| tls_error(error) == Some(&not_tls)) {
@@ -328,13 +330,13 @@ pub(crate) fn innermost(status: &Status) -> String {
     causes(status).last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
-/// An `io::Error` hides the error of rustls that it wraps from `source`.
+/// Extracts a rustls error. `io::Error::source` skips the error that it wraps, so that case is checked separately.
 fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
     error.downcast_ref().or_else(|| inner.and_then(|inner| inner.downcast_ref()))
 }
 
-/// The causes of `status`, the innermost last.
+/// Returns the chain of causes of `status`, innermost last.
 fn causes(status: &Status) -> impl Iterator<Item = &(dyn StdError + 'static)> {
     successors(status.source(), |error| (**error).source())
 }
@@ -360,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_an_upgrade_is_refused_and_says_so() {
+    fn a_call_that_needs_a_cluster_upgrade_is_a_refusal() {
         let error = Error::from_status("a", &status(Code::Unimplemented, "unsupported"));
         assert!(matches!(&error, Error::Refused(refused) if refused.remedy == "do this"), "{error:?}");
         let unknown = Error::from_status("a", &Status::unimplemented("no such call"));
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_other_side_says_of_a_certificate_is_understood() {
+    fn tls_errors_map_to_certificate_problems() {
         use CertificateProblem as P;
         for (alert, problem) in ALERTS {
             let error = rustls::Error::AlertReceived(alert);

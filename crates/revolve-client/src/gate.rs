@@ -11,10 +11,10 @@ use crate::{
 };
 
 impl Client {
-    /// Has the proof of a gate's caller checked, and gets a lease for its task if one is wanted.
+    /// Verifies the proof of a gate's caller, and issues a lease for its task if the request names a target.
     ///
     /// # Errors
-    /// [`Error`] says whether it was refused, never sent, or may have been carried out.
+    /// [`Error`] tells whether the call was refused, was never sent, or may have taken effect.
     pub async fn admit(&self, request: v1::AdmitRequest) -> Result<v1::AdmitResponse, Error> {
         let effect = if request.target.is_empty() { Effect::Idempotent } else { Effect::Once };
         self.call(effect, request, |channel, request| async move {
@@ -34,7 +34,7 @@ impl Client {
         .await
     }
 
-    /// Ends a lease that was issued through this gate.
+    /// Revokes a lease that was issued through this gate.
     ///
     /// # Errors
     /// As [`Client::admit`].
@@ -59,7 +59,7 @@ impl Client {
         .await
     }
 
-    /// Asks which sessions of this gate have to end, and what the policies are.
+    /// Returns the sessions that this gate must close, and the current policies.
     ///
     /// # Errors
     /// As [`Client::admit`].

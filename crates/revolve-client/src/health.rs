@@ -6,15 +6,15 @@ use tower::ServiceExt as _;
 
 use crate::{Client, Error, OptionsError, connection::Node, error::innermost};
 
-/// Most bytes of an answer that are read.
+/// The maximum number of bytes to read from a response.
 const ANSWER_BYTES: usize = 64 * 1024;
 
 /// Which health check to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Probe {
-    /// Whether its process works, whatever the other nodes do.
+    /// Whether the node's process works, regardless of the other nodes.
     Live,
-    /// Whether it is part of the cluster and knows a leader.
+    /// Whether the node is part of the cluster and knows a leader.
     Ready,
 }
 
@@ -28,35 +28,36 @@ impl Probe {
 }
 
 impl Client {
-    /// Checks the node at the first address and returns what is wrong, one text for each reason; nothing if it is healthy. The
-    /// token is not sent.
+    /// Checks the node at the first address. Returns one message per problem, or an empty list if the node is healthy.
+    /// The token is not sent.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] when it does not answer in time, [`Error::Failed`] when the answer is not that of a node.
+    /// [`Error::Unreachable`] when the node does not respond in time, and [`Error::Failed`] when the response is not
+    /// from a Revolve node.
     pub async fn health(&self, probe: Probe) -> Result<Vec<String>, Error> {
         let (Node { address, transport }, timeout) = self.first_node();
         let unreachable = |message: String| Error::Unreachable { tried: vec![(address.clone(), message)] };
         let request = http::Request::get(probe.path()).body(Body::empty());
         let request = request.map_err(|_| OptionsError::Address { address: address.clone() })?;
         let check = async {
-            let answer = match transport.channel.clone().oneshot(request).await {
-                Ok(answer) => answer,
+            let response = match transport.channel.clone().oneshot(request).await {
+                Ok(response) => response,
                 Err(error) => {
                     let status = transport.explain(Status::from_error(error.into())).await;
                     return Err(unreachable(innermost(&status)));
                 }
             };
-            let status = answer.status();
-            let body = Limited::new(answer.into_body(), ANSWER_BYTES).collect().await;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), ANSWER_BYTES).collect().await;
             let body = body.map_err(|error| unreachable(error.to_string()))?.to_bytes();
             let lines = String::from_utf8_lossy(&body).lines().map(ToOwned::to_owned).collect();
             match status {
                 http::StatusCode::OK => Ok(Vec::new()),
                 http::StatusCode::SERVICE_UNAVAILABLE => Ok(lines),
-                other => Err(Error::Failed { message: format!("`{address}` answers {other}") }),
+                other => Err(Error::Failed { message: format!("`{address}` responded with {other}") }),
             }
         };
-        let timed_out = || Err(unreachable(format!("no answer within {timeout:?}")));
+        let timed_out = || Err(unreachable(format!("no response within {timeout:?}")));
         tokio::time::timeout(timeout, check).await.unwrap_or_else(|_| timed_out())
     }
 }

@@ -1,6 +1,6 @@
-//! The Rust client of Revolve. A [`Client`] makes calls, a [`Subscriber`] follows the revocation feed and resumes where it
-//! stopped, and a [`RevocationSet`] answers locally which versions are revoked. It refuses to send a token in plain text
-//! over a network, and to skip a gap in the feed.
+//! The Rust client of Revolve. A [`Client`] makes calls, a [`Subscriber`] follows the revocation feed and resumes where
+//! it stopped, and a [`RevocationSet`] checks locally which versions are revoked. The client refuses to send a token in
+//! plain text over a network, and never skips a gap in the feed.
 //!
 //! ```no_run
 //! # async fn follow() -> Result<(), revolve_client::Error> {
@@ -46,7 +46,8 @@ pub use options::{ClientCertificate, Options, OptionsError};
 pub use revocation_set::{RevocationSet, Standing};
 pub use subscriber::{Progress, SubscribeOptions, Subscriber, Update};
 
-/// The messages of the protocol, with every kind of resource. They may get new fields, so create them with `..Default::default()`.
+/// The messages of the protocol, with every kind of resource. They may gain fields, so construct them with
+/// `..Default::default()`.
 pub mod proto {
     pub use api::v1::*;
 }

@@ -1,4 +1,4 @@
-//! Lists that the server returns in pages, and this client as a whole.
+//! List calls that fetch the server's pages and return them as one list.
 
 use crate::{
     Client, Error,
@@ -8,7 +8,7 @@ use crate::{
 
 /// Rows per page.
 const PAGE_ROWS: u32 = 1_000;
-/// Rows of a list that begins with the newest, when the request has no limit.
+/// The default limit of lists that are ordered newest first.
 const NEWEST_ROWS: u32 = 100;
 
 macro_rules! lists {
@@ -17,16 +17,16 @@ macro_rules! lists {
             $(#[$doc])*
             ///
             /// # Errors
-            /// [`Error`] says whether it was refused or never answered.
+            /// [`Error`] tells whether the call was refused or got no response.
             pub async fn $rows(&self, mut request: v1::$request) -> Result<v1::$response, Error> {
                 let limit: u32 = $limit(request.$size);
                 let mut list = v1::$response::default();
                 loop {
-                    let held = u32::try_from(list.$rows.len()).unwrap_or(u32::MAX);
-                    if held >= limit {
+                    let fetched = u32::try_from(list.$rows.len()).unwrap_or(u32::MAX);
+                    if fetched >= limit {
                         return Ok(list);
                     }
-                    request.$size = PAGE_ROWS.min(limit - held);
+                    request.$size = PAGE_ROWS.min(limit - fetched);
                     let page = self
                         .call(Effect::Read, request.clone(), |channel, request| async move {
                             admin(channel).$name(request).await
@@ -45,15 +45,15 @@ macro_rules! lists {
 }
 
 lists! {
-    /// All tokens, without their secrets.
+    /// Lists all tokens, without their secrets.
     list_tokens: ListTokensRequest(page_size, all) -> ListTokensResponse(tokens);
-    /// Certificates of clients, and the nodes that are revoked.
+    /// Lists the client certificates and the revoked nodes.
     list_certificates: ListCertificatesRequest(page_size, all) -> ListCertificatesResponse(certificates);
-    /// Rotations, newest first; `next_page_token` is not empty where there are more than were asked for.
+    /// Lists rotations, newest first. `next_page_token` is set if there are more than the limit.
     list_rotations: ListRotationsRequest(limit, newest) -> ListRotationsResponse(rotations);
-    /// Revocations, newest first; `next_page_token` is not empty where there are more than were asked for.
+    /// Lists revocations, newest first. `next_page_token` is set if there are more than the limit.
     list_revocations: ListRevocationsRequest(limit, newest) -> ListRevocationsResponse(revocations);
-    /// Grants, newest first; `next_page_token` is not empty where there are more than were asked for.
+    /// Lists grants, newest first. `next_page_token` is set if there are more than the limit.
     list_grants: ListGrantsRequest(limit, newest) -> ListGrantsResponse(grants);
 }
 

@@ -23,25 +23,25 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The options of a [`crate::Client`].
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Addresses of the cluster's client ports, such as `https://node-1:7800`; any one answers for all.
+    /// Addresses of the cluster's client ports, such as `https://node-1:7800`. Any node can serve any call.
     pub addresses: Vec<String>,
     /// The bearer token.
     pub token: Option<SecretString>,
-    /// The certificate authority of the servers, PEM. Required for `https`.
+    /// The certificate authority of the servers, in PEM format. Required for `https`.
     pub ca: Option<String>,
     /// The client certificate, if the servers require one.
     pub certificate: Option<ClientCertificate>,
     /// The name in the servers' certificates, if it is not the host of the address.
     pub server_name: Option<String>,
-    /// Longest wait for the answer to one call.
+    /// The timeout of one call.
     pub timeout: Duration,
-    /// Longest wait for a connection to one address.
+    /// The timeout for connecting to one address.
     pub connect_timeout: Duration,
-    /// Sends the token over plain HTTP to an address that is not loopback. Anyone on the way can read it.
+    /// Allows sending the token over plain HTTP to a non-loopback address, where anyone on the network can read it.
     pub insecure_plaintext: bool,
 }
 
-/// A certificate and its key, PEM.
+/// A certificate and its key, in PEM format.
 #[derive(Debug, Clone)]
 pub struct ClientCertificate {
     /// The certificate.
@@ -51,7 +51,7 @@ pub struct ClientCertificate {
 }
 
 impl Options {
-    /// Options with these addresses and defaults for the rest.
+    /// Creates options with the given addresses and defaults for everything else.
     #[must_use]
     pub fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
         Self {
@@ -66,21 +66,21 @@ impl Options {
         }
     }
 
-    /// With this bearer token.
+    /// Sets the bearer token.
     #[must_use]
     pub fn token(mut self, token: SecretString) -> Self {
         self.token = Some(token);
         self
     }
 
-    /// With this certificate authority, PEM.
+    /// Sets the certificate authority, in PEM format.
     #[must_use]
     pub fn ca(mut self, pem: impl Into<String>) -> Self {
         self.ca = Some(pem.into());
         self
     }
 
-    /// With this client certificate, PEM, and its key.
+    /// Sets the client certificate and its key, in PEM format.
     #[must_use]
     pub fn certificate(mut self, certificate: impl Into<String>, key: SecretString) -> Self {
         self.certificate = Some(ClientCertificate { certificate: certificate.into(), key });
@@ -110,7 +110,7 @@ impl Options {
         Ok(Address { uri, tls, connect_timeout: self.connect_timeout })
     }
 
-    /// The name that the server's certificate must have, and the TLS configuration.
+    /// Returns the name that the server's certificate must have, and the TLS configuration.
     fn tls(
         &self,
         address: &str,
@@ -198,8 +198,8 @@ pub enum OptionsError {
         /// The underlying error.
         source: rustls::Error,
     },
-    /// The token holds characters that cannot be sent.
-    #[error("the token holds characters that cannot be sent in a header")]
+    /// The token contains characters that are not valid in a header.
+    #[error("the token contains characters that cannot be sent in a header")]
     Token,
 }
 
@@ -208,7 +208,7 @@ fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// An IPv6 address has brackets in a URL.
+/// Strips the brackets that enclose an IPv6 address in a URL.
 fn without_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
@@ -222,18 +222,18 @@ mod tests {
     }
 
     #[test]
-    fn a_token_never_leaves_the_machine_in_plain_text_unasked() {
-        for near in ["http://127.0.0.1:7800", "http://localhost:7800", "http://[::1]:7800"] {
-            assert!(with_token(near).checked_addresses().is_ok(), "{near}");
+    fn a_token_is_sent_in_plain_text_only_to_loopback_unless_allowed() {
+        for loopback in ["http://127.0.0.1:7800", "http://localhost:7800", "http://[::1]:7800"] {
+            assert!(with_token(loopback).checked_addresses().is_ok(), "{loopback}");
         }
-        let mut far = with_token("http://10.0.0.1:7800");
-        assert!(matches!(far.checked_addresses(), Err(OptionsError::Plaintext { .. })));
-        far.insecure_plaintext = true;
-        assert!(far.checked_addresses().is_ok());
+        let mut remote = with_token("http://10.0.0.1:7800");
+        assert!(matches!(remote.checked_addresses(), Err(OptionsError::Plaintext { .. })));
+        remote.insecure_plaintext = true;
+        assert!(remote.checked_addresses().is_ok());
     }
 
     #[test]
-    fn addresses_that_cannot_be_called_are_refused_by_name() {
+    fn unusable_addresses_are_rejected_with_a_specific_error() {
         for bad in ["", "node-1:7800", "ftp://node-1", "http://", "not a url"] {
             let error = Options::new([bad]).checked_addresses().unwrap_err();
             assert!(matches!(error, OptionsError::Address { .. }), "{bad}: {error}");

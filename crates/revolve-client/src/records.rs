@@ -7,10 +7,10 @@ use crate::{
 };
 
 impl Client {
-    /// Says how far a chain of a gate's records is committed.
+    /// Returns how far a chain of a gate's records is committed.
     ///
     /// # Errors
-    /// [`Error`] says whether it was refused, never sent, or may have been carried out.
+    /// [`Error`] tells whether the call was refused, was never sent, or may have taken effect.
     pub async fn get_chain(&self, request: v1::GetChainRequest) -> Result<v1::GetChainResponse, Error> {
         self.call(Effect::Read, request, |channel, request| async move {
             RecordServiceClient::new(channel).get_chain(request).await

@@ -35,7 +35,8 @@ aliases! {
     list_grants(v1::ListGrantsRequest) -> v1::ListGrantsResponse = grants;
 }
 
-/// Programs name each field of these requests, so they must not grow. The tests of `crates/client` cover the others.
+/// Existing programs name every field of these requests, so no field may be added. The tests of `crates/client` cover
+/// the other requests.
 #[cfg(test)]
 mod tests {
     use crate::v1;

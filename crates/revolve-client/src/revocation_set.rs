@@ -17,7 +17,7 @@ pub enum Standing {
     Active,
     /// Still accepted, but replaced: holders must switch to its successor.
     Tainted,
-    /// Revoked for now; the hold can be lifted.
+    /// Temporarily revoked; the hold can be lifted.
     Held,
     /// Revoked.
     Revoked,
@@ -38,7 +38,7 @@ pub struct RevocationSet {
 }
 
 impl RevocationSet {
-    /// An empty set.
+    /// Creates an empty set.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -54,13 +54,13 @@ impl RevocationSet {
         }
     }
 
-    /// The revision up to which everything was received.
+    /// Returns the revision up to which all updates were received.
     #[must_use]
     pub const fn complete_up_to(&self) -> u64 {
         self.complete_up_to
     }
 
-    /// Whether `version` of `credential` must not be accepted: revoked, held, or missing from the last snapshot.
+    /// Returns whether `version` of `credential` must be rejected: it is revoked, held, or not in the last snapshot.
     #[must_use]
     pub fn is_revoked(&self, credential: &str, version: u32) -> bool {
         match self.standing(credential, version) {
@@ -70,20 +70,20 @@ impl RevocationSet {
         }
     }
 
-    /// The state of `version` of `credential`.
+    /// Returns the state of `version` of `credential`.
     #[must_use]
     pub fn standing(&self, credential: &str, version: u32) -> Standing {
-        let known = self.versions.get(credential).and_then(|versions| versions.get(&version));
-        known.copied().unwrap_or(Standing::Unknown)
+        let standing = self.versions.get(credential).and_then(|versions| versions.get(&version));
+        standing.copied().unwrap_or(Standing::Unknown)
     }
 
-    /// Whether the grant, such as `bg-7`, has ended.
+    /// Returns whether the grant, such as `bg-7`, has ended.
     #[must_use]
     pub fn has_ended(&self, grant: &str) -> bool {
         self.grants.contains(grant)
     }
 
-    /// All versions that are revoked or held, in order.
+    /// Returns all versions that are revoked or held, in order.
     pub fn revoked(&self) -> impl Iterator<Item = (&str, u32)> {
         self.versions.iter().flat_map(|(credential, versions)| {
             versions
@@ -102,7 +102,7 @@ impl RevocationSet {
                 "active" => Standing::Active,
                 "tainted" => Standing::Tainted,
                 "held" => Standing::Held,
-                // A state of a later protocol: refuse to be safe.
+                // A state from a later protocol version counts as revoked, to be safe.
                 _ => Standing::Revoked,
             };
             self.versions.entry(listed.credential.clone()).or_default().insert(listed.version, standing);
@@ -125,7 +125,7 @@ impl RevocationSet {
             EventKind::GrantEnded => {
                 self.grants.insert(event.grant.clone());
             }
-            // A kind of a later protocol about a version: refuse that version to be safe.
+            // An event kind from a later protocol version revokes the version it names, to be safe.
             EventKind::Unspecified if event.version > 0 => self.set(event, Standing::Revoked),
             EventKind::Unspecified => {}
         }
@@ -177,9 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn after_a_snapshot_what_is_not_listed_is_not_valid() {
+    fn a_version_missing_from_a_snapshot_counts_as_revoked() {
         let mut set = RevocationSet::new();
-        assert!(!set.is_revoked("orders-db", 1), "nothing was said of it");
+        assert!(!set.is_revoked("orders-db", 1), "the feed has not mentioned it");
         let versions =
             vec![VersionStanding { credential: "orders-db".into(), version: 2, state: "active".into() }];
         set.observe(&Update::Snapshot(Snapshot { revision: 9, versions }));

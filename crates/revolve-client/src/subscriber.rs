@@ -1,5 +1,5 @@
-//! A subscriber of the feed: it reconnects where it stopped, fails over to the next address, drops duplicates and never
-//! skips a gap.
+//! The feed subscriber. It resumes where it stopped, fails over to the next address, drops duplicates and never skips a
+//! gap.
 
 use std::{
     ops::RangeInclusive,
@@ -21,28 +21,28 @@ use crate::{
     },
 };
 
-/// Shortest and longest wait before connecting again; doubled each time, and a random part of it is taken.
+/// The bounds of the delay before reconnecting. The delay doubles with each attempt, and has random jitter.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
-/// Longest wait for a stream to open at one address.
+/// The timeout for opening a stream at one address.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Missed heartbeats after which the connection counts as lost.
 const MISSED_HEARTBEATS: u32 = 3;
-/// Most updates of [`Subscriber::next_batch`].
+/// The maximum number of updates that [`Subscriber::next_batch`] returns.
 const BATCH: usize = 256;
 
-/// What to follow, and from where.
+/// Which feed to follow, and where to start.
 #[derive(Debug, Clone)]
 pub struct SubscribeOptions {
-    /// The last revision that was received; 0 at first.
+    /// The last revision that was received; 0 to start from the beginning.
     pub after: u64,
-    /// Time between heartbeats while nothing happens; at least a second.
+    /// The interval between heartbeats while there are no events; at least one second.
     pub heartbeat: Duration,
     /// The consumer whose stream to read, for roles that may read any. `None` for the token's consumer.
     pub consumer: Option<String>,
-    /// Every event, for roles that may see them.
+    /// Whether to follow all events, for roles that may see them.
     pub all: bool,
-    /// How long to go on without reaching any address before giving up. `None` for ever.
+    /// How long to keep retrying while no address can be reached. `None` retries forever.
     pub patience: Option<Duration>,
 }
 
@@ -55,7 +55,7 @@ impl Default for SubscribeOptions {
 /// What a subscriber receives.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Update {
-    /// The whole state at a revision, which replaces what was known before. Sent when the older events are no longer kept.
+    /// The full state at a revision, which replaces all earlier state. Sent when older events are no longer retained.
     Snapshot(v1::Snapshot),
     /// The next event.
     Event(v1::Event),
@@ -63,7 +63,7 @@ pub enum Update {
     CaughtUp {
         /// The revision.
         revision: u64,
-        /// When the server said so, in milliseconds since the Unix epoch.
+        /// When the server confirmed this, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
 }
@@ -72,7 +72,7 @@ pub enum Update {
 #[derive(Debug)]
 pub struct Subscriber {
     client: Client,
-    /// Empty if it follows as no instance.
+    /// Empty if the subscriber is not a named instance.
     instance: String,
     /// The credentials that the instance follows, separated by commas; empty for all.
     credentials: String,
@@ -87,13 +87,13 @@ pub struct Subscriber {
     certificate_failures: usize,
     not_before: Instant,
     unreached_since: Instant,
-    /// The event before which others were missing. If they still are after a reconnect, that is an error.
+    /// The revision of the event that followed a gap. If the gap is still there after a reconnect, that is an error.
     gap_at: Option<u64>,
-    /// The error that ended the last batch, for the next call.
+    /// The error that ended the last batch, which the next call returns.
     failure: Option<Error>,
 }
 
-/// The progress of a subscriber, readable while it waits. Clones share it.
+/// The progress of a subscriber, which can be read while the subscriber waits. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct Progress(Arc<Mutex<Inner>>);
 
@@ -112,32 +112,32 @@ impl Progress {
         Self(Arc::new(Mutex::new(Inner { position, updated_at, duplicates: 0, gaps: 0, connections: 0 })))
     }
 
-    /// The revision up to which everything was returned: where to resume after a restart.
+    /// Returns the revision up to which all updates were returned. Resume from here after a restart.
     #[must_use]
     pub fn position(&self) -> u64 {
         self.lock().position
     }
 
-    /// How long ago the server last confirmed that this position is current. A consumer that must fail closed does so when
-    /// this exceeds its limit.
+    /// Returns how long ago the server last confirmed that the position is current. A consumer that must fail closed
+    /// should do so when this exceeds its limit.
     #[must_use]
     pub fn staleness(&self) -> Duration {
         self.lock().updated_at.elapsed()
     }
 
-    /// Messages that were dropped as duplicates.
+    /// Returns the number of messages that were dropped as duplicates.
     #[must_use]
     pub fn duplicates(&self) -> u64 {
         self.lock().duplicates
     }
 
-    /// Gaps in the feed, each followed by a reconnect.
+    /// Returns the number of gaps in the feed. The subscriber reconnects after each one.
     #[must_use]
     pub fn gaps(&self) -> u64 {
         self.lock().gaps
     }
 
-    /// Streams that were opened.
+    /// Returns the number of streams that were opened.
     #[must_use]
     pub fn connections(&self) -> u64 {
         self.lock().connections
@@ -180,27 +180,29 @@ impl Subscriber {
         }
     }
 
-    /// Declares that the instance uses only these of its consumer's credentials, so that rotations of the others do not wait for
-    /// it. It still receives their events. An instance that names more than 32 counts for all.
+    /// Declares that the instance uses only these of its consumer's credentials, so that rotations of the others do not
+    /// wait for it. It still receives their events. A list of more than 32 is treated as all credentials.
     #[must_use]
     pub fn with_credentials(mut self, credentials: &[String]) -> Self {
-        // A longer list could exceed the size of a request's metadata.
-        const MOST: usize = 32;
-        self.credentials = if credentials.len() <= MOST { credentials.join(",") } else { String::new() };
+        // A longer list could exceed the size limit of request metadata.
+        const MAX_CREDENTIALS: usize = 32;
+        self.credentials =
+            if credentials.len() <= MAX_CREDENTIALS { credentials.join(",") } else { String::new() };
         self
     }
 
-    /// A handle to its progress.
+    /// Returns a handle to the subscriber's progress.
     #[must_use]
     pub fn progress(&self) -> Progress {
         self.progress.clone()
     }
 
-    /// Waits for the next update, and reconnects as often as needed. Dropping the future loses nothing.
+    /// Waits for the next update, and reconnects as often as needed. This method is cancel safe.
     ///
     /// # Errors
-    /// Only what a retry does not solve: the token or the request is refused, no address accepts our certificate or has a valid
-    /// one, the feed has a gap ([`Error::Gap`]) or too large a message, or nothing was received for longer than `patience`.
+    /// Fails only if a retry would not help: the token or the request is refused, a certificate is rejected at every
+    /// address, the feed has a gap ([`Error::Gap`]), a message is too large, or nothing was received for longer than
+    /// `patience`.
     pub async fn next(&mut self) -> Result<Update, Error> {
         if let Some(error) = self.failure.take() {
             return Err(error);
@@ -214,8 +216,10 @@ impl Subscriber {
         }
     }
 
-    /// Waits for the next update, and adds those that have arrived with it, up to 256 in all. Each acknowledgement waits for a
-    /// quorum, so one for the whole batch is much quicker than one for each event. Dropping the future loses nothing.
+    /// Waits for the next update, and returns it with any others that have already arrived, up to 256 in total.
+    ///
+    /// Each acknowledgement waits for a quorum, so acknowledging a whole batch is much faster than acknowledging each
+    /// event. This method is cancel safe.
     ///
     /// ```no_run
     /// # use revolve_client::{Error, ReceiptStage, Subscriber, Update};
@@ -251,7 +255,7 @@ impl Subscriber {
         Ok(updates)
     }
 
-    /// The updates as a stream, which ends after the first error.
+    /// Converts the subscriber to a stream of updates, which ends after the first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Update, Error>> + Send {
         stream::unfold(Some(self), |subscriber| async move {
             let mut subscriber = subscriber?;
@@ -262,7 +266,7 @@ impl Subscriber {
         })
     }
 
-    /// Acknowledges that events were received or are enforced, as its instance if it has one. See [`Client::acknowledge`].
+    /// Acknowledges events, as the subscriber's instance if it has one. See [`Client::acknowledge`].
     ///
     /// # Errors
     /// As [`Client::acknowledge`].
@@ -274,7 +278,7 @@ impl Subscriber {
         self.client.acknowledge_as(&self.instance, stage, ranges, "").await
     }
 
-    /// Closes the stream and, if it follows as an instance, reports a clean shutdown. See [`Client::leave_as`].
+    /// Closes the stream and, for a named instance, reports a clean shutdown. See [`Client::leave_as`].
     ///
     /// # Errors
     /// As [`Client::leave_as`].
@@ -283,23 +287,23 @@ impl Subscriber {
         if self.instance.is_empty() { Ok(()) } else { self.client.leave_as(&self.instance).await }
     }
 
-    /// A signed statement of where this feed ends at present, as a JWS with `revision` and `iat`: when [`Progress::position`] stays
-    /// behind it, somebody on the way keeps events back. Every node must support it.
+    /// Returns a signed statement of the feed's current revision, as a JWS with `revision` and `iat`. If
+    /// [`Progress::position`] stays behind it, an intermediary is withholding events. Every node must support this.
     ///
     /// # Errors
-    /// [`Error`] says whether it was refused, or why no node has answered.
+    /// [`Error`] tells whether the call was refused, or why no node responded.
     pub async fn checkpoint(&self) -> Result<String, Error> {
         let request = v1::GetCheckpointRequest {
             consumer: self.options.consumer.clone().unwrap_or_default(),
             all: self.options.all,
         };
-        let answer = self.client.call(Effect::Read, request, |channel, request| async move {
+        let response = self.client.call(Effect::Read, request, |channel, request| async move {
             CheckpointServiceClient::new(channel).get_checkpoint(request).await
         });
-        Ok(answer.await?.checkpoint)
+        Ok(response.await?.checkpoint)
     }
 
-    /// Opens a stream after the backoff, which is kept when this future is dropped.
+    /// Waits for the backoff, then opens a stream. Dropping the future does not reset the backoff.
     async fn open(&mut self) -> Result<(), Error> {
         let metadata = [
             (api::INSTANCE, instance_metadata(&self.instance)?),
@@ -318,8 +322,8 @@ impl Subscriber {
         };
         let opened =
             timeout_at(Instant::now() + OPEN_TIMEOUT, self.client.watch(request, metadata, self.address));
-        let unanswered = || Error::Unknown { message: format!("no answer within {OPEN_TIMEOUT:?}") };
-        match opened.await.unwrap_or_else(|_| Err(unanswered())) {
+        let timed_out = || Error::Unknown { message: format!("no response within {OPEN_TIMEOUT:?}") };
+        match opened.await.unwrap_or_else(|_| Err(timed_out())) {
             Ok(stream) => {
                 self.progress.lock().connections += 1;
                 self.stream = Some(stream);
@@ -329,11 +333,11 @@ impl Subscriber {
         }
     }
 
-    /// Reads one message. Returns `None` if it brings no update, or the stream is lost.
+    /// Reads one message. Returns `None` if the message yields no update, or the stream is lost.
     async fn receive(&mut self) -> Result<Option<Update>, Error> {
         let Some(stream) = &mut self.stream else { return Ok(None) };
-        let silence = self.options.heartbeat.max(Duration::from_secs(1)) * MISSED_HEARTBEATS;
-        match timeout(silence, stream.message()).await {
+        let idle_timeout = self.options.heartbeat.max(Duration::from_secs(1)) * MISSED_HEARTBEATS;
+        match timeout(idle_timeout, stream.message()).await {
             Ok(Ok(Some(WatchResponse { message: Some(message) }))) => match self.handle(message)? {
                 Action::Return(update) => return Ok(Some(update)),
                 Action::Skip => {}
@@ -355,7 +359,7 @@ impl Subscriber {
         Ok(None)
     }
 
-    /// Fails with errors that a retry does not solve.
+    /// Returns the error if a retry would not help or `patience` has run out, and `Ok` if the caller should retry.
     fn retry_or_fail(&mut self, error: Error) -> Result<(), Error> {
         let is_certificate = matches!(error, Error::Certificate { .. });
         self.certificate_failures = if is_certificate { self.certificate_failures + 1 } else { 0 };
@@ -367,38 +371,42 @@ impl Subscriber {
         if self.unreached_since.elapsed() >= patience {
             return Err(error);
         }
-        tracing::debug!(%error, "the feed is lost; trying again");
+        tracing::debug!(%error, "lost the feed connection; reconnecting");
         Ok(())
     }
 
-    fn disconnect(&mut self, why: &str) {
-        tracing::debug!(why, position = self.progress.position(), "the feed is lost; trying again");
+    fn disconnect(&mut self, reason: &str) {
+        tracing::debug!(
+            why = reason,
+            position = self.progress.position(),
+            "lost the feed connection; reconnecting"
+        );
         self.stream = None;
     }
 
     fn handle(&mut self, message: Message) -> Result<Action, Error> {
         (self.attempt, self.certificate_failures) = (0, 0);
         self.unreached_since = Instant::now();
-        let held = self.progress.position();
+        let position = self.progress.position();
         match message {
-            Message::Snapshot(snapshot) if snapshot.revision < held => Ok(self.skip_duplicate()),
+            Message::Snapshot(snapshot) if snapshot.revision < position => Ok(self.skip_duplicate()),
             Message::Snapshot(snapshot) => {
                 self.gap_at = None;
                 self.progress.advance(snapshot.revision);
                 Ok(Action::Return(Update::Snapshot(snapshot)))
             }
-            Message::Event(event) if event.revision <= held => Ok(self.skip_duplicate()),
-            Message::Event(event) if event.previous_revision > held => self.handle_gap(&event, held),
+            Message::Event(event) if event.revision <= position => Ok(self.skip_duplicate()),
+            Message::Event(event) if event.previous_revision > position => self.handle_gap(&event, position),
             Message::Event(event) => {
                 self.gap_at = None;
                 self.progress.advance(event.revision);
                 Ok(Action::Return(Update::Event(event)))
             }
-            // From a node that lags behind, so that it does not confirm our position.
-            Message::Heartbeat(beat) if beat.revision < held => Ok(Action::Skip),
-            Message::Heartbeat(beat) => {
-                self.progress.advance(beat.revision);
-                Ok(Action::Return(Update::CaughtUp { revision: beat.revision, at_ms: beat.at_ms }))
+            // This heartbeat comes from a lagging node, so it does not confirm our position.
+            Message::Heartbeat(heartbeat) if heartbeat.revision < position => Ok(Action::Skip),
+            Message::Heartbeat(heartbeat) => {
+                self.progress.advance(heartbeat.revision);
+                Ok(Action::Return(Update::CaughtUp { revision: heartbeat.revision, at_ms: heartbeat.at_ms }))
             }
         }
     }
@@ -408,17 +416,21 @@ impl Subscriber {
         Action::Skip
     }
 
-    fn handle_gap(&mut self, event: &v1::Event, held: u64) -> Result<Action, Error> {
+    fn handle_gap(&mut self, event: &v1::Event, position: u64) -> Result<Action, Error> {
         self.progress.lock().gaps += 1;
         if self.gap_at.replace(event.revision) == Some(event.revision) {
             self.stream = None;
-            return Err(Error::Gap { revision: event.revision, previous: event.previous_revision, held });
+            return Err(Error::Gap {
+                revision: event.revision,
+                previous: event.previous_revision,
+                held: position,
+            });
         }
         Ok(Action::Reconnect)
     }
 }
 
-/// The wait after `attempt`, with jitter.
+/// Returns the delay after `attempt`, with jitter.
 fn backoff(attempt: u32) -> Duration {
     let mut waits = ExponentialBackoffBuilder::new()
         .with_initial_interval(BACKOFF_MIN)

@@ -26,19 +26,19 @@ use tower::{Service as _, service_fn};
 
 use crate::{Options, error::lacks_cause};
 
-/// Interval of the HTTP/2 pings, and how long their answer may take.
+/// The interval and the timeout of HTTP/2 pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// Largest headers that are accepted. Refusals travel in headers and may quote what was sent; the default is 16 KiB.
+/// The maximum size of response headers. Refusals are sent in headers and may quote the request; the default is 16 KiB.
 const HEADER_BYTES: u32 = 16 << 20;
-/// For how long calls fail at once after a connection attempt timed out: those that queued behind it get its error instead of
-/// waiting for an attempt of their own.
+/// How long calls fail immediately after a connection attempt timed out. Calls that were queued behind the attempt get
+/// its error, instead of each waiting for an attempt of its own.
 const QUEUED_CALLS: Duration = Duration::from_millis(100);
-/// The protocol that a server must agree to speak.
+/// The ALPN protocol that the server must negotiate.
 pub(crate) const ALPN: &[u8] = b"h2";
 
-/// The beginning of HTTP/2: the client's preface, and SETTINGS without any (RFC 9113, section 3.4).
+/// The HTTP/2 client preface, followed by an empty SETTINGS frame (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// The first byte of an alert of TLS (RFC 8446, section 5.1); HTTP/2 begins with 0.
+/// The first byte of a TLS alert (RFC 8446, section 5.1). An HTTP/2 response begins with 0.
 const TLS_ALERT: u8 = 21;
 
 type BoxError = Box<dyn StdError + Send + Sync>;
@@ -50,8 +50,10 @@ type OpenTunnel = dyn Fn(&str, u16, Duration) -> Option<Tunnel> + Send + Sync;
 static PROXY: OnceLock<Box<OpenTunnel>> = OnceLock::new();
 
 impl Options {
-    /// Sets the proxy of every client in this process; only the first call has an effect. `open` gets the host and port of an
-    /// `https` address and a time limit. It returns a tunnel, over which the client does its own TLS, or `None` to connect directly.
+    /// Sets the proxy of every client in this process. Only the first call has an effect.
+    ///
+    /// `open` receives the host and port of an `https` address, and a timeout. It returns a tunnel, over which the
+    /// client runs its own TLS, or `None` to connect directly.
     #[doc(hidden)]
     pub fn install_proxy(open: impl Fn(&str, u16, Duration) -> Option<Tunnel> + Send + Sync + 'static) {
         PROXY.get_or_init(|| Box::new(open));
@@ -64,11 +66,11 @@ pub(crate) struct Address {
     pub(crate) uri: Uri,
     /// The name that the server's certificate must have, and the TLS configuration; none for plain text.
     pub(crate) tls: Option<(ServerName<'static>, Arc<ClientConfig>)>,
-    /// Longest wait for a connection, TLS included.
+    /// The timeout for connecting, including the TLS handshake.
     pub(crate) connect_timeout: Duration,
 }
 
-/// The connection to one node, made when a call needs it and again when it was lost.
+/// The connection to one node. It is opened on first use, and reopened when it is lost.
 pub(crate) struct Transport {
     pub(crate) channel: Channel,
     connector: Arc<Connector>,
@@ -91,8 +93,8 @@ impl Transport {
         Self { channel, connector }
     }
 
-    /// The status of a call that has failed, with the cause where tonic has lost it. In TLS 1.3 a server refuses a client's
-    /// certificate when the connection is open already, and all that is left of that may be that it was closed.
+    /// Adds the cause to the status of a failed call if tonic has lost it. In TLS 1.3 a server rejects a client
+    /// certificate after the connection is open, so the status may say only that the connection was closed.
     pub(crate) async fn explain(&self, status: Status) -> Status {
         if !lacks_cause(&status) {
             return status;
@@ -143,11 +145,11 @@ impl Connector {
         Ok(TokioIo::new(Either::Right(stream)))
     }
 
-    /// Plain text never goes through the proxy, which could read the token.
+    /// Returns a tunnel if a proxy applies. Plain text never goes through the proxy, which could read the token.
     fn tunnel(&self) -> Option<Tunnel> {
         let Address { uri, tls, connect_timeout } = &self.address;
         let open = PROXY.get().filter(|_| tls.is_some())?;
-        // The tunnel gives up before the connection does, so that the error names the proxy.
+        // The tunnel times out before the connection does, so that the error names the proxy.
         open(uri.host()?, uri.port_u16().unwrap_or(443), *connect_timeout * 3 / 4)
     }
 
@@ -157,7 +159,7 @@ impl Connector {
         stream.write_all(PREFACE).await?;
         let first = stream.read_u8().await?;
         if first == TLS_ALERT && self.address.tls.is_none() {
-            return Err("the server speaks TLS: write https:// in the place of http://".into());
+            return Err("the server speaks TLS: write https:// instead of http://".into());
         }
         Ok(())
     }
@@ -167,7 +169,7 @@ impl Connector {
     }
 }
 
-/// The addresses of a name share the time: the first may be that of a dead machine.
+/// Configures the TCP connector. The timeout is divided among a host name's addresses, because the first may be down.
 fn with_timeout<R>(mut tcp: HttpConnector<R>, timeout: Duration) -> HttpConnector<R> {
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
@@ -189,11 +191,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_name_is_reached_whose_first_addresses_are_dead() {
+    async fn a_host_name_is_reached_even_if_its_first_addresses_are_down() {
         let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let alive = alive.local_addr().unwrap();
         let [silent, gone] = [2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], alive.port())));
-        // The kernel drops what its queue has no room for, so that nobody answers.
+        // The kernel drops connection attempts once the accept queue is full, so this address never responds.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(silent).unwrap();
         let _listener = socket.listen(0).unwrap();
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_while_a_connection_fails_need_not_try_it_too() {
+    async fn queued_calls_share_one_failed_connection_attempt() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -219,7 +221,7 @@ mod tests {
             .unwrap()
             .with_root_certificates(RootCertStore::empty())
             .with_no_client_auth();
-        // The server takes connections and says nothing.
+        // The server accepts connections and never responds.
         let address = Address {
             uri: format!("https://127.0.0.1:{port}").parse().unwrap(),
             tls: Some(("node".try_into().unwrap(), Arc::new(config))),
@@ -239,7 +241,7 @@ mod tests {
         let calls = join_all((0..20).map(|_| call()));
         tokio::select! {
             failed = calls => assert!(failed.iter().all(Result::is_err)),
-            () = tried => panic!("each tried for itself"),
+            () = tried => panic!("each call made its own connection attempt"),
         }
     }
 }

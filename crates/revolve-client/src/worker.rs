@@ -11,14 +11,14 @@ use crate::{
     proto::{self as v1, worker_service_client::WorkerServiceClient},
 };
 
-/// Messages of a worker that may wait to be sent.
+/// The capacity of a worker's queue of outgoing messages.
 const QUEUE: usize = 16;
 
 impl Client {
     /// Issues a token with which one remote worker can enroll, or many if it is reusable.
     ///
     /// # Errors
-    /// [`Error`] says whether it was refused, never sent, or may have been carried out.
+    /// [`Error`] tells whether the call was refused, was never sent, or may have taken effect.
     pub async fn invite_worker(
         &self,
         request: v1::InviteWorkerRequest,
@@ -48,10 +48,10 @@ impl Client {
     /// # Errors
     /// As [`Client::invite_worker`].
     pub async fn workers(&self) -> Result<Vec<v1::Worker>, Error> {
-        let answer = self.call(Effect::Read, v1::ListWorkersRequest {}, |channel, request| async move {
+        let response = self.call(Effect::Read, v1::ListWorkersRequest {}, |channel, request| async move {
             WorkerServiceClient::new(channel).list(request).await
         });
-        Ok(answer.await?.workers)
+        Ok(response.await?.workers)
     }
 
     /// Opens the stream between a remote worker and one node.
