@@ -1,4 +1,5 @@
-//! Authenticates callers before the body of their request is read, so that a stranger cannot make the node wait for one.
+//! Authenticates callers before reading the request body, so that an unauthenticated client cannot make the node wait
+//! for a body.
 
 use std::{
     pin::Pin,
@@ -27,14 +28,15 @@ use crate::{
     service::context::ServiceContext,
 };
 
-/// How long the body of a request may take.
+/// How long to wait for the body of a request.
 const BODY_WITHIN: Duration = Duration::from_secs(60);
-/// The only request whose body never ends. Heartbeats limit it instead.
+/// The only request whose body never ends. Heartbeats limit it instead of a timeout.
 const ATTACH_WORKER: &str = "/revolve.v1.WorkerService/Attach";
-/// A gRPC message without content: not compressed, and four bytes of length.
+/// An empty gRPC message: the compression flag and four length bytes, all zero.
 const EMPTY_MESSAGE: Bytes = Bytes::from_static(&[0; 5]);
 
-/// The service gets an empty message in place of the body when the caller is unknown, and refuses the call.
+/// Middleware that authenticates the caller. If that fails, the body is replaced with an empty message, and the service
+/// refuses the call.
 pub(super) async fn authenticate(
     State(context): State<Arc<ServiceContext>>,
     mut request: Request,
@@ -84,7 +86,7 @@ fn needs_token(path: &str) -> bool {
         .is_some_and(|(service, _)| services.contains(&service))
 }
 
-/// Fails when the body has not arrived in time. Most bodies are there at once and need no timer.
+/// A body that fails if it does not arrive in time. The timer starts lazily, because most bodies are ready immediately.
 struct BodyWithDeadline {
     body: Body,
     deadline: Option<Pin<Box<Sleep>>>,
@@ -102,8 +104,8 @@ impl http_body::Body for BodyWithDeadline {
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
         let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(BODY_WITHIN)));
-        let late = || format!("the request has not come within {} s", BODY_WITHIN.as_secs());
-        deadline.as_mut().poll(context).map(|()| Some(Err(late().into())))
+        let timed_out = || format!("the request body did not arrive within {} s", BODY_WITHIN.as_secs());
+        deadline.as_mut().poll(context).map(|()| Some(Err(timed_out().into())))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -120,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_calls_want_a_token_that_the_services_of_the_cluster_answer() {
+    fn api_calls_need_a_token_and_public_paths_do_not() {
         for path in
             ["/revolve.v1.AdminService/Apply", "/revolve.v1.FeedService/Watch", ATTACH_WORKER, "/v1/status"]
         {

@@ -1,5 +1,5 @@
-//! The connections of the client port. There is a limit to them, and one that makes no call is closed. At the limit the oldest
-//! unauthenticated connection gives way.
+//! Tracks and limits the connections of the client port. A connection that makes no call is closed. At the limit, the
+//! oldest unauthenticated connection is closed to make room for a new one.
 
 use std::{
     collections::BTreeMap,
@@ -24,32 +24,32 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 
 const MAX_CONNECTIONS: u64 = 12_288;
-/// Files that are left to the log, the state, peers and targets.
+/// File descriptors reserved for the log, the state, peers and targets.
 const OTHER_FILES: u64 = 320;
 const FIRST_CALL_WITHIN: Duration = Duration::from_secs(10);
-/// How often idle connections are looked for.
+/// How often to check for idle connections.
 const IDLE_CHECK: Duration = Duration::from_secs(1);
 
-/// Raises the limit of open files as far as this process may, and returns how many connections it allows.
+/// Raises the open file limit to the hard limit, and returns how many connections that allows.
 pub(super) fn max_connections() -> usize {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
     {
-        tracing::warn!(%error, "the limit of open files cannot be raised");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(files.saturating_sub(OTHER_FILES).clamp(64, MAX_CONNECTIONS)).unwrap_or(usize::MAX)
 }
 
-/// Clones share the connections.
+/// The set of open connections. Clones share the same set.
 #[derive(Clone)]
 pub(super) struct Connections {
     max: usize,
     open: Arc<Mutex<Open>>,
 }
 
-/// By number, the oldest first.
+/// The open connections by sequence number, oldest first.
 #[derive(Default)]
 struct Open {
     last: u64,
@@ -78,7 +78,7 @@ impl Connections {
         Self { max, open: Arc::default() }
     }
 
-    /// None at the limit, when all connections are authenticated.
+    /// Registers a new connection. Returns `None` if the limit is reached and all connections are authenticated.
     pub(super) fn accept<S: Connected>(&self, stream: S) -> Option<Connection<S>>
     where
         S::ConnectInfo: PeerCertificate,
@@ -89,7 +89,10 @@ impl Connections {
                 |state: &&Arc<ConnectionState>| !state.is_authenticated.load(Ordering::Relaxed);
             let oldest = open.states.iter().find(|(_, state)| is_anonymous(state)).map(|(number, _)| *number);
             let Some(oldest) = oldest.and_then(|number| open.states.remove(&number)) else {
-                tracing::warn!(connections = open.states.len(), "there is no room for one more connection");
+                tracing::warn!(
+                    connections = open.states.len(),
+                    "rejected a connection: the connection limit is reached"
+                );
                 return None;
             };
             oldest.close.cancel();
@@ -108,7 +111,7 @@ impl Connections {
         Some(Connection { stream, closed, registration })
     }
 
-    /// Closes connections on which no call is made in time, until `shutdown`.
+    /// Periodically closes connections that have not made their first call in time, until `shutdown`.
     pub(super) async fn close_idle_until(self, shutdown: CancellationToken) {
         while shutdown.run_until_cancelled(tokio::time::sleep(IDLE_CHECK)).await.is_some() {
             self.close_idle(FIRST_CALL_WITHIN);
@@ -127,7 +130,7 @@ impl Connections {
     }
 }
 
-/// Removes the connection when it is dropped.
+/// Unregisters the connection when it is dropped.
 struct Registration {
     number: u64,
     state: Arc<ConnectionState>,
@@ -140,7 +143,7 @@ impl Drop for Registration {
     }
 }
 
-/// A stream that can be closed from outside: reading from it fails then.
+/// A stream that [`Connections`] can close by making reads fail.
 pub(super) struct Connection<S> {
     stream: S,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -154,7 +157,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.closed.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "nothing was asked in time")));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the client made no call in time",
+            )));
         }
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
@@ -190,7 +196,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
     }
 }
 
-/// An extension of each request.
+/// Connection details that are attached to each request as an extension.
 #[derive(Clone)]
 pub(super) struct ConnectionInfo {
     pub(super) state: Arc<ConnectionState>,
@@ -257,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_there_are_too_many_the_oldest_stranger_goes() {
+    async fn at_the_limit_the_oldest_unauthenticated_connection_is_closed() {
         let table = Connections::new(2);
         let (mut connections, mut callers) = (Vec::new(), Vec::new());
         for _ in 0..2 {
@@ -272,14 +278,14 @@ mod tests {
         assert!(!connections[0].registration.state.close.is_cancelled());
         late.registration.state.is_authenticated.store(true, Ordering::Relaxed);
         let (here, _there) = pair().await;
-        assert!(table.accept(here).is_none(), "both are known");
+        assert!(table.accept(here).is_none(), "both connections are authenticated");
         drop(late);
         let (here, _there) = pair().await;
         assert!(table.accept(here).is_some());
     }
 
     #[tokio::test]
-    async fn a_connection_on_which_nothing_is_asked_is_closed() {
+    async fn a_connection_that_makes_no_call_is_closed() {
         let ((here, _there), (busy, _caller)) = (pair().await, pair().await);
         let table = Connections::new(8);
         let (mut silent, busy) = (table.accept(here).unwrap(), table.accept(busy).unwrap());

@@ -29,14 +29,14 @@ use crate::{
     trace,
 };
 
-/// How often an idle connection is asked whether it is alive, and how long the answer may take.
+/// The interval and the timeout of HTTP/2 keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const MAX_STREAMS_PER_CONNECTION: u32 = 1_024;
 const MAX_CALLS_PER_CONNECTION: usize = 256;
-/// Most that one connection may send before this node reads it.
+/// The HTTP/2 flow control window: how much one connection may send before this node reads it.
 const UNREAD_BYTES: u32 = 256 << 10;
-/// The most calls that a client may cancel before this node accepts them. A client cancels all its calls when the node stalls, and must
-/// not lose its connection for that.
+/// How many calls a client may cancel before this node accepts them. A client cancels all its calls when the node
+/// stalls, and must not lose its connection because of that.
 const MAX_CANCELLED: usize = MAX_CALLS_PER_CONNECTION;
 
 pub(crate) fn router(
@@ -78,7 +78,8 @@ pub(crate) fn router(
         .add_routes(Routes::from(routes))
 }
 
-/// Serves until `shutdown`, and then for at most `drain`: an idle connection would hold it open for ever.
+/// Serves until `shutdown`, then drains for at most `drain`, because an idle connection would keep the server running
+/// forever.
 pub(crate) async fn serve(
     router: Router,
     listener: TcpListener,
@@ -87,25 +88,25 @@ pub(crate) async fn serve(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let connections = Connections::new(max_connections());
-    let closing = connections.clone().close_idle_until(shutdown.clone());
-    let ended = shutdown.clone().cancelled_owned();
+    let close_idle = connections.clone().close_idle_until(shutdown.clone());
+    let shutdown_signal = shutdown.clone().cancelled_owned();
     let serving = match context.tls.incoming(listener, Arc::clone(&context.refusals), shutdown.clone()) {
         Ok(incoming) => {
             let incoming = incoming.try_filter_map(move |stream| ready(Ok(connections.accept(stream))));
-            router.serve_with_incoming_shutdown(incoming, ended).boxed()
+            router.serve_with_incoming_shutdown(incoming, shutdown_signal).boxed()
         }
         Err(listener) => {
             let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
             let incoming = incoming.try_filter_map(move |stream| ready(Ok(connections.accept(stream))));
-            router.serve_with_incoming_shutdown(incoming, ended).boxed()
+            router.serve_with_incoming_shutdown(incoming, shutdown_signal).boxed()
         }
     };
-    let drained = async {
-        closing.await;
+    let drain_deadline = async {
+        close_idle.await;
         tokio::time::sleep(drain).await;
     };
     tokio::select! {
-        done = serving => done,
-        () = drained => Ok(()),
+        result = serving => result,
+        () = drain_deadline => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! `grpc.health.v1`, which says the same as `/readyz` and `/livez`.
+//! The `grpc.health.v1` service, which reports the same status as `/readyz` and `/livez`.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::consensus::readiness;
 
-/// The services that say whether the node is ready; the empty name is that of the whole server.
+/// The service names that report readiness. The empty name stands for the whole server.
 const READY: [&str; 4] = ["", "ready", admin_service_server::SERVICE_NAME, feed_service_server::SERVICE_NAME];
 const LIVE: &str = "live";
 /// How often the node is checked while its leader stays the same.
 const CHECK: Duration = Duration::from_millis(250);
 
-/// Reports until `shutdown`, and that the node is not ready from then on.
+/// Keeps the health status up to date until `shutdown`, when it reports that the node is not ready.
 pub(crate) async fn report(cluster: Cluster, reporter: HealthReporter, shutdown: CancellationToken) {
     let mut progress = cluster.watch();
     let mut reported = None;
@@ -48,6 +48,6 @@ async fn leader_change(progress: &mut Receiver<Progress>) -> Result<(), RecvErro
     progress.wait_for(|progress| progress.leader != leader).await.map(drop)
 }
 
-const fn serving(is_well: bool) -> ServingStatus {
-    if is_well { ServingStatus::Serving } else { ServingStatus::NotServing }
+const fn serving(is_healthy: bool) -> ServingStatus {
+    if is_healthy { ServingStatus::Serving } else { ServingStatus::NotServing }
 }

@@ -1,5 +1,5 @@
-//! CORS: pages of any origin may read key sets and status lists, and follow the feed. Such a page must bring a token of its own,
-//! because a browser adds neither cookies nor a client certificate to a request that the origin `*` allows.
+//! CORS: pages of any origin may read key sets and status lists, and follow the feed. Such a page must send its own
+//! token, because a browser adds neither cookies nor a client certificate to a request that the origin `*` allows.
 
 use axum::{
     extract::Request,
@@ -13,7 +13,7 @@ use super::{KEYS, WEBHOOK_KEYS, feed, status_list::LISTS};
 const REQUEST_HEADERS: &str =
     "authorization, cache-control, content-type, if-none-match, last-event-id, revolve-instance";
 const RESPONSE_HEADERS: &str = "etag, retry-after, www-authenticate";
-/// The longest that Chromium remembers a preflight.
+/// The longest time for which Chromium caches a preflight.
 const PREFLIGHT_TTL_SECONDS: &str = "7200";
 
 pub(super) async fn allow_other_origins(request: Request, next: Next) -> Response {
@@ -30,7 +30,7 @@ pub(super) async fn allow_other_origins(request: Request, next: Next) -> Respons
     } else {
         next.run(request).await
     };
-    // Every answer has them, so that caches need no `vary: origin`.
+    // Every response gets these headers, so that caches do not need `vary: origin`.
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(RESPONSE_HEADERS));
@@ -38,7 +38,7 @@ pub(super) async fn allow_other_origins(request: Request, next: Next) -> Respons
 }
 
 fn allowed_method(path: &str) -> Option<&'static str> {
-    let is_below = |folder| path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'));
+    let is_below = |prefix| path.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/'));
     match path {
         KEYS | LISTS | feed::FEED | feed::SNAPSHOT => Some("GET"),
         feed::ACKNOWLEDGEMENTS | feed::LEAVE => Some("POST"),
@@ -55,7 +55,7 @@ mod tests {
     const PREFLIGHT: [(&str, &str); 2] = [ORIGIN, ("access-control-request-method", "GET")];
 
     #[tokio::test]
-    async fn other_origins_read_answers_and_refusals_and_never_with_cookies() {
+    async fn cors_covers_responses_and_errors_but_never_allows_credentials() {
         let api = Api::new();
         let public = [KEYS, "/.well-known/webhook-keys/gate"];
         for path in
@@ -64,11 +64,11 @@ mod tests {
             let preflight = api.respond("", "OPTIONS", path, None, &PREFLIGHT).await;
             assert_eq!(preflight.status(), StatusCode::NO_CONTENT, "{path}");
             assert_eq!(preflight.headers()[header::ACCESS_CONTROL_ALLOW_METHODS], "GET");
-            let answer = api.respond("gate", "GET", path, None, &[ORIGIN]).await;
-            assert_eq!(answer.status(), StatusCode::OK, "{path}");
+            let with_token = api.respond("gate", "GET", path, None, &[ORIGIN]).await;
+            assert_eq!(with_token.status(), StatusCode::OK, "{path}");
             let without_token = api.respond("", "GET", path, None, &[ORIGIN]).await;
             assert_eq!(without_token.status() == StatusCode::OK, public.contains(&path), "{path}");
-            for response in [preflight, answer, without_token] {
+            for response in [preflight, with_token, without_token] {
                 assert_eq!(response.headers()[header::ACCESS_CONTROL_ALLOW_ORIGIN], "*", "{path}");
                 assert!(!response.headers().contains_key(header::ACCESS_CONTROL_ALLOW_CREDENTIALS));
             }
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_origins_read_nothing_else() {
+    async fn cors_is_off_for_all_other_paths() {
         let api = Api::new();
         for path in ["/v1/credentials/orders-db/secret", "/v1/status", "/v1/status-listsx", "/oauth/token"] {
             let preflight = api.respond("", "OPTIONS", path, None, &PREFLIGHT).await;

@@ -39,11 +39,11 @@ pub(super) const ACKNOWLEDGEMENTS: &str = "/v1/feed/acknowledgements";
 pub(super) const LEAVE: &str = "/v1/feed/leave";
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 pub(super) const JWT: &str = "application/jwt";
-/// Default and most events of one answer.
+/// The default and maximum number of events in one response.
 const EVENTS: usize = 500;
-/// Longest wait for something new.
+/// The maximum time that a long poll waits for a new event.
 const WAIT: Duration = Duration::from_secs(60);
-/// What a reader of the stream waits before it connects again, in milliseconds.
+/// The Server-Sent Events field that tells a reader how many milliseconds to wait before reconnecting.
 const RECONNECT: &str = "retry: 1000\n\n";
 
 pub(super) fn operations() -> [Operation; 4] {
@@ -55,7 +55,7 @@ pub(super) fn operations() -> [Operation; 4] {
             about: "Read a consumer's next events; `accept: text/event-stream` streams them".to_owned(),
             asks: FeedPlace::json_schema,
             answers: Answers::Document(SchemaGenerator::subschema_for::<FeedPage>),
-            run: Arc::new(|context, asked| answering(read(context, asked))),
+            run: Arc::new(|context, raw| answering(read(context, raw))),
         },
         Operation {
             name: "get_feed_snapshot".to_owned(),
@@ -65,16 +65,16 @@ pub(super) fn operations() -> [Operation; 4] {
                 .to_owned(),
             asks: FeedPlace::json_schema,
             answers: Answers::Document(SchemaGenerator::subschema_for::<Start>),
-            run: Arc::new(|context, asked| answering(start(context, asked))),
+            run: Arc::new(|context, raw| answering(start(context, raw))),
         },
         Operation {
             name: "acknowledge_events".to_owned(),
             method: Method::POST,
             path: ACKNOWLEDGEMENTS.to_owned(),
-            about: "Acknowledge events; returns once a quorum has stored that".to_owned(),
+            about: "Acknowledge events; returns once a quorum has stored the acknowledgement".to_owned(),
             asks: Acknowledgement::json_schema,
             answers: Answers::Document(SchemaGenerator::subschema_for::<AcknowledgeResult>),
-            run: Arc::new(|context, asked| answering(acknowledge(context, asked))),
+            run: Arc::new(|context, raw| answering(acknowledge(context, raw))),
         },
         Operation {
             name: "leave_feed".to_owned(),
@@ -84,29 +84,29 @@ pub(super) fn operations() -> [Operation; 4] {
                 .to_owned(),
             asks: InstanceDeparture::json_schema,
             answers: Answers::Nothing,
-            run: Arc::new(|context, asked| answering(leave(context, asked))),
+            run: Arc::new(|context, raw| answering(leave(context, raw))),
         },
     ]
 }
 
 pub(super) fn answering(
-    answer: impl Future<Output = Result<Response, Problem>> + Send + 'static,
+    handler: impl Future<Output = Result<Response, Problem>> + Send + 'static,
 ) -> BoxFuture<'static, Response> {
-    Box::pin(async { answer.await.unwrap_or_else(Problem::into_response) })
+    Box::pin(async { handler.await.unwrap_or_else(Problem::into_response) })
 }
 
-async fn read(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Response, Problem> {
+async fn read(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
     let service = feed::Service::new(Arc::clone(&context));
-    let streams = accepts(&asked.headers, EVENT_STREAM);
-    let seen = last_event_id(&asked.headers)?;
-    let mut request = asked.request::<FeedPlace, PollOptions>().await?;
+    let wants_stream = accepts(&raw.headers, EVENT_STREAM);
+    let last_seen = last_event_id(&raw.headers)?;
+    let mut request = raw.request::<FeedPlace, PollOptions>().await?;
     let instance = request.get_mut().instance.take();
     name_instance(&mut request, instance)?;
-    if let Some(seen) = seen.filter(|_| streams) {
-        request.get_mut().watch.after_revision = seen;
+    if let Some(last_seen) = last_seen.filter(|_| wants_stream) {
+        request.get_mut().watch.after_revision = last_seen;
     }
-    if streams {
-        let messages = service.watch(request.map(|wanted| wanted.watch)).await?.into_inner();
+    if wants_stream {
+        let messages = service.watch(request.map(|options| options.watch)).await?.into_inner();
         return Ok(stream(messages, context));
     }
     let polled = service.poll(request).await?;
@@ -119,18 +119,18 @@ async fn read(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Respons
     }))
 }
 
-/// The snapshot, unless the reader has it already.
-async fn start(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Response, Problem> {
-    let signed = accepts(&asked.headers, JWT);
-    let known = asked.headers.get(header::IF_NONE_MATCH).cloned();
-    let request = asked.request::<FeedPlace, PollOptions>().await?;
+/// Returns the snapshot, or 304 if the reader already has it.
+async fn start(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
+    let wants_jwt = accepts(&raw.headers, JWT);
+    let cached_tag = raw.headers.get(header::IF_NONE_MATCH).cloned();
+    let request = raw.request::<FeedPlace, PollOptions>().await?;
     let (snapshot, subscription) = feed::Service::new(Arc::clone(&context)).start(request).await?;
     let tag = format!("\"{}-{subscription}\"", snapshot.revision);
     let tag = HeaderValue::try_from(tag).map_err(|error| Problem::malformed(error.to_string()))?;
     let start = Start { snapshot: Snapshot::from(&snapshot), subscription };
-    let mut response = if known.is_some_and(|known| known == tag) {
+    let mut response = if cached_tag.is_some_and(|cached_tag| cached_tag == tag) {
         StatusCode::NOT_MODIFIED.into_response()
-    } else if signed {
+    } else if wants_jwt {
         ([(header::CONTENT_TYPE, HeaderValue::from_static(JWT))], feed::sign_list(&context, &start)?)
             .into_response()
     } else {
@@ -140,21 +140,21 @@ async fn start(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Respon
     Ok(response)
 }
 
-async fn acknowledge(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Response, Problem> {
-    let mut request = asked.request::<Acknowledgement, Answer>().await?;
+async fn acknowledge(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
+    let mut request = raw.request::<Acknowledgement, Answer>().await?;
     let instance = request.get_mut().instance.take();
     name_instance(&mut request, instance)?;
-    let answered = feed::Service::new(context).acknowledge(request.map(|answer| answer.message)).await?;
-    Ok(respond(&AcknowledgeResult::from(&answered.into_inner())))
+    let response = feed::Service::new(context).acknowledge(request.map(|ack| ack.message)).await?;
+    Ok(respond(&AcknowledgeResult::from(&response.into_inner())))
 }
 
-async fn leave(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Response, Problem> {
-    let request = asked.request::<InstanceDeparture, v1::LeaveInstanceRequest>().await?;
+async fn leave(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
+    let request = raw.request::<InstanceDeparture, v1::LeaveInstanceRequest>().await?;
     feed::Service::new(context).leave(request).await?;
     Ok(respond(&()))
 }
 
-/// The services read the name of an instance from the metadata.
+/// Puts the instance name into the request metadata, where the services expect it.
 fn name_instance<M>(request: &mut Request<M>, instance: Option<String>) -> Result<(), Problem> {
     let Some(instance) = instance else { return Ok(()) };
     let name = MetadataValue::try_from(instance)
@@ -163,7 +163,7 @@ fn name_instance<M>(request: &mut Request<M>, instance: Option<String>) -> Resul
     Ok(())
 }
 
-/// An acknowledgement, and which running copy of the consumer gives it.
+/// An acknowledgement, and the consumer instance that sends it.
 #[derive(Default)]
 struct Answer {
     message: v1::AcknowledgeRequest,
@@ -181,7 +181,7 @@ impl Ask<PollOptions> for FeedPlace {
     fn into_message(self) -> Result<PollOptions, FieldError> {
         let wait = Duration::from_millis(self.wait.unwrap_or_default().0);
         if wait > WAIT {
-            return Err(FieldError::new("wait", format!("is at most `{}s`", WAIT.as_secs())));
+            return Err(FieldError::new("wait", format!("must be at most `{}s`", WAIT.as_secs())));
         }
         let consumer = self.consumer.unwrap_or_default();
         let watch = v1::WatchRequest { after_revision: self.after, heartbeat_ms: 0, consumer, all: self.all };
@@ -194,12 +194,12 @@ impl Ask<PollOptions> for FeedPlace {
     }
 }
 
-fn accepts(headers: &HeaderMap, form: &str) -> bool {
+fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    accepted.flat_map(|value| value.split(',')).any(|accepted| accepted.trim().starts_with(form))
+    accepted.flat_map(|value| value.split(',')).any(|accepted| accepted.trim().starts_with(media_type))
 }
 
-/// Where a reader of the stream goes on after its connection was lost.
+/// Parses `Last-Event-ID`, the revision after which a reconnecting reader resumes the stream.
 fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) else { return Ok(None) };
     let revision = id.to_str().ok().and_then(|id| id.parse().ok());
@@ -222,7 +222,7 @@ fn stream(messages: Messages<v1::WatchResponse>, context: Arc<ServiceContext>) -
     (headers, body).into_response()
 }
 
-/// What a heartbeat says, signed.
+/// A heartbeat with its signed checkpoint.
 #[derive(Serialize)]
 struct Beat {
     #[serde(flatten)]
@@ -236,14 +236,14 @@ fn frame(message: &Message, context: &ServiceContext) -> Bytes {
         Message::Snapshot(snapshot) => {
             ("snapshot", snapshot.revision, FeedMessage::Snapshot(snapshot.into()))
         }
-        Message::Heartbeat(beat) => {
-            ("heartbeat", beat.revision, FeedMessage::Heartbeat(Heartbeat::from(beat)))
+        Message::Heartbeat(heartbeat) => {
+            ("heartbeat", heartbeat.revision, FeedMessage::Heartbeat(Heartbeat::from(heartbeat)))
         }
     };
-    // JSON has no line breaks, which would end the event.
+    // Compact JSON contains no line breaks, which would end the event.
     let data = if let FeedMessage::Heartbeat(Heartbeat { at, .. }) = message {
-        let unsigned = |error| tracing::warn!(%error, "a heartbeat goes without its checkpoint");
-        let checkpoint = feed::checkpoint(context, revision, Time(at.0)).map_err(unsigned).ok();
+        let log_failure = |error| tracing::warn!(%error, "failed to sign the checkpoint of a heartbeat");
+        let checkpoint = feed::checkpoint(context, revision, Time(at.0)).map_err(log_failure).ok();
         serde_json::to_string(&Beat { heartbeat: message, checkpoint })
     } else {
         serde_json::to_string(&message)
@@ -252,7 +252,7 @@ fn frame(message: &Message, context: &ServiceContext) -> Bytes {
     format!("event: {name}\nid: {revision}\ndata: {data}\n\n").into()
 }
 
-/// Why the stream ends, as its last event.
+/// Formats the error that ends the stream as a final `problem` event.
 fn failure(status: Status) -> Bytes {
     let problem = Problem::from(status).document();
     format!("event: problem\ndata: {}\n\n", serde_json::to_string(&problem).unwrap_or_default()).into()

@@ -41,7 +41,7 @@ pub(super) fn operations() -> [Operation; 2] {
             about: about.to_owned(),
             asks: WithReason::json_schema,
             answers: Answers::File,
-            run: Arc::new(|context, asked| answering(save(context, asked))),
+            run: Arc::new(|context, raw| answering(save(context, raw))),
         },
         Operation::new::<WithReason, _, _, _, _>(
             "collect_debug",
@@ -54,9 +54,9 @@ pub(super) fn operations() -> [Operation; 2] {
     ]
 }
 
-/// A failed backup aborts the response, which every client detects.
-async fn save(context: Arc<ServiceContext>, asked: RawRequest) -> Result<Response, Problem> {
-    let request = asked.request::<WithReason, v1::SaveSnapshotRequest>().await?;
+/// Streams a backup. A failure partway through aborts the response, which every client detects.
+async fn save(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
+    let request = raw.request::<WithReason, v1::SaveSnapshotRequest>().await?;
     let mut parts = admin::Service::new(context).save_snapshot(request).await?.into_inner();
     // An immediate refusal becomes a problem document, not a truncated file.
     let first = parts.next().await.transpose()?;
@@ -79,7 +79,7 @@ async fn collect(
         bytes += piece.len();
         if bytes > DEBUG_BYTES {
             let message =
-                format!("the bundle has more than {} MiB, which only gRPC streams", DEBUG_BYTES >> 20);
+                format!("the debug bundle is larger than {} MiB; download it over gRPC", DEBUG_BYTES >> 20);
             return Err(CallError::refused(Code::TooLong, message).to_status(""));
         }
         match files.last_mut() {
@@ -87,9 +87,9 @@ async fn collect(
             _ => files.push((file, piece)),
         }
     }
-    let shown = |(name, content): (String, Vec<u8>)| DebugFile {
+    let to_document = |(name, content): (String, Vec<u8>)| DebugFile {
         name,
         content: String::from_utf8_lossy(&content).into_owned(),
     };
-    Ok(tonic::Response::new(Page { items: files.into_iter().map(shown).collect(), next: None }))
+    Ok(tonic::Response::new(Page { items: files.into_iter().map(to_document).collect(), next: None }))
 }

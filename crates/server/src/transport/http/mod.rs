@@ -34,30 +34,30 @@ use crate::{dashboard, service::context::ServiceContext};
 use operation::{Operation, RawRequest, json};
 use problem::Problem;
 
-/// The beginning of every path that wants a token.
+/// The prefix of all API paths, which require a token.
 pub(super) const API: &str = "/v1/";
 const KEYS: &str = "/.well-known/jwks.json";
 const WEBHOOK_KEYS: &str = "/.well-known/webhook-keys";
 const DESCRIPTION: &str = "/openapi.json";
 
-/// Made when it is first asked for, so that a node starts sooner.
+/// The OpenAPI document. It is built on first use, so that a node starts faster.
 static OPENAPI: LazyLock<serde_json::Value> = LazyLock::new(|| openapi::describe(&operations::all()));
 
 pub(super) fn routes(cluster: Cluster, context: &Arc<ServiceContext>) -> Router {
     node::routes(cluster, Arc::clone(context)).merge(api(context)).merge(dashboard::routes(context))
 }
 
-/// The operations, their description, and the keys that signatures are checked with.
+/// Builds the router for the operations, the OpenAPI document and the public signing keys.
 fn api(context: &Arc<ServiceContext>) -> Router {
     let operations = operations::all();
     let keys = Arc::clone(context);
-    let signed_with = move || {
+    let get_key_set = move || {
         let keys = Arc::clone(&keys);
         async move { json(StatusCode::OK, &keys.keys.verification_keys(&keys.consensus.local())) }
     };
     let mut router = Router::new()
         .route(DESCRIPTION, get(async || json(StatusCode::OK, &*OPENAPI)))
-        .route(KEYS, get(signed_with))
+        .route(KEYS, get(get_key_set))
         .route(&format!("{API}{{*rest}}"), any(async || Problem::unknown_path().into_response()))
         .merge(signals::routes(context))
         .merge(webhook_keys::routes(context))
@@ -69,13 +69,13 @@ fn api(context: &Arc<ServiceContext>) -> Router {
     paths.sort_unstable();
     paths.dedup();
     for path in paths {
-        let here = || operations.iter().filter(|operation| operation.path == path);
-        let allowed = here().map(|operation| operation.method.as_str()).collect::<Vec<_>>().join(", ");
-        let refuse = move || {
+        let at_path = || operations.iter().filter(|operation| operation.path == path);
+        let allowed = at_path().map(|operation| operation.method.as_str()).collect::<Vec<_>>().join(", ");
+        let method_not_allowed = move || {
             let allowed = allowed.clone();
             async move { Problem::method(&allowed).into_response() }
         };
-        let methods = here().fold(any(refuse), |methods, operation| {
+        let methods = at_path().fold(any(method_not_allowed), |methods, operation| {
             methods.on(filter(&operation.method), answer(operation, context))
         });
         router = router.route(path, methods);
@@ -83,7 +83,7 @@ fn api(context: &Arc<ServiceContext>) -> Router {
     router.route_layer(from_fn(refuse_undecodable_path)).route_layer(from_fn(cors::allow_other_origins))
 }
 
-/// Each handler would refuse a path that is not UTF-8 in plain text.
+/// Rejects a path that is not UTF-8 with a problem document. The handlers' extractors would respond in plain text.
 async fn refuse_undecodable_path(
     params: Result<RawPathParams, RawPathParamsRejection>,
     request: Request,

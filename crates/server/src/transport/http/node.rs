@@ -1,5 +1,5 @@
-//! What orchestrators and Prometheus ask: `/livez`, `/readyz` and `/metrics`. Whether a node is live never depends on the others,
-//! because a restart does not help a node that has no leader.
+//! The endpoints for orchestrators and Prometheus: `/livez`, `/readyz` and `/metrics`. Liveness never depends on other
+//! nodes, because a restart does not help a node that has no leader.
 
 use std::sync::Arc;
 

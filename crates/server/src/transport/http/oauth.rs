@@ -1,5 +1,5 @@
-//! OAuth 2.0 endpoints: token exchange for workloads (RFC 8693), client credentials for Shared Signals receivers (RFC 6749, section
-//! 4.4), and discovery (RFC 8414, RFC 9728).
+//! OAuth 2.0 endpoints: token exchange for workloads (RFC 8693), client credentials for Shared Signals receivers
+//! (RFC 6749, section 4.4), and discovery (RFC 8414, RFC 9728).
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,13 +37,13 @@ const CREDENTIALS: &str = "client_credentials";
 const PROOFS: [&str; 2] =
     ["urn:ietf:params:oauth:token-type:jwt", "urn:ietf:params:oauth:token-type:id_token"];
 const ISSUED: &str = "urn:ietf:params:oauth:token-type:access_token";
-/// What receivers of shared signals ask for.
+/// The scopes that Shared Signals receivers request.
 const SCOPES: &str = "ssf.manage ssf.read";
 const REQUEST_BYTES: usize = 64 << 10;
-/// Forms that are read at a time; others are turned away, unread.
+/// Limits how many forms are read concurrently. Further requests are rejected without reading their body.
 static READING: Semaphore = Semaphore::const_new(1_024);
 const READ_WITHIN: Duration = Duration::from_secs(5);
-/// After this time a receiver asks again.
+/// The maximum lifetime of an access token for a Shared Signals receiver.
 const ASKED_AGAIN_AFTER: Duration = Duration::from_secs(3_600);
 
 #[derive(Deserialize)]
@@ -51,7 +51,7 @@ struct Form {
     grant_type: String,
     subject_token: Option<String>,
     subject_token_type: Option<String>,
-    /// Every `audience`: the identities to choose from, where the proof is that of several.
+    /// All `audience` values: the identities to choose from, if the proof matches several.
     #[serde(skip)]
     audiences: Vec<String>,
     client_id: Option<String>,
@@ -63,8 +63,9 @@ impl Form {
     /// Only `audience` may be repeated (RFC 8693, section 2.1).
     fn parse(body: &[u8]) -> Result<Self, serde_urlencoded::de::Error> {
         let pairs: Vec<(String, String)> = serde_urlencoded::from_bytes(body)?;
-        let named = pairs.into_iter().filter(|(name, value)| name == "audience" && !value.is_empty());
-        let audiences = named.map(|(_, value)| value).collect();
+        let audience_pairs =
+            pairs.into_iter().filter(|(name, value)| name == "audience" && !value.is_empty());
+        let audiences = audience_pairs.map(|(_, value)| value).collect();
         Ok(Self { audiences, ..serde_urlencoded::from_bytes(body)? })
     }
 }
@@ -85,7 +86,7 @@ async fn describe_server(
     // A token exchange needs no client: its proof is the subject token.
     let mut methods = vec!["client_secret_basic", "client_secret_post", "none"];
     methods.extend(context.tls.asks_for_certificates().then_some("tls_client_auth"));
-    let found = json!({
+    let metadata = json!({
         "issuer": issuer,
         "token_endpoint": format!("{issuer}{PATH}"),
         "token_endpoint_auth_methods_supported": methods,
@@ -94,7 +95,7 @@ async fn describe_server(
         "response_types_supported": ["none"],
         "scopes_supported": scopes(),
     });
-    Ok(json(StatusCode::OK, &found))
+    Ok(json(StatusCode::OK, &metadata))
 }
 
 async fn describe_resource(
@@ -102,13 +103,13 @@ async fn describe_resource(
     request: Request,
 ) -> Result<Response, Problem> {
     let issuer = issuer(&context, &request.into_parts().0)?;
-    let found = json!({
+    let metadata = json!({
         "resource": issuer,
         "authorization_servers": [issuer],
         "bearer_methods_supported": ["header"],
         "scopes_supported": scopes(),
     });
-    Ok(json(StatusCode::OK, &found))
+    Ok(json(StatusCode::OK, &metadata))
 }
 
 fn scopes() -> Vec<&'static str> {
@@ -117,15 +118,15 @@ fn scopes() -> Vec<&'static str> {
 
 async fn token(State(context): State<Arc<ServiceContext>>, request: Request) -> Response {
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let Ok(place) = READING.try_acquire() else {
-        return problem(StatusCode::SERVICE_UNAVAILABLE, "temporarily_unavailable", "ask again in a moment");
+    let Ok(permit) = READING.try_acquire() else {
+        return problem(StatusCode::SERVICE_UNAVAILABLE, "temporarily_unavailable", "try again shortly");
     };
     let body = match timeout(READ_WITHIN, to_bytes(body, REQUEST_BYTES)).await {
         Ok(Ok(body)) => body,
-        Ok(Err(_)) => return invalid("the request is too long, or broke off"),
+        Ok(Err(_)) => return invalid("the request body is too large or incomplete"),
         Err(_) => return invalid("the request did not arrive in time"),
     };
-    drop(place);
+    drop(permit);
     let form = match Form::parse(&body) {
         Ok(form) => form,
         Err(error) => return invalid(&error.to_string()),
@@ -137,8 +138,8 @@ async fn token(State(context): State<Arc<ServiceContext>>, request: Request) -> 
         }
         CREDENTIALS => for_credentials(&context, &headers, form).await,
         _ => {
-            let why = format!("`grant_type` is {CREDENTIALS} or {EXCHANGE}");
-            problem(StatusCode::BAD_REQUEST, "unsupported_grant_type", &why)
+            let description = format!("`grant_type` must be {CREDENTIALS} or {EXCHANGE}");
+            problem(StatusCode::BAD_REQUEST, "unsupported_grant_type", &description)
         }
     }
 }
@@ -148,7 +149,7 @@ async fn exchange(context: &ServiceContext, connection: &Extensions, form: &Form
         return invalid("`subject_token` is missing");
     };
     if !form.subject_token_type.as_deref().is_some_and(|it| PROOFS.contains(&it)) {
-        return invalid(&format!("`subject_token_type` is {} here", PROOFS.join(" or ")));
+        return invalid(&format!("`subject_token_type` must be {}", PROOFS.join(" or ")));
     }
     if let Some(signed_in) = person::sign_in(context, proof).await {
         return answer(signed_in);
@@ -156,11 +157,11 @@ async fn exchange(context: &ServiceContext, connection: &Extensions, form: &Form
     answer(workload::exchange(context, proof, &form.audiences, connection.get()).await)
 }
 
-/// A workload shows a certificate in place of a secret (RFC 8705, section 2).
+/// Authenticates a workload by its client certificate instead of a secret (RFC 8705, section 2).
 async fn for_certificate(context: &ServiceContext, connection: &Extensions, form: &Form) -> Response {
     let Some(ClientCertificate(chain)) = connection.get() else {
-        let why = "there is neither `client_secret` nor a certificate of the client";
-        return problem(StatusCode::UNAUTHORIZED, "invalid_client", why);
+        let description = "the request has neither a `client_secret` nor a client certificate";
+        return problem(StatusCode::UNAUTHORIZED, "invalid_client", description);
     };
     answer(workload::exchange_certificate(context, chain, form.client_id.as_deref(), connection.get()).await)
 }
@@ -178,22 +179,24 @@ fn answer(exchanged: Result<ExchangedToken, CallError>) -> Response {
         }
         Err(CallError::Refused(refusal) | CallError::RefusedByModel(refusal)) => invalid(&refusal.message),
         Err(error) => {
-            tracing::warn!(%error, "a token could not be exchanged");
-            problem(StatusCode::SERVICE_UNAVAILABLE, "temporarily_unavailable", "ask again in a moment")
+            tracing::warn!(%error, "failed to exchange a token");
+            problem(StatusCode::SERVICE_UNAVAILABLE, "temporarily_unavailable", "try again shortly")
         }
     }
 }
 
-/// Returns a token for the scopes that were asked for, or else the consumer's own. Revoking that one ends both at once.
+/// Handles the client credentials grant. Returns a token limited to the requested scopes or, if there are none, the
+/// consumer's own token. Revoking the consumer's token also revokes the scoped one.
 async fn for_credentials(context: &ServiceContext, headers: &HeaderMap, form: Form) -> Response {
     let refused = || {
-        let why = "`client_id` is the name of a consumer's token, and `client_secret` the token itself";
-        let mut response = problem(StatusCode::UNAUTHORIZED, "invalid_client", why);
+        let description =
+            "`client_id` must be the name of a consumer's token, and `client_secret` the token itself";
+        let mut response = problem(StatusCode::UNAUTHORIZED, "invalid_client", description);
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic"));
         response
     };
-    let given = basic(headers).or_else(|| Some((form.client_id?, form.client_secret?)));
-    let Some((name, secret)) = given else { return refused() };
+    let credentials = basic(headers).or_else(|| Some((form.client_id?, form.client_secret?)));
+    let Some((name, secret)) = credentials else { return refused() };
     let Ok(bearer) = format!("Bearer {secret}").parse() else { return refused() };
     let mut metadata = MetadataMap::new();
     metadata.insert("authorization", bearer);
@@ -202,8 +205,8 @@ async fn for_credentials(context: &ServiceContext, headers: &HeaderMap, form: Fo
         return refused();
     }
     let now = context.consensus.now();
-    let left = caller.expires.map_or(ASKED_AGAIN_AFTER, |end| Duration::from_millis(end.since(now).0));
-    let ttl = left.min(ASKED_AGAIN_AFTER);
+    let remaining = caller.expires.map_or(ASKED_AGAIN_AFTER, |end| Duration::from_millis(end.since(now).0));
+    let ttl = remaining.min(ASKED_AGAIN_AFTER);
     let scopes = Scope::among(form.scope.as_deref().unwrap_or_default());
     let (token, scope) = match scopes.iter().max() {
         None => (secret.into(), SCOPES.to_owned()),
@@ -220,7 +223,7 @@ async fn for_credentials(context: &ServiceContext, headers: &HeaderMap, form: Fo
     }))
 }
 
-/// Name and secret from the header, each encoded as in a form.
+/// Parses the client id and secret from a Basic authorization header. Both are form-encoded.
 fn basic(headers: &HeaderMap) -> Option<(String, String)> {
     let text = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, encoded) = text.split_once(' ')?;
@@ -228,24 +231,24 @@ fn basic(headers: &HeaderMap) -> Option<(String, String)> {
         BASE64_STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let decoded = String::from_utf8(decoded).ok()?;
     let (name, secret) = decoded.split_once(':')?;
-    let plain = |part: &str| {
+    let decode = |part: &str| {
         let pairs: Vec<(String, String)> = serde_urlencoded::from_str(&format!("it={part}")).ok()?;
         Some(pairs.into_iter().next()?.1)
     };
-    Some((plain(name)?, plain(secret)?))
+    Some((decode(name)?, decode(secret)?))
 }
 
-fn issued(answer: Value) -> Response {
-    json(StatusCode::OK, &answer)
+fn issued(body: Value) -> Response {
+    json(StatusCode::OK, &body)
 }
 
-fn invalid(why: &str) -> Response {
-    problem(StatusCode::BAD_REQUEST, "invalid_request", why)
+fn invalid(description: &str) -> Response {
+    problem(StatusCode::BAD_REQUEST, "invalid_request", description)
 }
 
-/// An error as RFC 6749 has it.
-fn problem(status: StatusCode, code: &str, why: &str) -> Response {
-    let mut response = json(status, &json!({ "error": code, "error_description": why }));
+/// Builds an error response as RFC 6749 defines it.
+fn problem(status: StatusCode, code: &str, description: &str) -> Response {
+    let mut response = json(status, &json!({ "error": code, "error_description": description }));
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }

@@ -1,4 +1,4 @@
-//! Generates the OpenAPI 3.1 document: from the table of operations, and from the list of routes that follow other standards.
+//! Generates the OpenAPI 3.1 document from the table of operations and the routes that other standards define.
 
 mod operations;
 mod refusals;

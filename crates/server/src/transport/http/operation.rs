@@ -36,7 +36,7 @@ pub(super) struct Operation {
     pub(super) path: String,
     /// The OpenAPI summary.
     pub(super) about: String,
-    /// The parameters, and the body if there is one.
+    /// The schema of the parameters, and of the body if there is one.
     pub(super) asks: Describe,
     pub(super) answers: Answers,
     pub(super) run: Run,
@@ -51,56 +51,57 @@ pub(super) enum Answers {
 }
 
 impl Operation {
-    /// An operation that a call of the administrative service answers.
-    pub(super) fn new<Asks, Answer, Message, Reply, Called>(
+    /// Creates an operation that parses the request, passes it to `call` on the admin service, and converts the reply
+    /// with `to_document`.
+    pub(super) fn new<Input, Document, Message, Reply, CallFuture>(
         name: impl Into<String>,
         method: Method,
         path: impl Into<String>,
         about: impl Into<String>,
-        call: impl Fn(admin::Service, Request<Message>) -> Called + Clone + Send + Sync + 'static,
-        answer: impl Fn(Reply) -> Answer + Clone + Send + Sync + 'static,
+        call: impl Fn(admin::Service, Request<Message>) -> CallFuture + Clone + Send + Sync + 'static,
+        to_document: impl Fn(Reply) -> Document + Clone + Send + Sync + 'static,
     ) -> Self
     where
-        Asks: Ask<Message> + DeserializeOwned + JsonSchema + Send,
-        Answer: Serialize + JsonSchema + 'static,
+        Input: Ask<Message> + DeserializeOwned + JsonSchema + Send,
+        Document: Serialize + JsonSchema + 'static,
         Message: Default + Send,
-        Called: Future<Output = Result<tonic::Response<Reply>, Status>> + Send,
+        CallFuture: Future<Output = Result<tonic::Response<Reply>, Status>> + Send,
     {
-        let run = move |context: Arc<ServiceContext>, asked: RawRequest| -> BoxFuture<'static, Response> {
-            let (call, answer) = (call.clone(), answer.clone());
+        let run = move |context: Arc<ServiceContext>, raw: RawRequest| -> BoxFuture<'static, Response> {
+            let (call, to_document) = (call.clone(), to_document.clone());
             Box::pin(async move {
-                let replied = async {
-                    let request = asked.request::<Asks, Message>().await?;
+                let result = async {
+                    let request = raw.request::<Input, Message>().await?;
                     Ok::<_, Problem>(call(admin::Service::new(context), request).await?.into_inner())
                 };
-                match replied.await {
-                    Ok(reply) => respond(&answer(reply)),
+                match result.await {
+                    Ok(reply) => respond(&to_document(reply)),
                     Err(problem) => problem.into_response(),
                 }
             })
         };
-        let says_nothing = TypeId::of::<Answer>() == TypeId::of::<()>();
+        let is_empty_response = TypeId::of::<Document>() == TypeId::of::<()>();
         Self {
             name: name.into(),
             method,
             path: path.into(),
             about: about.into(),
-            asks: Asks::json_schema,
-            answers: match says_nothing {
+            asks: Input::json_schema,
+            answers: match is_empty_response {
                 true => Answers::Nothing,
-                false => Answers::Document(SchemaGenerator::subschema_for::<Answer>),
+                false => Answers::Document(SchemaGenerator::subschema_for::<Document>),
             },
             run: Arc::new(run),
         }
     }
 
-    /// Describes the answer more narrowly than its type does.
+    /// Overrides the response schema with one that is narrower than the response type.
     pub(super) fn answering(self, answers: Answers) -> Self {
         Self { answers, ..self }
     }
 }
 
-/// A request that was not read yet.
+/// An HTTP request whose parameters and body have not been parsed yet.
 pub(super) struct RawRequest {
     params: Vec<(String, String)>,
     query: String,
@@ -119,15 +120,15 @@ impl RawRequest {
     }
 
     /// Builds the service request. An unauthenticated body is not read, because the service refuses the call.
-    pub(super) async fn request<Asks, Message>(mut self) -> Result<Request<Message>, Problem>
+    pub(super) async fn request<Input, Message>(mut self) -> Result<Request<Message>, Problem>
     where
-        Asks: Ask<Message> + DeserializeOwned,
+        Input: Ask<Message> + DeserializeOwned,
         Message: Default,
     {
         if AUTHENTICATED.try_with(Result::is_err).unwrap_or_default() {
             return Ok(self.with(Message::default()));
         }
-        let message = self.read::<Asks>().await?.into_message();
+        let message = self.read::<Input>().await?.into_message();
         let message = message.map_err(|error| Problem::malformed(error.to_string()))?;
         Ok(self.with(message))
     }
@@ -137,7 +138,7 @@ impl RawRequest {
     }
 
     /// Parses the path parameters together with the query or the body.
-    pub(super) async fn read<Asks: DeserializeOwned>(&mut self) -> Result<Asks, Problem> {
+    pub(super) async fn read<Input: DeserializeOwned>(&mut self) -> Result<Input, Problem> {
         let Some(body) = self.body.take() else {
             let path = serde_urlencoded::to_string(&self.params).unwrap_or_default();
             let all = [path.as_str(), &self.query].into_iter().filter(|part| !part.is_empty());
@@ -167,8 +168,8 @@ pub(super) async fn fields(body: Body) -> Result<Map<String, Value>, Problem> {
     let text = crate::files::text::decode(body.into())
         .map_err(|error| Problem::malformed(format!("the body is not a JSON object: {error}")))?;
     let mut json = serde_json::Deserializer::from_str(&text);
-    let read = json.deserialize_map(UniqueFields).and_then(|fields| json.end().map(|()| fields));
-    read.map_err(|error| Problem::malformed(format!("the body is not a JSON object: {error}")))
+    let parsed = json.deserialize_map(UniqueFields).and_then(|fields| json.end().map(|()| fields));
+    parsed.map_err(|error| Problem::malformed(format!("the body is not a JSON object: {error}")))
 }
 
 /// Refuses duplicate fields: a gateway may have checked only the first.
@@ -181,9 +182,9 @@ impl<'de> Visitor<'de> for UniqueFields {
         f.write_str("a map")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut given: A) -> Result<Self::Value, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut fields = Map::new();
-        while let Some((name, value)) = given.next_entry::<String, Value>()? {
+        while let Some((name, value)) = map.next_entry::<String, Value>()? {
             if fields.contains_key(&name) {
                 return Err(de::Error::custom(format!("`{name}` appears twice")));
             }
@@ -202,8 +203,8 @@ fn unread(error: &axum::Error) -> Problem {
 }
 
 pub(super) fn body_too_long() -> Problem {
-    let detail = format!("the body has more than {} MiB", api::REQUEST_BYTES >> 20);
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_long", detail, "send less at a time")
+    let detail = format!("the body is larger than {} MiB", api::REQUEST_BYTES >> 20);
+    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_long", detail, "split it into smaller requests")
 }
 
 pub(super) fn incomplete_body(cause: &str) -> Problem {
@@ -211,11 +212,11 @@ pub(super) fn incomplete_body(cause: &str) -> Problem {
     Problem::new(StatusCode::REQUEST_TIMEOUT, "incomplete_request", detail, "send it again")
 }
 
-/// Answers with a document, or with 204 where there is none.
-pub(super) fn respond(answer: &impl Serialize) -> Response {
-    match serde_json::to_value(answer) {
+/// Responds with a JSON document, or with 204 if it serializes to null.
+pub(super) fn respond(document: &impl Serialize) -> Response {
+    match serde_json::to_value(document) {
         Ok(Value::Null) => StatusCode::NO_CONTENT.into_response(),
-        Ok(answer) => json(StatusCode::OK, &answer),
+        Ok(document) => json(StatusCode::OK, &document),
         Err(error) => unwritable(&error),
     }
 }
@@ -234,7 +235,7 @@ pub(crate) fn json(status: StatusCode, document: &impl Serialize) -> Response {
 }
 
 fn unwritable(error: &serde_json::Error) -> Response {
-    tracing::error!(%error, "an answer cannot be written");
+    tracing::error!(%error, "failed to serialize a response");
     StatusCode::INTERNAL_SERVER_ERROR.into_response()
 }
 

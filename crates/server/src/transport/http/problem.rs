@@ -13,7 +13,7 @@ use super::operation::json;
 use crate::auth::authenticator::{NO_TOKEN, NOT_BEARER};
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
-/// Seconds after which a node that can do nothing now may be asked again.
+/// The `Retry-After` value for retryable errors, in seconds.
 const SOON: HeaderValue = HeaderValue::from_static("1");
 
 #[derive(Clone, Debug)]
@@ -50,8 +50,8 @@ impl Problem {
     }
 
     pub(crate) fn method(allowed: &str) -> Self {
-        let detail = format!("this path takes {allowed}");
-        let remedy = "see `/openapi.json` for what it takes";
+        let detail = format!("this path allows only {allowed}");
+        let remedy = "see `/openapi.json` for the methods of each path";
         Self {
             allowed: HeaderValue::from_str(allowed).ok(),
             ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail, remedy)
@@ -76,7 +76,7 @@ impl From<Status> for Problem {
 impl From<&Status> for Problem {
     fn from(status: &Status) -> Self {
         let info = status.get_details_error_info();
-        let (code, mut about) = info.map(|info| (info.reason, info.metadata)).unwrap_or_default();
+        let (code, mut metadata) = info.map(|info| (info.reason, info.metadata)).unwrap_or_default();
         let http = match (status.code(), code.as_str()) {
             (_, "history_gone") => StatusCode::GONE,
             (_, "disk_full") => StatusCode::SERVICE_UNAVAILABLE,
@@ -89,13 +89,13 @@ impl From<&Status> for Problem {
             (Code::ResourceExhausted, _) => StatusCode::TOO_MANY_REQUESTS,
             (Code::Unavailable | Code::Cancelled, _) => StatusCode::SERVICE_UNAVAILABLE,
             (Code::Unimplemented, _) => StatusCode::NOT_IMPLEMENTED,
-            // It may have taken effect.
+            // The call may have taken effect.
             (Code::Unknown | Code::DeadlineExceeded, _) => StatusCode::GATEWAY_TIMEOUT,
             (Code::Internal | Code::DataLoss, _) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let mut problem =
-            Self::new(http, &code, status.message(), &about.remove("remedy").unwrap_or_default());
-        problem.document.request_id = about.remove("request_id");
+            Self::new(http, &code, status.message(), &metadata.remove("remedy").unwrap_or_default());
+        problem.document.request_id = metadata.remove("request_id");
         if http == StatusCode::GONE {
             problem.document.snapshot = Some(super::feed::SNAPSHOT);
         }

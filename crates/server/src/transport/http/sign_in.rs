@@ -1,5 +1,6 @@
-//! What `revolve login` asks before it has a token: the ways to sign in, and the device flow (RFC 8628) of those with a client
-//! secret. The nodes add the secret and keep the provider's tokens. They hold no state, so any node answers any poll.
+//! The endpoints that `revolve login` uses before it has a token: the list of sign-in providers, and the device flow
+//! (RFC 8628) for providers with a client secret. The nodes add the client secret and never pass on the provider's
+//! tokens. They store no state, so any node can serve any poll.
 
 use std::{sync::Arc, time::Duration};
 
@@ -46,33 +47,34 @@ pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
 
 async fn list(State(context): Context) -> Response {
     let state = context.consensus.local();
-    let shown = state.sign_ins().values().filter(|row| row.offers(Flow::Device)).map(|row| {
+    let providers = state.sign_ins().values().filter(|row| row.offers(Flow::Device)).map(|row| {
         let SignIn { name, issuer, client_id, scope, client_secret, .. } = row;
         json!({
             "name": name.as_str(), "issuer": issuer, "clientId": client_id, "scope": scope,
             "hasClientSecret": client_secret.is_some(),
         })
     });
-    json(StatusCode::OK, &shown.collect::<Vec<_>>())
+    json(StatusCode::OK, &providers.collect::<Vec<_>>())
 }
 
 async fn begin(State(context): Context, name: Name) -> Response {
-    let begun = async {
+    let result = async {
         let row = find(&context, &name)?;
         let (provider, _permit) = provider::connect(&context, &row).await?;
         let scope = scope_for(&row.scope, &provider.metadata.scopes_supported);
         Ok(json!(provider.begin_device_flow(scope).await?))
     };
-    answer(begun.await)
+    answer(result.await)
 }
 
 async fn poll(State(context): Context, name: Name, body: Body) -> Response {
-    let polled = async {
+    let result = async {
         let row = find(&context, &name)?;
         let body = tokio::time::timeout(READ_WITHIN, to_bytes(body, FORM_BYTES)).await;
         let form = body.ok().and_then(|body| serde_urlencoded::from_bytes(&body.ok()?).ok());
-        let Poll { device_code } =
-            form.ok_or_else(|| ProviderError::Unfit("send a short form with `device_code`".to_owned()))?;
+        let Poll { device_code } = form.ok_or_else(|| {
+            ProviderError::Unfit("the body must be a short form with `device_code`".to_owned())
+        })?;
         let (provider, _permit) = provider::connect(&context, &row).await?;
         let proof = provider.poll(&device_code).await?;
         let issued =
@@ -81,7 +83,7 @@ async fn poll(State(context): Context, name: Name, body: Body) -> Response {
             "access_token": issued.token.expose_secret(), "token_type": "Bearer", "expires_in": issued.lifetime.as_secs(),
         }))
     };
-    answer(polled.await)
+    answer(result.await)
 }
 
 fn find(context: &ServiceContext, name: &Name) -> Result<SignIn, ProviderError> {
@@ -93,11 +95,13 @@ fn find(context: &ServiceContext, name: &Name) -> Result<SignIn, ProviderError> 
         .and_then(|name| state.sign_ins().get(&name));
     let row = row.filter(|row| row.offers(Flow::Device) && row.client_secret.is_some());
     row.cloned().ok_or_else(|| {
-        ProviderError::Unfit("no such sign-in has a client secret and the device flow".to_owned())
+        ProviderError::Unfit(
+            "there is no sign-in of that name with a client secret and the device flow".to_owned(),
+        )
     })
 }
 
-/// The device code is spent by now, so polling again would not help.
+/// Converts a sign-in failure to a final error. The device code is already used, so polling again would not help.
 fn not_signed_in(error: CallError) -> ProviderError {
     let is_final = matches!(error, CallError::Refused(_));
     ProviderError::Unfit(if is_final { error.to_string() } else { format!("{error}: sign in again") })
@@ -105,11 +109,13 @@ fn not_signed_in(error: CallError) -> ProviderError {
 
 fn answer(result: Result<Value, ProviderError>) -> Response {
     let (status, code, description) = match result {
-        Ok(answer) => return json(StatusCode::OK, &answer),
+        Ok(body) => return json(StatusCode::OK, &body),
         Err(ProviderError::Refused { code, description }) => (StatusCode::BAD_REQUEST, code, description),
-        Err(ProviderError::Unfit(why)) => (StatusCode::BAD_REQUEST, "invalid_request".to_owned(), why),
-        Err(ProviderError::Unavailable(why)) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "temporarily_unavailable".to_owned(), why)
+        Err(ProviderError::Unfit(description)) => {
+            (StatusCode::BAD_REQUEST, "invalid_request".to_owned(), description)
+        }
+        Err(ProviderError::Unavailable(description)) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "temporarily_unavailable".to_owned(), description)
         }
     };
     json(status, &json!({ "error": code, "error_description": description }))

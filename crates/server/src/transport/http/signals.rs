@@ -59,32 +59,32 @@ pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
 
 async fn describe(State(context): Context, request: Request) -> Answer {
     let issuer = issuer(&context, &request.into_parts().0)?;
-    let at = |path: &str| format!("{issuer}{path}");
-    let found = json!({
+    let url = |path: &str| format!("{issuer}{path}");
+    let metadata = json!({
         "spec_version": "1_0",
         "issuer": issuer,
-        "jwks_uri": at(KEYS),
+        "jwks_uri": url(KEYS),
         "delivery_methods_supported": [PUSH, POLL],
-        "configuration_endpoint": at(STREAMS),
-        "status_endpoint": at(STATUS),
-        "verification_endpoint": at(VERIFICATIONS),
+        "configuration_endpoint": url(STREAMS),
+        "status_endpoint": url(STATUS),
+        "verification_endpoint": url(VERIFICATIONS),
         "authorization_schemes": [{ "spec_urn": "urn:ietf:rfc:6749" }],
         "default_subjects": "ALL",
     });
-    Ok(json(StatusCode::OK, &found))
+    Ok(json(StatusCode::OK, &metadata))
 }
 
-/// The address under which the caller knows the cluster. Its stream bears it from then on, whichever node sends. A node that speaks plain
-/// text may stand behind a proxy on the same machine.
+/// Returns the base URL under which the caller reached the cluster. A stream keeps this issuer, whichever node sends
+/// its events. A node that serves plain text may be behind a TLS proxy on the same host.
 pub(crate) fn issuer(context: &ServiceContext, parts: &Parts) -> Result<String, Problem> {
     let behind_tls = parts.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
     let scheme = if context.tls.speaks_plain_text() && !behind_tls { "http" } else { "https" };
     let host = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let named = parts.uri.authority().cloned().or_else(|| host?.parse::<Authority>().ok());
-    let plain = named.filter(|named| !named.as_str().contains('@'));
-    plain
-        .map(|named| format!("{scheme}://{named}"))
-        .ok_or_else(|| Problem::malformed("the header `host` does not name this cluster"))
+    let authority = parts.uri.authority().cloned().or_else(|| host?.parse::<Authority>().ok());
+    authority
+        .filter(|authority| !authority.as_str().contains('@'))
+        .map(|authority| format!("{scheme}://{authority}"))
+        .ok_or_else(|| Problem::malformed("the `host` header is missing or invalid"))
 }
 
 pub(super) struct AuthorizedRequest {
@@ -95,7 +95,7 @@ pub(super) struct AuthorizedRequest {
 }
 
 impl AuthorizedRequest {
-    /// Authenticates first, so that unknown callers learn nothing.
+    /// Authorizes the caller before parsing anything, so that unauthenticated callers learn nothing.
     pub(super) async fn new(
         context: &Arc<ServiceContext>,
         request: Request,
@@ -109,7 +109,7 @@ impl AuthorizedRequest {
         Ok(Self { call, issuer: issuer(context, &parts)?, query, body: fields(body).await? })
     }
 
-    /// The same where the scope `ssf.read` is enough.
+    /// Like [`Self::new`], but the scope `ssf.read` is sufficient.
     async fn for_reading(
         context: &Arc<ServiceContext>,
         mut request: Request,
@@ -119,7 +119,7 @@ impl AuthorizedRequest {
         Self::new(context, request, action).await
     }
 
-    /// The fields of the body that are known here; receivers may send others.
+    /// Deserializes the body. Unknown fields are ignored, because receivers may send additional ones.
     fn read<T: DeserializeOwned>(&mut self) -> Result<T, Problem> {
         let fields = Value::Object(std::mem::take(&mut self.body));
         serde_json::from_value(fields).map_err(|error| Problem::malformed(error.to_string()))
@@ -144,12 +144,12 @@ impl AuthorizedRequest {
     }
 
     fn show(&self, status: StatusCode, consumer: &ConsumerName, stream: &Stream) -> Answer {
-        let shown = self.checked(Configuration::of(&self.call, consumer, stream))?;
-        Ok(json(status, &shown))
+        let configuration = self.checked(Configuration::of(&self.call, consumer, stream))?;
+        Ok(json(status, &configuration))
     }
 }
 
-/// The configuration of a stream, as it is shown and as it may come back.
+/// The configuration of a stream, in both responses and requests.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Configuration {
@@ -209,18 +209,20 @@ impl Configuration {
         })
     }
 
-    /// Refuses another value than ours for what the transmitter decides. Lists are the same in any order.
-    fn check_against(&self, own: &Self) -> Result<(), Problem> {
-        let ours = [
-            ("iss", &self.iss, &own.iss),
-            ("aud", &self.aud, &own.aud),
-            ("events_supported", &self.events_supported, &own.events_supported),
-            ("events_delivered", &self.events_delivered, &own.events_delivered),
+    /// Rejects changes to the fields that the transmitter controls. The order within lists does not matter.
+    fn check_against(&self, current: &Self) -> Result<(), Problem> {
+        let read_only = [
+            ("iss", &self.iss, &current.iss),
+            ("aud", &self.aud, &current.aud),
+            ("events_supported", &self.events_supported, &current.events_supported),
+            ("events_delivered", &self.events_delivered, &current.events_delivered),
         ];
-        for (member, given, own) in ours {
-            if given.as_ref().is_some_and(|given| texts(given) != own.as_ref().map(texts).unwrap_or_default())
+        for (member, requested, current) in read_only {
+            if requested
+                .as_ref()
+                .is_some_and(|requested| texts(requested) != current.as_ref().map(texts).unwrap_or_default())
             {
-                return Err(Problem::malformed(format!("`{member}` is not yours to change")));
+                return Err(Problem::malformed(format!("`{member}` is read-only")));
             }
         }
         Ok(())
@@ -229,14 +231,15 @@ impl Configuration {
     fn wanted(self, issuer: String) -> Result<StreamRequest, Problem> {
         let push = match self.delivery {
             None => None,
-            Some(way) if way.method == POLL => None,
-            Some(way) if way.method == PUSH => {
-                let url = way.endpoint_url.filter(|url| !url.is_empty());
+            Some(delivery) if delivery.method == POLL => None,
+            Some(delivery) if delivery.method == PUSH => {
+                let url = delivery.endpoint_url.filter(|url| !url.is_empty());
                 let url = url.ok_or_else(|| Problem::malformed("`delivery.endpoint_url` is missing"))?;
-                Some(Push { url, authorization: way.authorization_header.map(SecretString::from) })
+                Some(Push { url, authorization: delivery.authorization_header.map(SecretString::from) })
             }
-            Some(way) => {
-                let detail = format!("`{}` is not a delivery method; use `{PUSH}` or `{POLL}`", way.method);
+            Some(delivery) => {
+                let detail =
+                    format!("`{}` is not a delivery method; use `{PUSH}` or `{POLL}`", delivery.method);
                 return Err(Problem::malformed(detail));
             }
         };
@@ -245,43 +248,43 @@ impl Configuration {
     }
 }
 
-/// A text, or those of a list.
+/// Returns the strings in a value that is either one string or a list of strings.
 fn texts(value: &Value) -> BTreeSet<&str> {
     let one = value.as_str();
     value.as_array().into_iter().flatten().filter_map(Value::as_str).chain(one).collect()
 }
 
 async fn read(State(context): Context, request: Request) -> Answer {
-    let asked = AuthorizedRequest::for_reading(&context, request, Action::ManageStream).await?;
-    if let Some(id) = asked.stream_id()? {
-        let (consumer, stream) = asked.checked(signals::find(&asked.call, &id).await)?;
-        return asked.show(StatusCode::OK, &consumer, &stream);
+    let request = AuthorizedRequest::for_reading(&context, request, Action::ManageStream).await?;
+    if let Some(id) = request.stream_id()? {
+        let (consumer, stream) = request.checked(signals::find(&request.call, &id).await)?;
+        return request.show(StatusCode::OK, &consumer, &stream);
     }
-    let (consumer, stream) = asked.checked(signals::stream_of(&asked.call).await)?;
-    let shown = stream.map(|stream| Configuration::of(&asked.call, &consumer, &stream)).transpose();
-    let shown: Vec<Configuration> = asked.checked(shown)?.into_iter().collect();
-    Ok(json(StatusCode::OK, &shown))
+    let (consumer, stream) = request.checked(signals::stream_of(&request.call).await)?;
+    let configuration = stream.map(|stream| Configuration::of(&request.call, &consumer, &stream)).transpose();
+    let configuration: Vec<Configuration> = request.checked(configuration)?.into_iter().collect();
+    Ok(json(StatusCode::OK, &configuration))
 }
 
 async fn create(State(context): Context, request: Request) -> Answer {
-    let mut asked = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
-    let wanted = asked.read::<Configuration>()?.wanted(asked.issuer.clone())?;
-    let (consumer, stream) = asked.checked(signals::create(&asked.call, wanted).await)?;
-    asked.show(StatusCode::CREATED, &consumer, &stream)
+    let mut request = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
+    let stream_request = request.read::<Configuration>()?.wanted(request.issuer.clone())?;
+    let (consumer, stream) = request.checked(signals::create(&request.call, stream_request).await)?;
+    request.show(StatusCode::CREATED, &consumer, &stream)
 }
 
 async fn update(State(context): Context, request: Request) -> Answer {
-    change(&context, request, |given, own| Configuration {
-        events_requested: given.events_requested.or(own.events_requested),
-        delivery: given.delivery.or(own.delivery),
-        description: given.description.or(own.description),
+    change(&context, request, |requested, current| Configuration {
+        events_requested: requested.events_requested.or(current.events_requested),
+        delivery: requested.delivery.or(current.delivery),
+        description: requested.description.or(current.description),
         ..Configuration::default()
     })
     .await
 }
 
 async fn replace(State(context): Context, request: Request) -> Answer {
-    change(&context, request, |given, _| given).await
+    change(&context, request, |requested, _| requested).await
 }
 
 async fn change(
@@ -289,21 +292,21 @@ async fn change(
     request: Request,
     merge: impl FnOnce(Configuration, Configuration) -> Configuration + Send,
 ) -> Answer {
-    let mut asked = AuthorizedRequest::new(context, request, Action::ManageStream).await?;
-    let given: Configuration = asked.read()?;
-    let id = given.stream_id.clone().ok_or_else(|| Problem::malformed("`stream_id` is missing"))?;
-    let (consumer, stream) = asked.checked(signals::find(&asked.call, &id).await)?;
-    let own = asked.checked(Configuration::of(&asked.call, &consumer, &stream))?;
-    given.check_against(&own)?;
-    let wanted = merge(given, own).wanted(stream.settings.issuer)?;
-    let stream = asked.checked(signals::replace(&asked.call, &id, wanted).await)?;
-    asked.show(StatusCode::OK, &consumer, &stream)
+    let mut request = AuthorizedRequest::new(context, request, Action::ManageStream).await?;
+    let requested: Configuration = request.read()?;
+    let id = requested.stream_id.clone().ok_or_else(|| Problem::malformed("`stream_id` is missing"))?;
+    let (consumer, stream) = request.checked(signals::find(&request.call, &id).await)?;
+    let current = request.checked(Configuration::of(&request.call, &consumer, &stream))?;
+    requested.check_against(&current)?;
+    let stream_request = merge(requested, current).wanted(stream.settings.issuer)?;
+    let stream = request.checked(signals::replace(&request.call, &id, stream_request).await)?;
+    request.show(StatusCode::OK, &consumer, &stream)
 }
 
 async fn remove(State(context): Context, request: Request) -> Answer {
-    let asked = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
-    let id = asked.named()?;
-    asked.checked(signals::remove(&asked.call, &id).await)?;
+    let request = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
+    let id = request.named()?;
+    request.checked(signals::remove(&request.call, &id).await)?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -323,21 +326,21 @@ impl From<Stream> for Status {
 }
 
 async fn status(State(context): Context, request: Request) -> Answer {
-    let asked = AuthorizedRequest::for_reading(&context, request, Action::ManageStream).await?;
-    let id = asked.named()?;
-    let (_, stream) = asked.checked(signals::find(&asked.call, &id).await)?;
+    let request = AuthorizedRequest::for_reading(&context, request, Action::ManageStream).await?;
+    let id = request.named()?;
+    let (_, stream) = request.checked(signals::find(&request.call, &id).await)?;
     Ok(json(StatusCode::OK, &Status::from(stream)))
 }
 
 async fn set_status(State(context): Context, request: Request) -> Answer {
-    let mut asked = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
-    let wanted: Status = asked.read()?;
-    let status = StreamStatus::ALL.into_iter().find(|status| status.as_str() == wanted.status);
-    let unknown = || Problem::malformed("`status` is one of enabled, paused, disabled");
-    let (id, status) = (wanted.stream_id, status.ok_or_else(unknown)?);
-    let reason = wanted.reason.unwrap_or_default();
-    asked.checked(signals::set_status(&asked.call, &id, status, reason).await)?;
-    let (_, stream) = asked.checked(signals::find(&asked.call, &id).await)?;
+    let mut request = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
+    let body: Status = request.read()?;
+    let status = StreamStatus::ALL.into_iter().find(|status| status.as_str() == body.status);
+    let unknown = || Problem::malformed("`status` must be one of enabled, paused, disabled");
+    let (id, status) = (body.stream_id, status.ok_or_else(unknown)?);
+    let reason = body.reason.unwrap_or_default();
+    request.checked(signals::set_status(&request.call, &id, status, reason).await)?;
+    let (_, stream) = request.checked(signals::find(&request.call, &id).await)?;
     Ok(json(StatusCode::OK, &Status::from(stream)))
 }
 
@@ -348,9 +351,9 @@ struct Verify {
 }
 
 async fn verify(State(context): Context, request: Request) -> Answer {
-    let mut asked = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
-    let Verify { stream_id, state } = asked.read()?;
-    asked.checked(signals::verify(&asked.call, &stream_id, state).await)?;
+    let mut request = AuthorizedRequest::new(&context, request, Action::ManageStream).await?;
+    let Verify { stream_id, state } = request.read()?;
+    request.checked(signals::verify(&request.call, &stream_id, state).await)?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -374,16 +377,16 @@ struct PollResponse {
     more_available: bool,
 }
 
-/// An object whose members stand in the order of the events.
+/// Serializes the sets as an object whose members are in event order.
 fn in_order<S: Serializer>(sets: &[(String, String)], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(sets.iter().map(|(id, token)| (id, token)))
 }
 
 async fn poll(State(context): Context, Path(id): Path<String>, request: Request) -> Answer {
-    let mut asked = AuthorizedRequest::for_reading(&context, request, Action::WatchOwnFeed).await?;
-    let PollBody { max_events, return_immediately, ack, set_errs } = asked.read()?;
+    let mut request = AuthorizedRequest::for_reading(&context, request, Action::WatchOwnFeed).await?;
+    let PollBody { max_events, return_immediately, ack, set_errs } = request.read()?;
     let answers = Answers { most: max_events, at_once: return_immediately, taken: ack, refused: set_errs };
-    let call = asked.call.without_slot();
+    let call = request.call.without_slot();
     let fetched = signals::poll(&call, &id, answers).await.map_err(|error| call.refuse(&error))?;
     let polled = PollResponse { sets: fetched.tokens, more_available: fetched.has_more };
     let mut response = json(StatusCode::OK, &polled);

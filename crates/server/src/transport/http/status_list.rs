@@ -31,9 +31,9 @@ pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
 }
 
 async fn lists(State(context): Context, request: Request) -> Result<Response, Problem> {
-    let asked = AuthorizedRequest::new(&context, request, Action::ReadStatusList).await?;
-    let names = asked.checked(status_list::names(&asked.call).await)?;
-    let uris: Vec<String> = names.iter().map(|name| format!("{}{LISTS}/{name}", asked.issuer)).collect();
+    let request = AuthorizedRequest::new(&context, request, Action::ReadStatusList).await?;
+    let names = request.checked(status_list::names(&request.call).await)?;
+    let uris: Vec<String> = names.iter().map(|name| format!("{}{LISTS}/{name}", request.issuer)).collect();
     Ok(json(StatusCode::OK, &json!({ "status_lists": uris })))
 }
 
@@ -43,30 +43,30 @@ async fn read(
     request: Request,
 ) -> Result<Response, Problem> {
     let headers = request.headers().clone();
-    let asked = AuthorizedRequest::new(&context, request, Action::ReadStatusList).await?;
-    if asked.query.split('&').any(|part| part.starts_with("time=")) {
+    let request = AuthorizedRequest::new(&context, request, Action::ReadStatusList).await?;
+    if request.query.split('&').any(|part| part.starts_with("time=")) {
         return Err(no_history());
     }
-    let uri = format!("{}{LISTS}/{credential}", asked.issuer);
-    let list = asked.checked(status_list::read(&asked.call, &credential, uri).await)?;
+    let uri = format!("{}{LISTS}/{credential}", request.issuer);
+    let list = request.checked(status_list::read(&request.call, &credential, uri).await)?;
     let tag = format!("\"{}\"", list.tag);
     let mut response = if has(&headers, &header::IF_NONE_MATCH, &tag) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        let token = asked.checked(list.sign(&context.keys, &asked.call.local_state()))?;
-        let headers_of_token = [(header::CONTENT_TYPE, MEDIA_TYPE)];
+        let token = request.checked(list.sign(&context.keys, &request.call.local_state()))?;
+        let content_type = [(header::CONTENT_TYPE, MEDIA_TYPE)];
         match compressed(&token).filter(|_| has(&headers, &header::ACCEPT_ENCODING, "gzip")) {
             Some(body) => {
                 let encoding = [(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"))];
-                (headers_of_token, encoding, body).into_response()
+                (content_type, encoding, body).into_response()
             }
-            None => (headers_of_token, token).into_response(),
+            None => (content_type, token).into_response(),
         }
     };
     let caching = format!("private, max-age={}", status_list::TTL);
-    let more =
+    let cache_headers =
         [(header::ETAG, tag), (header::CACHE_CONTROL, caching), (header::VARY, "accept-encoding".into())];
-    for (name, value) in more {
+    for (name, value) in cache_headers {
         response.headers_mut().extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
     }
     Ok(response)
@@ -77,12 +77,12 @@ pub(super) fn no_history() -> Problem {
     Problem::new(StatusCode::NOT_IMPLEMENTED, "no_history", detail, remedy)
 }
 
-/// Whether a header lists a value, with or without a weight.
-fn has(headers: &HeaderMap, name: &header::HeaderName, wanted: &str) -> bool {
+/// Whether a header lists a value, ignoring a weak ETag prefix and parameters such as a quality weight.
+fn has(headers: &HeaderMap, name: &header::HeaderName, expected: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|value| {
         let value = value.trim().trim_start_matches("W/");
-        value.split(';').next().is_some_and(|value| value.trim() == wanted)
+        value.split(';').next().is_some_and(|value| value.trim() == expected)
     })
 }
 

@@ -1,4 +1,4 @@
-//! The API as a program with a token and nothing else sees it, over the real model.
+//! Tests of the HTTP API from the view of a client that has only a token, against the real model.
 
 use axum::{
     Router,
@@ -120,7 +120,7 @@ impl Api {
 }
 
 #[tokio::test]
-async fn a_consumer_reads_its_events_and_answers_for_them() {
+async fn a_consumer_reads_its_events_and_acknowledges_them() {
     let api = Api::new();
     let (status, page) = api.ask("gate", "GET", "/v1/feed", None).await;
     assert_eq!(
@@ -135,9 +135,9 @@ async fn a_consumer_reads_its_events_and_answers_for_them() {
     let (_, page) = found;
     assert_eq!((&page["events"][0]["revision"], &page["upTo"]), (&json!(1), &json!(1)));
     assert_eq!(page["checkpoint"].as_str().unwrap().split('.').count(), 3);
-    let answer = json!({ "stage": "enforced", "ranges": [{ "first": 1, "last": 1 }] });
-    let (status, answered) = api.ask("gate", "POST", "/v1/feed/acknowledgements", Some(answer)).await;
-    assert_eq!((status, &answered["enforcedUpTo"]), (StatusCode::OK, &json!(1)));
+    let ack = json!({ "stage": "enforced", "ranges": [{ "first": 1, "last": 1 }] });
+    let (status, result) = api.ask("gate", "POST", "/v1/feed/acknowledgements", Some(ack)).await;
+    assert_eq!((status, &result["enforcedUpTo"]), (StatusCode::OK, &json!(1)));
     let (status, _) =
         api.ask("operator", "POST", "/v1/revocations/rev-1/lift", Some(json!({ "reason": "over" }))).await;
     assert_eq!(status, StatusCode::OK);
@@ -147,7 +147,7 @@ async fn a_consumer_reads_its_events_and_answers_for_them() {
 }
 
 #[tokio::test]
-async fn behind_the_kept_history_the_answer_names_the_snapshot() {
+async fn reading_before_the_retained_history_points_to_the_snapshot() {
     let api = Api::new();
     for _ in 0..=model::caps::FEED_EVENTS / 2 {
         api.hold();
@@ -169,7 +169,7 @@ async fn behind_the_kept_history_the_answer_names_the_snapshot() {
 }
 
 #[tokio::test]
-async fn strangers_and_other_roles_are_refused_before_anything_is_read() {
+async fn unauthenticated_callers_and_wrong_roles_are_refused_before_parsing() {
     let api = Api::new();
     for (method, path) in [("GET", "/v1/status"), ("POST", "/v1/revocations"), ("GET", "/v1/feed")] {
         let (status, problem) = api.ask("", method, path, Some(json!({ "nonsense": 1 }))).await;
@@ -185,7 +185,7 @@ async fn strangers_and_other_roles_are_refused_before_anything_is_read() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_named() {
+async fn invalid_requests_get_a_specific_code_and_a_remedy() {
     let api = Api::new();
     let cases = [
         ("GET", "/v1/credentials/nothing", json!({}), 404, "unknown_credential"),
@@ -210,8 +210,8 @@ async fn a_resource_is_declared_shown_and_removed() {
         "apiVersion": "revolve/v1", "kind": "Consumer", "metadata": { "name": "edge" },
         "spec": { "owner": "team-edge", "subscription": { "all": true } },
     }] });
-    let (status, made) = api.ask("operator", "POST", "/v1/apply", Some(declared.clone())).await;
-    assert_eq!((status, &made["changes"][0]["action"]), (StatusCode::OK, &json!("created")), "{made}");
+    let (status, applied) = api.ask("operator", "POST", "/v1/apply", Some(declared.clone())).await;
+    assert_eq!((status, &applied["changes"][0]["action"]), (StatusCode::OK, &json!("created")), "{applied}");
     let (_, found) = api.ask("auditor", "GET", "/v1/consumers/edge", None).await;
     assert_eq!(found["spec"]["owner"], "team-edge");
     let (_, list) = api.ask("auditor", "GET", "/v1/consumers?limit=1", None).await;
@@ -220,21 +220,21 @@ async fn a_resource_is_declared_shown_and_removed() {
 }
 
 #[tokio::test]
-async fn what_makes_something_new_does_so_once_under_a_key() {
+async fn a_request_with_an_idempotency_key_takes_effect_once() {
     let api = Api::new();
     api.node
         .cluster
         .apply("test", model::command::RaiseLevel { to: model::level::Level::SECOND }.into())
         .unwrap();
     let hold = |reason: &str| json!({ "credential": "orders-db", "reasonCode": "hold", "reason": reason });
-    let ask = async |key: &str, reason: &str| {
+    let revoke = async |key: &str, reason: &str| {
         let headers = [("idempotency-key", key)];
         api.ask_with("operator", "POST", "/v1/revocations", Some(hold(reason)), &headers).await
     };
-    let (first, again) = (ask("k1", "drill").await, ask("k1", "drill").await);
+    let (first, again) = (revoke("k1", "drill").await, revoke("k1", "drill").await);
     assert_eq!((first.0, &first.1), (StatusCode::OK, &again.1));
-    assert_eq!(ask("k1", "another").await.0, StatusCode::CONFLICT);
-    assert_eq!(ask("two words", "drill").await.0, StatusCode::BAD_REQUEST);
+    assert_eq!(revoke("k1", "another").await.0, StatusCode::CONFLICT);
+    assert_eq!(revoke("two words", "drill").await.0, StatusCode::BAD_REQUEST);
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn every_operation_is_described_once_under_a_verb_and_a_noun() {
 }
 
 #[tokio::test]
-async fn a_backup_is_answered_as_a_file_and_a_refusal_as_a_problem() {
+async fn a_backup_is_returned_as_a_file_and_a_refusal_as_a_problem() {
     let api = Api::new();
     let announced = model::command::AnnounceNode {
         id: model::name::NodeId(1),
@@ -270,35 +270,35 @@ async fn a_backup_is_answered_as_a_file_and_a_refusal_as_a_problem() {
         version: "0.1.0".into(),
     };
     api.node.cluster.apply("node-1", announced.into()).unwrap();
-    let why = Some(json!({ "reason": "nightly" }));
-    let saved = api.respond("admin", "POST", "/v1/cluster/snapshot", why.clone(), &[]).await;
+    let reason = Some(json!({ "reason": "nightly" }));
+    let saved = api.respond("admin", "POST", "/v1/cluster/snapshot", reason.clone(), &[]).await;
     assert_eq!(
         (saved.status(), saved.headers()["content-type"].to_str().unwrap()),
         (StatusCode::OK, files::BYTES)
     );
     let backup = to_bytes(saved.into_body(), usize::MAX).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("revolve.backup");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("revolve.backup");
     std::fs::write(&path, &backup).unwrap();
     assert!(crate::backup::Reader::open(&path).unwrap().about().records > 0);
 
-    let refused = api.ask("gate", "POST", "/v1/cluster/snapshot", why.clone()).await;
+    let refused = api.ask("gate", "POST", "/v1/cluster/snapshot", reason.clone()).await;
     assert_eq!((refused.0, &refused.1["code"]), (StatusCode::FORBIDDEN, &json!("permission_denied")));
-    let (status, files) = api.ask("admin", "POST", "/v1/cluster/debug", why).await;
+    let (status, files) = api.ask("admin", "POST", "/v1/cluster/debug", reason).await;
     assert_eq!(status, StatusCode::OK, "{files}");
 }
 
 #[tokio::test]
-async fn a_proof_that_proves_nothing_is_refused_as_oauth_has_it() {
+async fn an_invalid_token_request_gets_an_oauth_error() {
     let api = Api::new();
-    let ask = async |form: &str| {
+    let request_token = async |form: &str| {
         let request = Request::builder().method("POST").uri("/oauth/token");
         let response =
             api.router.clone().oneshot(request.body(Body::from(form.to_owned())).unwrap()).await.unwrap();
         let status = response.status();
         let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
-        let answer: Value = serde_json::from_slice(&body).unwrap();
-        (status.as_u16(), answer["error"].as_str().unwrap().to_owned())
+        let document: Value = serde_json::from_slice(&body).unwrap();
+        (status.as_u16(), document["error"].as_str().unwrap().to_owned())
     };
     let exchange = "grant_type=urn:ietf:params:oauth:grant-type:token-exchange&subject_token=a.b.c";
     let jwt = format!("{exchange}&subject_token_type=urn:ietf:params:oauth:token-type:jwt");
@@ -308,7 +308,7 @@ async fn a_proof_that_proves_nothing_is_refused_as_oauth_has_it() {
         (&format!("{exchange}&subject_token_type=saml"), "invalid_request"),
         (&jwt, "invalid_request"),
     ] {
-        assert_eq!(ask(form).await, (400, code.to_owned()), "{form}");
+        assert_eq!(request_token(form).await, (400, code.to_owned()), "{form}");
     }
 }
 
@@ -320,7 +320,7 @@ async fn a_receiver_of_signals_gets_a_token_for_its_credentials() {
     assert!(server["token_endpoint"].as_str().unwrap().ends_with("/oauth/token"), "{server}");
     let metadata = api.node.request("gate", ()).metadata().clone();
     let token = metadata.get("authorization").unwrap().to_str().unwrap().replace("Bearer ", "");
-    let ask = async |name: &str, secret: &str, in_header: bool| {
+    let request_token = async |name: &str, secret: &str, in_header: bool| {
         let form = "grant_type=client_credentials&scope=ssf.read".to_owned();
         let request = Request::builder().method("POST").uri("/oauth/token");
         let request = if in_header {
@@ -335,12 +335,12 @@ async fn a_receiver_of_signals_gets_a_token_for_its_credentials() {
         (status, serde_json::from_slice::<Value>(&body).unwrap())
     };
     for in_header in [true, false] {
-        let (status, answer) = ask("gate", &token, in_header).await;
-        assert_eq!((status, answer["scope"].as_str()), (200, Some("ssf.read")));
-        let scoped = answer["access_token"].as_str().unwrap();
+        let (status, document) = request_token("gate", &token, in_header).await;
+        assert_eq!((status, document["scope"].as_str()), (200, Some("ssf.read")));
+        let scoped = document["access_token"].as_str().unwrap();
         assert_ne!(scoped, token);
         for (name, secret) in [("gate", "rvlt_gate.AAAA"), ("other", token.as_str()), ("gate", scoped)] {
-            let (status, refused) = ask(name, secret, in_header).await;
+            let (status, refused) = request_token(name, secret, in_header).await;
             assert_eq!((status, refused["error"].as_str()), (401, Some("invalid_client")), "{name}");
         }
     }

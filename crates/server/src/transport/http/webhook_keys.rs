@@ -17,7 +17,7 @@ pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
     Router::new().route(&format!("{WEBHOOK_KEYS}/{{consumer}}"), get(read)).with_state(Arc::clone(context))
 }
 
-/// Needs no token, so every name has keys: strangers do not learn which consumers exist.
+/// Needs no token, so it returns keys for any name. Otherwise it would reveal which consumers exist.
 async fn read(
     State(context): State<Arc<ServiceContext>>,
     Path(consumer): Path<String>,

@@ -1,4 +1,4 @@
-//! Describes the operations of the table by the types that they read and write.
+//! Builds the OpenAPI routes for the table of operations, from their request and response types.
 
 use api::document::FeedMessage;
 use axum::http::{Method, StatusCode};
@@ -33,7 +33,8 @@ pub(super) fn route(operation: &Operation, schemas: &mut Schemas) -> Route {
     with_headers(route, name, schemas).refuses(refusals)
 }
 
-/// A field that the path names is a parameter. The others are the body, or the query where there is none.
+/// Adds the request's fields to the route. Fields named in the path become path parameters. The others become the body
+/// for POST, and query parameters otherwise.
 fn with_request(mut route: Route, operation: &Operation, schemas: &mut Schemas) -> Route {
     let has_body = operation.method == Method::POST;
     let mut schema = if has_body { schemas.body(operation.asks) } else { schemas.parameters(operation.asks) };
@@ -63,7 +64,7 @@ fn with_request(mut route: Route, operation: &Operation, schemas: &mut Schemas) 
     route.body(JSON, needs_body, schema)
 }
 
-/// An optional parameter is omitted.
+/// Removes `null` from a parameter's type, because an optional parameter is omitted instead of being null.
 fn never_null(mut parameter: Value) -> Value {
     let types = parameter["type"].as_array();
     if let Some(name) = types.and_then(|types| types.iter().find(|name| *name != "null")).cloned() {
@@ -72,7 +73,7 @@ fn never_null(mut parameter: Value) -> Value {
     parameter
 }
 
-/// The headers that an operation reads, and the other answers that they ask for.
+/// Adds the request headers that an operation reads, and the alternative responses that they select.
 fn with_headers(route: Route, name: &str, schemas: &mut Schemas) -> Route {
     match name {
         "read_feed" => {
@@ -81,21 +82,23 @@ fn with_headers(route: Route, name: &str, schemas: &mut Schemas) -> Route {
                  `FeedMessage`, and a last `problem` says why the stream ends",
             );
             stream["x-event-data"] = schemas.responses.subschema_for::<FeedMessage>().into();
-            route
-                .parameter("header", "Last-Event-ID", false, text("For a stream, in place of `after`"))
-                .answers(OK, feed::EVENT_STREAM, stream)
+            route.parameter("header", "Last-Event-ID", false, text("For a stream; replaces `after`")).answers(
+                OK,
+                feed::EVENT_STREAM,
+                stream,
+            )
         }
-        "get_feed_snapshot" => route.answers(OK, feed::JWT, text("The same, signed")).with_etag(),
+        "get_feed_snapshot" => route.answers(OK, feed::JWT, text("The snapshot as a signed JWT")).with_etag(),
         "trigger_schedule" | "create_revocation" | "revoke_credentials" | "lock_identity"
         | "request_grant" | "issue_lease" => {
-            let key = text("For a day, the same request with the same key takes effect once");
+            let key = text("Repeating a request with the same key within a day has no further effect");
             route.parameter("header", "Idempotency-Key", false, key)
         }
         _ => route,
     }
 }
 
-/// Such as `post-credentials-name-release`.
+/// Returns an id derived from the method and the path, such as `post-credentials-name-release`.
 fn path_id(operation: &Operation) -> String {
     let path = operation.path.trim_start_matches(API).replace(['{', '}'], "").replace(['/', '.'], "-");
     format!("{}-{path}", operation.method.as_str().to_lowercase())

@@ -1,4 +1,4 @@
-//! What each operation can refuse. Statuses and codes are taken from the problems that a node would answer with.
+//! The errors that each operation can return. Statuses and codes come from the problem documents that a node sends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::{
     transport::http::{operation, problem::Problem},
 };
 
-/// Why a lease is neither issued nor renewed.
+/// The reasons for refusing to issue or renew a lease.
 const NO_LEASE: &[Code] = &[
     Observing,
     ReviewOverdue,
@@ -26,7 +26,7 @@ const NO_LEASE: &[Code] = &[
     WrongStage,
 ];
 
-/// Why a resource is not declared.
+/// The reasons for refusing to declare a resource.
 const NOT_DECLARED: &[Code] = &[
     OutOfRange,
     OwnerRequired,
@@ -52,65 +52,65 @@ const NOT_DECLARED: &[Code] = &[
     StaleKey,
 ];
 
-/// None for an operation that has no line here.
+/// Returns the errors of the named operation, or `None` if it has no entry here.
 #[expect(clippy::too_many_lines, reason = "it is a table")]
 #[rustfmt::skip]
 pub(super) fn of_operation(name: &str) -> Option<Refusals> {
-    let (read, write, reasoned) = (Refusals::of_read, Refusals::of_write, Refusals::of_write_with_text);
+    let (read, write, with_text) = (Refusals::of_read, Refusals::of_write, Refusals::of_write_with_text);
     Some(match name {
-        "apply_resources" => reasoned(NOT_DECLARED).with_keys(),
-        "release_credential" => reasoned(&[UnknownCredential, InUse, RotationInFlight]),
+        "apply_resources" => with_text(NOT_DECLARED).with_keys(),
+        "release_credential" => with_text(&[UnknownCredential, InUse, RotationInFlight]),
         "get_secret" => write(&[UnknownCredential, UnknownVersion, NoSecret, ConsumerSuspended, Observing])
             .with_policies().with_keys(),
         "list_logins" | "check_target" => read(&[UnknownTarget]).with_keys(),
-        "forget_old_servers" => reasoned(&[UnknownTarget]),
+        "forget_old_servers" => with_text(&[UnknownTarget]),
         "check_credential" => write(&[UnknownCredential]).with_keys(),
 
-        "pause_schedule" => reasoned(&[UnknownSchedule, OutOfRange]),
+        "pause_schedule" => with_text(&[UnknownSchedule, OutOfRange]),
         "resume_schedule" => write(&[UnknownSchedule]),
         "trigger_schedule" => write(&[UnknownSchedule, Observing, RotationInFlight, IdentityLocked, Conflict]),
         "preview_schedule" => read(&[OutOfRange, InvalidTiming, UnknownSchedule]),
 
         "get_rotation" => read(&[UnknownRotation]),
-        "abort_rotation" => reasoned(&[UnknownRotation, RotationEnded, PastAbort]),
+        "abort_rotation" => with_text(&[UnknownRotation, RotationEnded, PastAbort]),
         "retry_rotation" => write(&[UnknownRotation, RotationEnded, NotQuarantined]),
-        "confirm_rotation" => reasoned(&[UnknownRotation, RotationEnded, WrongStep, OutcomeMismatch, Observing, StaleKey])
+        "confirm_rotation" => with_text(&[UnknownRotation, RotationEnded, WrongStep, OutcomeMismatch, Observing, StaleKey])
             .with_keys(),
 
-        "create_revocation" => reasoned(&[OutOfRange, UnknownCredential, NothingToRevoke, InUse, Conflict])
+        "create_revocation" => with_text(&[OutOfRange, UnknownCredential, NothingToRevoke, InUse, Conflict])
             .and(&[UnknownVersion, UnknownIdentity, UnknownGrant, WrongStage]).with_policies(),
-        "revoke_credentials" => reasoned(&[OutOfRange, UnknownCredential, NothingToRevoke, InUse, Conflict])
+        "revoke_credentials" => with_text(&[OutOfRange, UnknownCredential, NothingToRevoke, InUse, Conflict])
             .with_policies(),
         "get_revocation" => read(&[UnknownRevocation]),
-        "lift_revocation" => reasoned(&[UnknownRevocation, NotAHold, AlreadyLifted]),
-        "waive_receipt" => reasoned(&[OutOfRange, UnknownConsumer, UnknownRevision, OwnWaiver, NotSubscribed]),
+        "lift_revocation" => with_text(&[UnknownRevocation, NotAHold, AlreadyLifted]),
+        "waive_receipt" => with_text(&[OutOfRange, UnknownConsumer, UnknownRevision, OwnWaiver, NotSubscribed]),
         "replay_consumer" => write(&[UnknownConsumer, OutOfRange]),
         "test_notification" => read(&[UnknownNotification]),
 
         "read_feed" => write(&[UnknownConsumer, UnknownRevision])
             .with_error(&CallError::HistoryGone { starts_after: 0 }).with_keys(),
         "get_feed_snapshot" => write(&[UnknownConsumer]).with_keys(),
-        "acknowledge_events" => reasoned(&[UnknownConsumer, InvalidRange, UnknownRevision, NeverDelivered, NotSubscribed]),
-        "leave_feed" => reasoned(&[UnknownConsumer]),
+        "acknowledge_events" => with_text(&[UnknownConsumer, InvalidRange, UnknownRevision, NeverDelivered, NotSubscribed]),
+        "leave_feed" => with_text(&[UnknownConsumer]),
 
-        "request_grant" => reasoned(&[UnknownTarget, RoleNotAllowed, DurationOutOfBounds, ReviewMissing, Observing, Conflict]),
-        "seal_envelope" => reasoned(&[UnknownTarget, RoleNotAllowed, OutOfRange, Observing, Conflict]),
+        "request_grant" => with_text(&[UnknownTarget, RoleNotAllowed, DurationOutOfBounds, ReviewMissing, Observing, Conflict]),
+        "seal_envelope" => with_text(&[UnknownTarget, RoleNotAllowed, OutOfRange, Observing, Conflict]),
         "print_envelope" => write(&[UnknownGrant, WrongStage, Observing]).with_keys(),
         "drill_envelope" => write(&[UnknownGrant, WrongStage, TargetUnready, Observing, Conflict]).with_keys(),
         "get_grant" => read(&[UnknownGrant]),
         "approve_grant" => write(&[UnknownGrant, OwnGrant, WrongStage, RoleNotAllowed, Observing]).with_policies(),
-        "deny_grant" | "review_grant" => reasoned(&[UnknownGrant, OwnGrant, WrongStage]),
-        "end_grant" => reasoned(&[UnknownGrant, WrongStage]),
+        "deny_grant" | "review_grant" => with_text(&[UnknownGrant, OwnGrant, WrongStage]),
+        "end_grant" => with_text(&[UnknownGrant, WrongStage]),
         "reveal_grant" => write(&[UnknownGrant, NotTheRequester, AlreadyRevealed, WrongStage, Observing])
             .with_policies().with_keys(),
 
-        "issue_lease" => reasoned(&[UnknownIdentity, UnknownTarget, LeaseTooLong, TooManyLeases, LeaseBurst, Conflict])
+        "issue_lease" => with_text(&[UnknownIdentity, UnknownTarget, LeaseTooLong, TooManyLeases, LeaseBurst, Conflict])
             .and(NO_LEASE).with_policies().with_keys(),
         "renew_lease" => write(&[UnknownLease, UnknownIdentity, UnknownTarget, LeaseTooLong]).and(NO_LEASE).with_policies(),
-        "end_leases" => reasoned(&[UnknownLease, OutsideTask]),
-        "start_task" => reasoned(&[UnknownIdentity, UnknownTarget, UnknownTask, OutOfRange, AlreadyExists])
+        "end_leases" => with_text(&[UnknownLease, OutsideTask]),
+        "start_task" => with_text(&[UnknownIdentity, UnknownTarget, UnknownTask, OutOfRange, AlreadyExists])
             .and(&[IdentityLocked, NotLeased, TaskOver, BeyondParent, OutsideTask]),
-        "declare_task" => reasoned(&[UnknownIdentity, UnknownTarget, OutOfRange, AlreadyExists])
+        "declare_task" => with_text(&[UnknownIdentity, UnknownTarget, OutOfRange, AlreadyExists])
             .and(&[IdentityLocked, NotLeased, OutsideTask]),
         "enter_step" => write(&[UnknownTask, UnknownIdentity, UnknownTarget, TooManyLeases, LeaseBurst, Conflict])
             .and(NO_LEASE).with_policies().with_keys(),
@@ -120,42 +120,42 @@ pub(super) fn of_operation(name: &str) -> Option<Refusals> {
 
         "start_job" => write(&[UnknownConsumer, UnknownJob, OutOfRange, AlreadyExists, NoSecret, RotationInFlight]),
         "renew_job" => write(&[UnknownConsumer, UnknownJob, NoSecret]),
-        "end_job" => reasoned(&[UnknownJob]),
+        "end_job" => with_text(&[UnknownJob]),
         "list_jobs" => read(&[]),
 
         "list_approvals" => read(&[]),
         "approve_call" => write(&[UnknownApproval, ApprovalOver]),
-        "deny_call" => reasoned(&[UnknownApproval, ApprovalOver]),
+        "deny_call" => with_text(&[UnknownApproval, ApprovalOver]),
 
-        "lock_identity" => reasoned(&[UnknownIdentity, InUse, Conflict]).with_policies(),
-        "unlock_identity" => reasoned(&[UnknownIdentity, NotLocked]),
+        "lock_identity" => with_text(&[UnknownIdentity, InUse, Conflict]).with_policies(),
+        "unlock_identity" => with_text(&[UnknownIdentity, NotLocked]),
         "review_identity" => write(&[UnknownIdentity, ReviewIncomplete, ReviewDateRequired]),
-        "set_risk" => reasoned(&[UnknownIdentity]),
+        "set_risk" => with_text(&[UnknownIdentity]),
         "get_reach" => read(&[UnknownIdentity]),
         "suggest_template" => read(&[UnknownTemplate, NoSuggestion]),
-        "record_departure" => reasoned(&[OwnerRequired, LastAdmin]),
-        "close_finding" => reasoned(&[UnknownFinding]),
+        "record_departure" => with_text(&[OwnerRequired, LastAdmin]),
+        "close_finding" => with_text(&[UnknownFinding]),
         "simulate_policies" => read(&[UnknownPolicy]),
 
         "list_tokens" | "list_certificates" => read(&[TooLong]),
-        "issue_token" => reasoned(&[AlreadyExists, OutOfRange, ConsumerBinding, IdentityBinding, UnknownConsumer, UnknownIdentity]),
-        "revoke_token" => reasoned(&[UnknownToken, LastAdmin]),
+        "issue_token" => with_text(&[AlreadyExists, OutOfRange, ConsumerBinding, IdentityBinding, UnknownConsumer, UnknownIdentity]),
+        "revoke_token" => with_text(&[UnknownToken, LastAdmin]),
         "renew_token" => write(&[]),
         "issue_certificate" => write(&[OutOfRange]).with_keys(),
         "renew_certificate" => write(&[]).with_keys(),
 
         "transfer_leader" | "permit_rejoin" | "promote_node" | "remove_node" | "revoke_certificate" =>
-            reasoned(&[UnknownNode, ClusterCannot]),
-        "confirm_restore" => reasoned(&[NotObserving]),
-        "create_join_token" => reasoned(&[OutOfRange, AlreadyExists]),
-        "revoke_join_token" => reasoned(&[UnknownToken, JoinToken]),
-        "save_snapshot" => reasoned(&[]).with_keys(),
+            with_text(&[UnknownNode, ClusterCannot]),
+        "confirm_restore" => with_text(&[NotObserving]),
+        "create_join_token" => with_text(&[OutOfRange, AlreadyExists]),
+        "revoke_join_token" => with_text(&[UnknownToken, JoinToken]),
+        "save_snapshot" => with_text(&[]).with_keys(),
         "collect_debug" => read(&[TextRequired, TooLong, UnknownNode]),
 
-        "rotate_data_key" => reasoned(&[KeyRotationInFlight, Conflict, StaleKey]).with_keys(),
-        "rotate_root_key" => reasoned(&[KeyRotationInFlight, KeyNotHeld, Conflict, StaleKey]).with_keys(),
-        "finish_root_key" => reasoned(&[KeyNotHeld, Conflict]),
-        "rotate_signing_key" => reasoned(&[Conflict, StaleKey]).with_keys(),
+        "rotate_data_key" => with_text(&[KeyRotationInFlight, Conflict, StaleKey]).with_keys(),
+        "rotate_root_key" => with_text(&[KeyRotationInFlight, KeyNotHeld, Conflict, StaleKey]).with_keys(),
+        "finish_root_key" => with_text(&[KeyNotHeld, Conflict]),
+        "rotate_signing_key" => with_text(&[Conflict, StaleKey]).with_keys(),
 
         "get_ledger" | "get_authorities" => read(&[]).with_keys(),
         "list_rotations" | "list_revocations" | "list_grants" | "list_leases" | "list_tasks" | "list_findings"
@@ -182,7 +182,7 @@ fn of_kind(name: &str, kind: Kind) -> Option<Refusals> {
 pub(super) struct Refusals(BTreeSet<(StatusCode, String)>);
 
 impl Refusals {
-    /// Those of every call with a token, and `codes`.
+    /// The errors of every authenticated call, plus `codes`.
     pub(super) fn of_read(codes: &[Code]) -> Self {
         Self::default()
             .and(&[InvalidRequest, Unauthenticated, TokenDead, PermissionDenied])
@@ -193,7 +193,7 @@ impl Refusals {
             .and(codes)
     }
 
-    /// Those of every call that commits something, and `codes`.
+    /// The errors of every call that commits a change, plus `codes`.
     pub(super) fn of_write(codes: &[Code]) -> Self {
         Self::of_read(codes)
             .with_error(&ConsensusError::TooLarge(0).into())
@@ -202,12 +202,12 @@ impl Refusals {
             .with_error(&ConsensusError::OutcomeUnknown.into())
     }
 
-    /// The same for a call that needs a text, such as a reason.
+    /// Like [`Self::of_write`], for a call that requires a text such as a reason.
     pub(super) fn of_write_with_text(codes: &[Code]) -> Self {
         Self::of_write(codes).and(&[TextRequired])
     }
 
-    /// Those that the description writes once for all routes.
+    /// The errors that the OpenAPI document defines once, as shared responses.
     pub(super) fn shared() -> Self {
         Self::of_write(&[]).with_body()
     }
@@ -220,7 +220,7 @@ impl Refusals {
         self.with(operation::body_too_long()).with(operation::incomplete_body(""))
     }
 
-    /// The call seals, opens or signs something.
+    /// Adds the error of calls that seal, unseal or sign something.
     pub(super) fn with_keys(self) -> Self {
         self.with_error(&CallError::Keys(String::new()))
     }

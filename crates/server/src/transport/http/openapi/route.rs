@@ -1,4 +1,4 @@
-//! One method of one path, as the description has it.
+//! A builder for the OpenAPI description of one method on one path.
 
 use axum::http::StatusCode;
 use serde_json::{Map, Value, json};
@@ -29,10 +29,11 @@ impl Route {
         self.with("security", json!([]))
     }
 
-    /// `place` is `path`, `query` or `header`.
-    pub(super) fn parameter(mut self, place: &str, name: &str, required: bool, schema: Value) -> Self {
-        let parameters = self.described["parameters"].as_array_mut().expect("they begin as a list");
-        parameters.push(json!({ "name": name, "in": place, "required": required, "schema": schema }));
+    /// `location` is `path`, `query` or `header`.
+    pub(super) fn parameter(mut self, location: &str, name: &str, required: bool, schema: Value) -> Self {
+        let parameters =
+            self.described["parameters"].as_array_mut().expect("`parameters` is initialized as an array");
+        parameters.push(json!({ "name": name, "in": location, "required": required, "schema": schema }));
         self
     }
 
@@ -43,7 +44,7 @@ impl Route {
         )
     }
 
-    /// A status may have several media types. Generators take the first.
+    /// Adds a response. A status may have several media types; client generators use the first.
     pub(super) fn answers(self, status: StatusCode, media_type: &str, schema: Value) -> Self {
         let mut route = self.answers_empty(status);
         route.response(status)["content"][media_type] = json!({ "schema": schema });
@@ -55,9 +56,9 @@ impl Route {
         self
     }
 
-    /// A header of the answer with status 200.
-    pub(super) fn answers_header(mut self, name: &str, about: &str) -> Self {
-        self.response(StatusCode::OK)["headers"][name] = json!({ "schema": text(about) });
+    /// Adds a header to the 200 response.
+    pub(super) fn answers_header(mut self, name: &str, description: &str) -> Self {
+        self.response(StatusCode::OK)["headers"][name] = json!({ "schema": text(description) });
         self
     }
 
@@ -67,7 +68,7 @@ impl Route {
             .answers_empty(StatusCode::NOT_MODIFIED)
     }
 
-    /// The refusals as problem documents, each status with its codes.
+    /// Adds the errors as problem documents, with the possible codes for each status.
     pub(super) fn refuses(mut self, refusals: Refusals) -> Self {
         let shared = Refusals::shared().by_status();
         for (status, codes) in self.with_those_of_body(refusals).by_status() {
@@ -80,7 +81,7 @@ impl Route {
         self
     }
 
-    /// The statuses of the refusals, where a standard has another form for them.
+    /// Adds the statuses of the errors, for a standard that defines its own error format.
     pub(super) fn refuses_as(self, refusals: Refusals, media_type: &str, schema: &Value) -> Self {
         let statuses = self.with_those_of_body(refusals).by_status().into_keys();
         statuses.fold(self, |route, status| route.answers(status, media_type, schema.clone()))
@@ -99,17 +100,18 @@ impl Route {
     }
 }
 
-/// The refusals that most routes have, and refer to.
+/// Returns the error responses that most routes refer to.
 pub(super) fn shared_responses() -> Map<String, Value> {
     let shared = Refusals::shared().by_status().into_iter();
     shared.map(|(status, codes)| (shared_name(status), problem(status, &codes))).collect()
 }
 
-pub(super) fn text(about: &str) -> Value {
-    json!({ "type": "string", "description": about })
+pub(super) fn text(description: &str) -> Value {
+    json!({ "type": "string", "description": description })
 }
 
-/// The codes stand beside the reference. Validators check both; generators keep one type, which also takes later codes.
+/// Describes a problem response. The codes are listed next to the `$ref`, so that validators check both, while client
+/// generators keep a single type that also accepts future codes.
 fn problem(status: StatusCode, codes: &[String]) -> Value {
     let mut schema = reference("Problem");
     schema["properties"] = json!({ "code": { "enum": codes } });

@@ -1,4 +1,5 @@
-//! The named schemas of the description. A type may be read and written differently, so those of requests end in `Input`.
+//! The named schemas of the OpenAPI document. A type may be read and written differently, so the names of request
+//! schemas end in `Input`.
 
 use api::document::{Problem, resource::drop_empty_default};
 use schemars::{
@@ -12,7 +13,7 @@ use crate::transport::http::operation::Describe;
 
 const COMPONENTS: &str = "/components/schemas";
 const INPUT: &str = "Input";
-/// The documents of the routes that follow other standards.
+/// The schemas of the routes that other standards define.
 const STANDARDS: &str = include_str!("standards.json");
 
 pub(super) struct Schemas {
@@ -37,7 +38,7 @@ impl Schemas {
         for_request(describe(&mut self.bodies))
     }
 
-    /// An object whose properties are the parameters.
+    /// Returns an object schema whose properties are the parameters.
     pub(super) fn parameters(&mut self, describe: Describe) -> Value {
         for_request(describe(&mut self.parameters))
     }
@@ -77,7 +78,7 @@ fn for_request(mut schema: Schema) -> Value {
     schema.into()
 }
 
-/// Defaults say nothing about a response, and a later version may add fields to it.
+/// Removes defaults, which mean nothing in a response, and allows additional fields, which a later version may add.
 fn for_response(mut schema: Schema) -> Value {
     let mut steps = RecursiveTransform(|schema: &mut Schema| {
         schema.remove("default");
@@ -89,14 +90,14 @@ fn for_response(mut schema: Schema) -> Value {
     schema.into()
 }
 
-/// An optional field may be null, also where its words are listed.
+/// Adds `null` to the `enum` of a nullable field.
 fn allow_null_in_enum(schema: &mut Schema) {
     let types = schema.get("type").and_then(Value::as_array);
     if types.is_some_and(|types| types.contains(&"null".into()))
-        && let Some(Value::Array(words)) = schema.get_mut("enum")
-        && !words.contains(&Value::Null)
+        && let Some(Value::Array(values)) = schema.get_mut("enum")
+        && !values.contains(&Value::Null)
     {
-        words.push(Value::Null);
+        values.push(Value::Null);
     }
 }
 

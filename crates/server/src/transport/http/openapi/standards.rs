@@ -1,4 +1,4 @@
-//! Describes the routes that follow other standards, and so are not in the table of operations. Their documents stand in
+//! Describes the routes that other standards define, which are not in the table of operations. Their schemas are in
 //! `standards.json`.
 
 use axum::http::StatusCode;
@@ -31,7 +31,7 @@ fn health() -> Vec<Route> {
         Route::new("GET", path, name, summary).without_token().answers(OK, TEXT, text("`ok`")).answers(
             StatusCode::SERVICE_UNAVAILABLE,
             TEXT,
-            text("The reasons, one a line"),
+            text("The reasons, one per line"),
         )
     };
     let metrics = Route::new("GET", "/metrics", "get_metrics", "Get this node's metrics");
@@ -48,14 +48,19 @@ fn discovery() -> Vec<Route> {
     let public = |path, name, summary, schema| {
         Route::new("GET", path, name, summary).without_token().answers(OK, JSON, schema)
     };
-    // These hold addresses, which are made from the header `host`.
+    // These documents contain URLs that are built from the `host` header.
     let metadata = |path, name, summary, schema| {
         public(path, name, summary, reference(schema))
             .refuses(Refusals::default().with(Problem::malformed("")))
     };
     vec![
         public(DESCRIPTION, "get_description", "Get this document", json!({ "type": "object" })),
-        public("/oauth/sign-ins", "list_providers", "List where people sign in", list_of("SignInProvider")),
+        public(
+            "/oauth/sign-ins",
+            "list_providers",
+            "List the single sign-on providers",
+            list_of("SignInProvider"),
+        ),
         metadata(
             "/.well-known/oauth-authorization-server",
             "get_authorization_server",
@@ -82,25 +87,25 @@ fn key_sets() -> Vec<Route> {
     let keys = |path: &str, name, summary| {
         Route::new("GET", path, name, summary).without_token().answers(OK, JSON, reference("KeySet"))
     };
-    let of_webhooks = format!("{WEBHOOK_KEYS}/{{consumer}}");
+    let webhook_keys_path = format!("{WEBHOOK_KEYS}/{{consumer}}");
     vec![
         keys(KEYS, "get_key_set", "Get the keys that verify checkpoints, status lists and signals"),
-        keys(&of_webhooks, "get_webhook_keys", "Get the keys that verify a consumer's webhooks")
-            .parameter("path", "consumer", true, text("Its name"))
+        keys(&webhook_keys_path, "get_webhook_keys", "Get the keys that verify a consumer's webhooks")
+            .parameter("path", "consumer", true, text("The consumer's name"))
             .refuses(Refusals::default().with(Problem::unknown_path()).with_keys()),
     ]
 }
 
 fn oauth() -> Vec<Route> {
-    let post = |path, name, summary, answer| {
+    let post = |path, name, summary, response_schema| {
         Route::new("POST", path, name, summary)
-            .answers(OK, JSON, reference(answer))
+            .answers(OK, JSON, reference(response_schema))
             .answers(StatusCode::BAD_REQUEST, JSON, reference("TokenError"))
             .answers(StatusCode::SERVICE_UNAVAILABLE, JSON, reference("TokenError"))
     };
-    let of_sign_in = |path, name, summary, answer| {
+    let sign_in_route = |path, name, summary, response_schema| {
         let sign_in = text("A sign-in that has a client secret");
-        post(path, name, summary, answer).without_token().parameter("path", "name", true, sign_in)
+        post(path, name, summary, response_schema).without_token().parameter("path", "name", true, sign_in)
     };
     let exchange = "Exchange a JWT (RFC 8693), a certificate (RFC 8705) or client credentials for a token";
     let (begin, poll) = ("Begin a device flow (RFC 8628)", "Get a token once the person has confirmed");
@@ -109,8 +114,8 @@ fn oauth() -> Vec<Route> {
             .with("security", json!([{}, { "client": [] }]))
             .body(FORM, true, reference("TokenRequest"))
             .answers(StatusCode::UNAUTHORIZED, JSON, reference("TokenError")),
-        of_sign_in("/oauth/sign-ins/{name}/device", "begin_device_flow", begin, "DeviceCode"),
-        of_sign_in("/oauth/sign-ins/{name}/token", "poll_device_flow", poll, "TokenResponse").body(
+        sign_in_route("/oauth/sign-ins/{name}/device", "begin_device_flow", begin, "DeviceCode"),
+        sign_in_route("/oauth/sign-ins/{name}/token", "poll_device_flow", poll, "TokenResponse").body(
             FORM,
             true,
             reference("DevicePoll"),
@@ -119,7 +124,7 @@ fn oauth() -> Vec<Route> {
 }
 
 fn status_lists() -> Vec<Route> {
-    let one = format!("{}/{{credential}}", status_list::LISTS);
+    let list_path = format!("{}/{{credential}}", status_list::LISTS);
     vec![
         Route::new(
             "GET",
@@ -129,11 +134,16 @@ fn status_lists() -> Vec<Route> {
         )
         .answers(OK, JSON, reference("StatusLists"))
         .refuses(Refusals::of_read(&[])),
-        Route::new("GET", &one, "get_status_list", "Get the Token Status List of a credential's versions")
-            .parameter("path", "credential", true, text("Its name"))
-            .answers(OK, status_list::MEDIA_TYPE, text("A JWT"))
-            .with_etag()
-            .refuses(Refusals::of_read(&[UnknownCredential]).with_keys().with(status_list::no_history())),
+        Route::new(
+            "GET",
+            &list_path,
+            "get_status_list",
+            "Get the Token Status List of a credential's versions",
+        )
+        .parameter("path", "credential", true, text("The credential's name"))
+        .answers(OK, status_list::MEDIA_TYPE, text("A JWT"))
+        .with_etag()
+        .refuses(Refusals::of_read(&[UnknownCredential]).with_keys().with(status_list::no_history())),
     ]
 }
 
@@ -148,7 +158,7 @@ fn streams() -> Vec<Route> {
         route.answers(status, JSON, stream()).refuses(refusals.with_keys())
     };
     vec![
-        route("GET", "get_streams", "Get a Shared Signals stream, or a list of the caller's")
+        route("GET", "get_streams", "Get a Shared Signals stream, or list the caller's streams")
             .parameter("query", "stream_id", false, stream_id())
             .answers(OK, JSON, json!({ "oneOf": [stream(), list_of("StreamConfiguration")] }))
             .refuses(Refusals::of_read(&[UnknownConsumer, UnknownStream]).with_keys()),
@@ -168,7 +178,7 @@ fn streams() -> Vec<Route> {
     ]
 }
 
-/// Sections 8.1.2 and 8.1.4 of the same, and RFC 8936.
+/// OpenID Shared Signals Framework 1.0, sections 8.1.2 and 8.1.4, and RFC 8936.
 fn stream_events() -> Vec<Route> {
     let unknown = [UnknownConsumer, UnknownStream];
     vec![
@@ -180,7 +190,7 @@ fn stream_events() -> Vec<Route> {
             .body(JSON, true, reference("StreamStatus"))
             .answers(OK, JSON, reference("StreamStatus"))
             .refuses(Refusals::of_write(&unknown)),
-        Route::new("POST", "/v1/signals/verifications", "verify_stream", "Ask for a verification event")
+        Route::new("POST", "/v1/signals/verifications", "verify_stream", "Request a verification event")
             .body(JSON, true, reference("StreamVerification"))
             .answers_empty(StatusCode::NO_CONTENT)
             .refuses(Refusals::of_write(&unknown)),
@@ -188,12 +198,12 @@ fn stream_events() -> Vec<Route> {
             "POST",
             "/v1/signals/streams/{id}/events",
             "poll_stream",
-            "Acknowledge events and get the next",
+            "Acknowledge events and get the next ones",
         )
         .parameter("path", "id", true, stream_id())
         .body(JSON, false, reference("StreamPoll"))
         .answers(OK, JSON, reference("StreamEvents"))
-        .answers_header("Revolve-Checkpoint", "Up to which revision the feed is complete; a JWS")
+        .answers_header("Revolve-Checkpoint", "A JWS with the revision up to which the feed is complete")
         .refuses(Refusals::of_write(&unknown).with_keys()),
     ]
 }
@@ -204,49 +214,60 @@ fn directory() -> Vec<Route> {
         let route = Route::new(method, &format!("{}/{path}", scim::BASE), name, summary);
         route.refuses_as(refusals, scim::MEDIA_TYPE, &reference("ScimError"))
     };
-    let of_user = |method, name, summary, refusals: Refusals| {
+    let user_route = |method, name, summary, refusals: Refusals| {
         let route = route(method, "Users/{id}", name, summary, refusals.with(scim::unknown_user()));
         route.parameter("path", "id", true, text("The `id` of a user"))
     };
     let (read, write) =
         (|| Refusals::of_read(&[]), || Refusals::of_write(&[LastAdmin, AlreadyExists, Conflict]));
-    let (form, user) = (scim::MEDIA_TYPE, || reference("ScimUser"));
-    let describing = |path: &str, name, summary, refusals| {
-        route("GET", path, name, summary, refusals).answers(OK, form, json!({ "type": "object" }))
+    let (media_type, user) = (scim::MEDIA_TYPE, || reference("ScimUser"));
+    let discovery_route = |path: &str, name, summary, refusals| {
+        route("GET", path, name, summary, refusals).answers(OK, media_type, json!({ "type": "object" }))
     };
-    let describing_one = |path, name, summary| {
-        let route = describing(path, name, summary, read().with(Problem::unknown_path()));
-        route.parameter("path", "id", true, text("Its `id` in the list"))
+    let discovery_item_route = |path, name, summary| {
+        let route = discovery_route(path, name, summary, read().with(Problem::unknown_path()));
+        route.parameter("path", "id", true, text("The `id` of an item in the list"))
     };
     let search = |path, name, summary| {
-        let route = route("POST", path, name, summary, read()).body(form, false, reference("ScimSearch"));
-        route.answers(OK, form, reference("ScimUsers"))
+        let route =
+            route("POST", path, name, summary, read()).body(media_type, false, reference("ScimSearch"));
+        route.answers(OK, media_type, reference("ScimUsers"))
     };
-    let number = |about: &str| json!({ "type": "integer", "description": about });
+    let number = |description: &str| json!({ "type": "integer", "description": description });
     vec![
-        describing("ServiceProviderConfig", "get_scim_features", "Get the supported parts of SCIM", read()),
-        describing("ResourceTypes", "list_scim_resource_types", "List the SCIM resource types", read()),
-        describing_one("ResourceTypes/{id}", "get_scim_resource_type", "Get a SCIM resource type"),
-        describing("Schemas", "list_scim_schemas", "List the SCIM schemas", read()),
-        describing_one("Schemas/{id}", "get_scim_schema", "Get a SCIM schema"),
+        discovery_route(
+            "ServiceProviderConfig",
+            "get_scim_features",
+            "Get the supported parts of SCIM",
+            read(),
+        ),
+        discovery_route("ResourceTypes", "list_scim_resource_types", "List the SCIM resource types", read()),
+        discovery_item_route("ResourceTypes/{id}", "get_scim_resource_type", "Get a SCIM resource type"),
+        discovery_route("Schemas", "list_scim_schemas", "List the SCIM schemas", read()),
+        discovery_item_route("Schemas/{id}", "get_scim_schema", "Get a SCIM schema"),
         route("GET", "Users", "list_scim_users", "List or find users", read())
             .parameter("query", "filter", false, text("Such as `userName eq \"ada@example.com\"`"))
             .parameter("query", "startIndex", false, number("The first user to return, counted from 1"))
             .parameter("query", "count", false, number("How many users to return, at most 1,000"))
-            .answers(OK, form, reference("ScimUsers")),
+            .answers(OK, media_type, reference("ScimUsers")),
         search("Users/.search", "search_scim_users", "Find users, with the parameters in the body"),
-        search(".search", "search_scim_resources", "Find resources of any type, which are all users"),
-        route("POST", "Users", "create_scim_user", "Create a user, who gets no access by that", write())
-            .body(form, true, user())
-            .answers(StatusCode::CREATED, form, user()),
-        of_user("GET", "get_scim_user", "Get a user", read()).answers(OK, form, user()),
-        of_user("PUT", "replace_scim_user", "Rename, deactivate or reactivate a user", write())
-            .body(form, true, reference("ScimUserReplacement"))
-            .answers(OK, form, user()),
-        of_user("PATCH", "update_scim_user", "Do the same by a patch", write())
-            .body(form, true, reference("ScimPatch"))
-            .answers(OK, form, user()),
-        of_user("DELETE", "remove_scim_user", "Delete a user, who has then left", write())
+        search(".search", "search_scim_resources", "Find resources of any type; only users exist"),
+        route("POST", "Users", "create_scim_user", "Create a user; this grants no access", write())
+            .body(media_type, true, user())
+            .answers(StatusCode::CREATED, media_type, user()),
+        user_route("GET", "get_scim_user", "Get a user", read()).answers(OK, media_type, user()),
+        user_route("PUT", "replace_scim_user", "Rename, deactivate or reactivate a user", write())
+            .body(media_type, true, reference("ScimUserReplacement"))
+            .answers(OK, media_type, user()),
+        user_route(
+            "PATCH",
+            "update_scim_user",
+            "Rename, deactivate or reactivate a user with a patch",
+            write(),
+        )
+        .body(media_type, true, reference("ScimPatch"))
+        .answers(OK, media_type, user()),
+        user_route("DELETE", "remove_scim_user", "Delete a user, which records their departure", write())
             .answers_empty(StatusCode::NO_CONTENT),
     ]
 }

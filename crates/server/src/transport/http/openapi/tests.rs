@@ -1,4 +1,4 @@
-//! The description against itself, against the router, and against what a node answers.
+//! Checks the OpenAPI document for consistency, against the router, and against a node's responses.
 
 mod validate;
 
@@ -33,7 +33,7 @@ fn every_schema_is_used_under_a_name_that_does_not_depend_on_others() {
     let used: BTreeSet<_> = references.filter_map(|it| it.strip_prefix("#/components/schemas/")).collect();
     let schemas = description["components"]["schemas"].as_object().unwrap();
     assert_eq!(used, schemas.keys().map(String::as_str).collect());
-    // The second type of a name gets a number.
+    // schemars appends a number to the second type with the same name.
     let numbered: Vec<_> = used.iter().filter(|name| name.contains(|it: char| it.is_ascii_digit())).collect();
     assert!(numbered.is_empty(), "{numbered:?}: use `#[schemars(rename = \"…\")]`");
 }
@@ -64,7 +64,7 @@ fn every_operation_has_its_refusals_and_every_code_a_route() {
             operation.name
         );
     }
-    // Only workers, gates, joining nodes and the token endpoint meet these.
+    // Only workers, gates, joining nodes and the token endpoint get these codes.
     let elsewhere = [
         Code::StaleAttempt,
         Code::AttemptInFlight,
@@ -81,9 +81,9 @@ fn every_operation_has_its_refusals_and_every_code_a_route() {
     }
 }
 
-/// Asks every route as a stranger, in the wrong role and in the right one, about what exists and what does not.
+/// Calls every route without a token, with the wrong role and with the right one, for existing and missing resources.
 #[tokio::test]
-async fn every_answer_is_described() {
+async fn every_response_is_described() {
     let (api, description) = (Api::new(), description());
     api.hold();
     let mut codes = BTreeSet::new();
@@ -94,15 +94,16 @@ async fn every_answer_is_described() {
         let targets: BTreeSet<_> = names.iter().map(|name| filled(&path, name)).collect();
         // The check of a credential would connect to its database, which this test does not run.
         for target in targets.iter().filter(|target| !target.ends_with("orders-db/check")) {
-            // With a reason, a call would end what exists.
+            // With a reason, the call would succeed and revoke or remove the fixtures.
             let reason = if target.contains("gate") || target.contains("orders-db") { "" } else { "drill" };
             for (token, reason) in [("", ""), ("gate", ""), ("admin", ""), ("admin", reason)] {
                 let body = (method == "POST").then(|| json!({ "reason": reason }));
                 let body = body.filter(|_| described["requestBody"].to_string().contains("\"reason\""));
                 let response = api.respond(token, method, target, body, &[]).await;
-                let answer = check(&description, described, response).await;
-                let answer = answer.unwrap_or_else(|why| panic!("{method} {target} by `{token}`: {why}"));
-                codes.extend(answer["code"].as_str().map(str::to_owned));
+                let checked = check(&description, described, response).await;
+                let checked =
+                    checked.unwrap_or_else(|error| panic!("{method} {target} by `{token}`: {error}"));
+                codes.extend(checked["code"].as_str().map(str::to_owned));
             }
         }
     }
@@ -114,28 +115,30 @@ async fn every_answer_is_described() {
 #[tokio::test]
 async fn the_documents_of_other_standards_are_described() {
     let (api, description) = (Api::new(), description());
-    let ask = async |token, method: &str, path: &str, name: &str, body: Value| {
+    let call = async |token, method: &str, path: &str, name: &str, body: Value| {
         let described = &description["paths"][path][method.to_lowercase()];
         for form in described["requestBody"]["content"].as_object().unwrap().values() {
             assert_eq!(validate(&description, &form["schema"], &body), Ok(()), "{method} {path}");
         }
         let response = api.respond(token, method, &filled(path, name), Some(body), &[]).await;
         assert!(response.status().is_success(), "{method} {path}: {}", response.status());
-        check(&description, described, response).await.unwrap_or_else(|why| panic!("{method} {path}: {why}"))
+        check(&description, described, response)
+            .await
+            .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     };
-    let stream = ask("gate", "POST", "/v1/signals/streams", "", json!({ "description": "gate" })).await;
+    let stream = call("gate", "POST", "/v1/signals/streams", "", json!({ "description": "gate" })).await;
     let id = stream["stream_id"].as_str().unwrap();
-    ask("gate", "PUT", "/v1/signals/streams", "", stream.clone()).await;
-    ask("gate", "POST", "/v1/signals/verifications", "", json!({ "stream_id": id, "state": "1" })).await;
+    call("gate", "PUT", "/v1/signals/streams", "", stream.clone()).await;
+    call("gate", "POST", "/v1/signals/verifications", "", json!({ "stream_id": id, "state": "1" })).await;
     let poll = json!({ "returnImmediately": true, "maxEvents": 1 });
-    let polled = ask("gate", "POST", "/v1/signals/streams/{id}/events", id, poll).await;
+    let polled = call("gate", "POST", "/v1/signals/streams/{id}/events", id, poll).await;
     assert_eq!(polled["sets"].as_object().unwrap().len(), 1);
     let paused = json!({ "stream_id": id, "status": "paused", "reason": "deploying" });
-    ask("gate", "POST", "/v1/signals/status", "", paused).await;
+    call("gate", "POST", "/v1/signals/status", "", paused).await;
 
-    let user = ask("operator", "POST", "/v1/scim/Users", "", json!({ "userName": "ada@corp" })).await;
+    let user = call("operator", "POST", "/v1/scim/Users", "", json!({ "userName": "ada@corp" })).await;
     let left = json!({ "Operations": [{ "op": "replace", "path": "active", "value": false }] });
-    ask("operator", "PATCH", "/v1/scim/Users/{id}", user["id"].as_str().unwrap(), left).await;
+    call("operator", "PATCH", "/v1/scim/Users/{id}", user["id"].as_str().unwrap(), left).await;
 }
 
 #[tokio::test]
@@ -144,9 +147,9 @@ async fn the_fields_of_a_declaration_may_come_in_any_order() {
         "spec": { "owner": "team-edge", "subscription": { "all": true } },
         "metadata": { "name": "edge" }, "kind": "Consumer", "apiVersion": "revolve/v1",
     });
-    let (status, made) =
+    let (status, body) =
         Api::new().ask("operator", "POST", "/v1/apply", Some(json!({ "resources": [consumer] }))).await;
-    assert_eq!(status, StatusCode::OK, "{made}");
+    assert_eq!(status, StatusCode::OK, "{body}");
 }
 
 #[tokio::test]
@@ -157,7 +160,7 @@ async fn a_path_that_is_not_utf_8_is_refused_as_a_problem() {
     }
 }
 
-/// The JSON of a response whose status, media type and body are as described.
+/// Checks that a response's status, media type and body match the description, and returns its JSON.
 async fn check(description: &Value, described: &Value, response: Response) -> Result<Value, String> {
     let status = response.status();
     let media_type = response.headers().get("content-type").map(|it| it.to_str().unwrap().to_owned());
@@ -172,22 +175,22 @@ async fn check(description: &Value, described: &Value, response: Response) -> Re
     if !media_type.ends_with("json") {
         return Ok(Value::Null);
     }
-    let answer = serde_json::from_slice(&body).unwrap();
-    validate(description, &form["schema"], &answer).map(|()| answer)
+    let document = serde_json::from_slice(&body).unwrap();
+    validate(description, &form["schema"], &document).map(|()| document)
 }
 
 fn description() -> Value {
     describe(&http::operations::all())
 }
 
-/// What reads comes first, and what removes last.
+/// Returns all routes, with reads first and deletions last.
 fn routes(description: &Value) -> Vec<(&'static str, String)> {
     let paths = description["paths"].as_object().unwrap();
     let all = METHODS.into_iter().flat_map(|method| paths.keys().map(move |path| (method, path.clone())));
     all.filter(|(method, path)| paths[path].get(method.to_lowercase()).is_some()).collect()
 }
 
-/// A router tells its paths only when it is printed. Those with a wildcard answer for unknown paths.
+/// A router exposes its paths only through `Debug`. Wildcard paths are skipped, because they handle unknown paths.
 fn paths<State>(router: &axum::Router<State>) -> BTreeSet<String> {
     let printed = format!("{router:?}");
     let (routes, _) = printed.split_once("fallback_router").unwrap();
@@ -199,7 +202,7 @@ fn filled(path: &str, name: &str) -> String {
     path.split('/').map(|part| if part.starts_with('{') { name } else { part }).collect::<Vec<_>>().join("/")
 }
 
-/// A value and all values in it.
+/// Returns a value and all values nested in it.
 fn parts(value: &Value) -> Vec<&Value> {
     let fields = value.as_object().into_iter().flat_map(Map::values);
     let inner = fields.chain(value.as_array().into_iter().flatten());

@@ -1,11 +1,11 @@
-//! Reads what the body of a request changes. Attributes that are not stored are ignored.
+//! Parses the changes in a request body. Attributes that Revolve does not store are ignored.
 
 use model::access::directory::{ActiveChange, UserChanges};
 use serde_json::{Map, Value};
 
 use super::{attribute_name, error::ScimError};
 
-/// Reads a whole user, which replaces the stored attributes. Only an explicit `active` changes a departure.
+/// Parses a full user resource, which replaces the stored attributes. Only an explicit `active` changes a departure.
 pub(super) fn from_resource(body: &Map<String, Value>) -> Result<UserChanges, ScimError> {
     check_schemas(body)?;
     let mut changes = UserChanges { external_id: Some(String::new()), ..UserChanges::default() };
@@ -27,7 +27,7 @@ pub(super) fn from_replacement(body: &Map<String, Value>) -> Result<UserChanges,
     }
 }
 
-/// Reads the operations of a patch in order (RFC 7644 section 3.5.2).
+/// Parses the operations of a patch in order (RFC 7644 section 3.5.2).
 pub(super) fn from_patch(body: &Map<String, Value>) -> Result<UserChanges, ScimError> {
     check_schemas(body)?;
     let operations = field(body, "Operations").and_then(Value::as_array);
@@ -75,9 +75,9 @@ fn set(changes: &mut UserChanges, path: &str, value: &Value) -> Result<(), ScimE
         ("externalid", Value::Null) => changes.external_id = Some(String::new()),
         ("externalid", _) => return Err(invalid_value("`externalId` must be a string")),
         ("active", value) => {
-            // Entra writes it as text.
+            // Microsoft Entra sends the boolean as a string.
             let is_active = value.as_bool().or_else(|| value.as_str()?.to_ascii_lowercase().parse().ok());
-            let is_active = is_active.ok_or_else(|| invalid_value("`active` is `true` or `false`"))?;
+            let is_active = is_active.ok_or_else(|| invalid_value("`active` must be `true` or `false`"))?;
             changes.active = if is_active { ActiveChange::Activate } else { ActiveChange::Deactivate };
         }
         _ => {}
@@ -96,7 +96,7 @@ fn remove(changes: &mut UserChanges, path: &str) -> Result<(), ScimError> {
     Ok(())
 }
 
-/// SCIM ignores the case of names.
+/// Looks up an attribute by name, ignoring case as SCIM requires.
 fn field<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     object.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }

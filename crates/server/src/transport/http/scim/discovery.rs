@@ -71,7 +71,7 @@ fn user_type(issuer: &str) -> Value {
     })
 }
 
-/// It omits `id`, `externalId` and `meta`, which every resource has (RFC 7643 section 3.1).
+/// Returns the user schema. It omits `id`, `externalId` and `meta`, which every resource has (RFC 7643 section 3.1).
 fn user_schema(issuer: &str) -> Value {
     json!({
         "schemas": [format!("{CORE}:Schema")],

@@ -12,7 +12,7 @@ use crate::transport::http::problem::Problem;
 
 const ERROR_SCHEMA: &str = "urn:ietf:params:scim:api:messages:2.0:Error";
 
-/// It has a body of its own, and the status and headers of any other problem.
+/// A [`Problem`] that is sent with SCIM's error body, but keeps its status and headers.
 #[derive(Debug)]
 pub(crate) struct ScimError {
     problem: Problem,

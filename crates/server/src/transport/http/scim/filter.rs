@@ -7,7 +7,7 @@ use super::{attribute_name, error::ScimError, users};
 /// Bounds the work of a search, which tests every user.
 const MAX_COMPARISONS: usize = 20;
 
-/// Alternatives, each of which is a list of comparisons that must all hold.
+/// Alternatives joined by `or`, each of which is a list of comparisons joined by `and`.
 #[derive(Debug)]
 pub(crate) struct Filter(Vec<Vec<Comparison>>);
 
@@ -15,7 +15,7 @@ pub(crate) struct Filter(Vec<Vec<Comparison>>);
 struct Comparison {
     attribute: Attribute,
     operator: Operator,
-    /// In lower case, unless the attribute's case counts.
+    /// In lower case, unless the attribute is case-sensitive.
     value: String,
 }
 
@@ -109,7 +109,7 @@ impl Comparison {
     }
 }
 
-/// Empty at the end of the text.
+/// Consumes the next word. Returns an empty string at the end of the text.
 fn take_word<'a>(text: &mut &'a str) -> &'a str {
     let trimmed = text.trim_start();
     let (word, rest) = trimmed.split_once(char::is_whitespace).unwrap_or((trimmed, ""));
@@ -117,7 +117,7 @@ fn take_word<'a>(text: &mut &'a str) -> &'a str {
     word
 }
 
-/// A JSON string, or a bare word such as `true`.
+/// Consumes a JSON string, or a bare word such as `true`.
 fn take_value(text: &mut &str) -> Result<String, ScimError> {
     let trimmed = text.trim_start();
     if trimmed.is_empty() {

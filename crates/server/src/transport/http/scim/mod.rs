@@ -26,12 +26,12 @@ use crate::{auth::permission::Action, service::context::ServiceContext};
 use error::ScimError;
 use search::UserSearch;
 
-/// What a directory is given as the address.
+/// The base path that a directory is configured with.
 pub(super) const BASE: &str = "/v1/scim";
 pub(super) const MEDIA_TYPE: &str = "application/scim+json";
 const USER_SCHEMA: &str = "urn:ietf:params:scim:schemas:core:2.0:User";
 const LIST_SCHEMA: &str = "urn:ietf:params:scim:api:messages:2.0:ListResponse";
-/// The most users in one response.
+/// The maximum number of users in one response.
 const PAGE: usize = 1_000;
 
 type Context = State<Arc<ServiceContext>>;
@@ -53,14 +53,14 @@ pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
     let mut router = Router::new()
         .route(&format!("{BASE}/{{*rest}}"), any(async || ScimError::from(Problem::unknown_path())));
     for (path, allowed, methods) in routes {
-        let refuse = move || std::future::ready(ScimError::from(Problem::method(allowed)));
-        router = router.route(&format!("{BASE}/{path}"), methods.fallback(refuse));
+        let method_not_allowed = move || std::future::ready(ScimError::from(Problem::method(allowed)));
+        router = router.route(&format!("{BASE}/{path}"), methods.fallback(method_not_allowed));
     }
     router.with_state(Arc::clone(context))
 }
 
 pub(super) fn unknown_user() -> Problem {
-    let remedy = "ask for `/Users?filter=userName eq \"…\"`";
+    let remedy = "search with `/Users?filter=userName eq \"…\"`";
     Problem::new(StatusCode::NOT_FOUND, "unknown_user", "there is no such user", remedy)
 }
 
@@ -157,7 +157,7 @@ fn respond(status: StatusCode, document: &Value) -> Response {
     response
 }
 
-/// The name of an attribute in lower case and without the URN of the user schema, which may precede it.
+/// Normalizes an attribute name: lower case, and without the optional URN prefix of the user schema.
 fn attribute_name(path: &str) -> String {
     let path = path.trim().to_ascii_lowercase();
     match path.strip_prefix(&USER_SCHEMA.to_ascii_lowercase()) {

@@ -15,7 +15,7 @@ pub(super) struct UserSearch {
     excluded_attributes: AttributeList,
 }
 
-/// A query separates names by commas, and a body has an array.
+/// Attribute names: comma-separated in a query, and an array in a body.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum AttributeList {
@@ -59,12 +59,13 @@ impl UserSearch {
         usize::try_from(self.count.max(0)).unwrap_or(usize::MAX).min(PAGE)
     }
 
-    /// Keeps the attributes that were asked for. Asking for a part of `meta` returns all of it.
+    /// Keeps only the requested attributes. Requesting a part of `meta` returns all of it.
     pub(super) fn project(&self, mut resource: Value) -> Value {
-        let (wanted, excluded) = (self.attributes.names(), self.excluded_attributes.names());
+        let (requested, excluded) = (self.attributes.names(), self.excluded_attributes.names());
         let is_returned = |name: String| {
-            let is_wanted = wanted.is_empty() || wanted.iter().any(|it| it.split('.').next() == Some(&name));
-            name == "id" || name == "schemas" || is_wanted && !excluded.contains(&name)
+            let is_requested =
+                requested.is_empty() || requested.iter().any(|it| it.split('.').next() == Some(&name));
+            name == "id" || name == "schemas" || is_requested && !excluded.contains(&name)
         };
         if let Some(attributes) = resource.as_object_mut() {
             attributes.retain(|name, _| is_returned(name.to_ascii_lowercase()));

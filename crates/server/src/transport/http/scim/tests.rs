@@ -159,9 +159,9 @@ async fn only_an_unlimited_operator_or_one_limited_to_scim_changes_users() {
     api.node.issue_within("staging", Role::Operator, None, None, &["staging"]);
     api.node.issue_within("directory", Role::Operator, None, None, &["scim"]);
     let path = format!("{BASE}/{ADA}");
-    let stranger = api.respond("", "GET", &path, None, &[]).await;
-    assert_eq!(stranger.status(), StatusCode::UNAUTHORIZED);
-    assert!(stranger.headers().contains_key(header::WWW_AUTHENTICATE));
+    let anonymous = api.respond("", "GET", &path, None, &[]).await;
+    assert_eq!(anonymous.status(), StatusCode::UNAUTHORIZED);
+    assert!(anonymous.headers().contains_key(header::WWW_AUTHENTICATE));
     for token in ["auditor", "staging"] {
         assert_eq!(api.ask(token, "DELETE", &path, None).await.0, StatusCode::FORBIDDEN);
     }

@@ -1,8 +1,8 @@
 //! Finds and changes users.
 //!
-//! The first user with a name gets that name in Base64 as its id, which is how releases before 0.4.0 made all ids.
-//! Such an id therefore works without a stored user, until the directory changes that user for the first time. Later
-//! holders of a name get random ids.
+//! The first user with a given name gets that name in Base64 as its id, as all users did before release 0.4.0. Such an
+//! id therefore works without a stored user, until the directory first changes that user. Later users with the same
+//! name get random ids.
 
 use std::{
     borrow::Cow,
@@ -45,8 +45,8 @@ pub(super) fn find(state: &State, id: &str) -> Option<DirectoryUser> {
     holders.find(|user| user.deleted.is_none() && is_first_holder(user)).cloned()
 }
 
-/// The matching users, ordered by name. They include the people whom only Revolve knows so far, because a directory
-/// does not create a user that it has already disabled.
+/// Returns the matching users, ordered by name. This includes people who are so far known only to Revolve, because a
+/// directory does not create a user that it has already disabled.
 pub(super) fn list(state: &State, matches: impl Fn(&DirectoryUser) -> bool) -> Vec<Cow<'_, DirectoryUser>> {
     let stored = state.directory_users();
     let owners = state.identities().values().map(|row| row.owner.as_str());
@@ -76,7 +76,7 @@ pub(super) fn new_user(state: &State, name: String) -> DirectoryUser {
         || stored.values().any(|other| other.has_had_name(&name))
         || state.departure_of(&name).is_some_and(Departure::is_from_directory);
     if has_predecessor && state.level() >= Level::FOURTH {
-        // The dot keeps it apart from Base64.
+        // The dot prevents collisions with Base64 ids.
         return DirectoryUser::new(format!("u.{:032x}", rand::random::<u128>()), name);
     }
     user
@@ -101,7 +101,8 @@ pub(super) async fn change(
     Ok(call.local_state().directory_users().get(&user.id).cloned().unwrap_or(user))
 }
 
-/// Below level 4 only departures are stored. A rename is refused, so that the directory repeats it after the upgrade.
+/// Applies a change below feature level 4, where only departures are stored. A rename is refused, so that the directory
+/// retries it after the upgrade.
 async fn change_without_storing(
     call: &Call,
     user: &DirectoryUser,
@@ -127,7 +128,8 @@ async fn change_without_storing(
     Ok(())
 }
 
-/// A departure counts, not what the directory last reported: a person may have overruled it.
+/// Derives `active` from the recorded departure rather than the directory's last report, because a person may have
+/// overridden that report.
 pub(super) fn is_active(state: &State, user: &DirectoryUser) -> Option<bool> {
     user.active.map(|_| !state.has_left(&user.name))
 }

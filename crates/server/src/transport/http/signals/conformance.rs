@@ -1,5 +1,6 @@
-//! The OpenID Foundation's test plans for transmitters (gitlab.com/openid/conformance-suite), step by step. Like the suite, these tests
-//! start from the metadata, get their token by client credentials, and verify each token with the published keys.
+//! The OpenID Foundation's test plans for transmitters (gitlab.com/openid/conformance-suite), step by step. Like the
+//! suite, these tests start from the metadata, get a token with client credentials, and verify each event token with
+//! the published keys.
 
 use axum::body::{Body, to_bytes};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header, jwk::JwkSet};
@@ -52,24 +53,24 @@ async fn a_stream_is_created_read_changed_and_deleted() {
         assert_eq!(suite.ask("POST", streams, configuration(delivery.clone())).await.0, 409);
         assert_eq!(suite.ask("GET", &named(streams, id), Value::Null).await, (200, stream.clone()));
         for method in ["PATCH", "PUT"] {
-            let mut wanted = configuration(delivery.clone());
-            (wanted["stream_id"], wanted["description"]) = (id.into(), method.into());
-            let (code, changed) = suite.ask(method, streams, wanted).await;
+            let mut requested = configuration(delivery.clone());
+            (requested["stream_id"], requested["description"]) = (id.into(), method.into());
+            let (code, changed) = suite.ask(method, streams, requested).await;
             assert_eq!(
                 (code, &changed["description"], &changed["iss"]),
                 (200, &json!(method), &json!(ISSUER))
             );
         }
         assert_eq!(suite.ask("GET", &named(status, id), Value::Null).await.1["status"], "enabled");
-        for wanted in ["enabled", "paused", "disabled"] {
-            suite.set_status(&stream, wanted).await;
+        for requested in ["enabled", "paused", "disabled"] {
+            suite.set_status(&stream, requested).await;
         }
         assert_eq!(suite.ask("DELETE", &named(streams, id), Value::Null).await.0, 204);
     }
 }
 
 #[tokio::test]
-async fn every_endpoint_refuses_bad_tokens_as_rfc_6750_says_and_broken_bodies_and_unknown_streams() {
+async fn every_endpoint_rejects_bad_tokens_malformed_bodies_and_unknown_streams() {
     let suite = Suite::start().await;
     let stream = suite.create(json!({ "method": POLL })).await;
     let body = json!({ "stream_id": stream["stream_id"], "status": "paused" }).to_string();
@@ -77,8 +78,8 @@ async fn every_endpoint_refuses_bad_tokens_as_rfc_6750_says_and_broken_bodies_an
     let invalid = r#"Bearer realm="revolve", error="invalid_token""#;
     for (method, url, changes) in suite.endpoints(&stream) {
         let refusal = async |authorization: &str, url: &str| {
-            let answer = suite.send(authorization, method, url, &body).await;
-            (answer.status, answer.challenge)
+            let response = suite.send(authorization, method, url, &body).await;
+            (response.status, response.challenge)
         };
         let in_query =
             format!("{url}{}access_token={}", if url.contains('?') { '&' } else { '?' }, suite.token);
@@ -111,15 +112,15 @@ async fn every_endpoint_refuses_bad_tokens_as_rfc_6750_says_and_broken_bodies_an
 }
 
 #[tokio::test]
-async fn scopes_are_granted_as_asked_and_reach_no_secret() {
+async fn requested_scopes_are_granted_and_give_no_access_to_secrets() {
     let (suite, endpoint) = (Suite::start().await, Receiver::start(202, "").await);
     let both = "ssf.manage ssf.read";
-    for (asked, granted) in
+    for (requested, granted) in
         [("ssf.read", "ssf.read"), ("ssf.manage+other", "ssf.manage"), ("ssf.read+ssf.manage", both)]
     {
-        let answer = suite.grant(asked).await;
-        assert_eq!((&answer["scope"], &answer["expires_in"]), (&json!(granted), &json!(3_600)));
-        let bearer = format!("Bearer {}", answer["access_token"].as_str().unwrap());
+        let response = suite.grant(requested).await;
+        assert_eq!((&response["scope"], &response["expires_in"]), (&json!(granted), &json!(3_600)));
+        let bearer = format!("Bearer {}", response["access_token"].as_str().unwrap());
         for path in ["/v1/credentials/orders-db/secret", "/v1/feed/snapshot"] {
             let refused = suite.send(&bearer, "GET", path, "").await;
             assert!(refused.status == 403 && refused.body["detail"].to_string().contains("scope"), "{path}");
@@ -136,7 +137,7 @@ async fn scopes_are_granted_as_asked_and_reach_no_secret() {
 }
 
 #[tokio::test]
-async fn an_access_token_ends_after_an_hour_and_with_the_client_secret() {
+async fn an_access_token_expires_after_an_hour_or_when_the_client_secret_is_revoked() {
     let suite = Suite::start().await;
     let read = async |bearer: &str| suite.send(bearer, "GET", suite.url("configuration_endpoint"), "").await;
     suite.api.node.cluster.advance(Span::minutes(59));
@@ -151,7 +152,7 @@ async fn an_access_token_ends_after_an_hour_and_with_the_client_secret() {
 }
 
 #[tokio::test]
-async fn verifications_come_by_every_kind_of_poll() {
+async fn verifications_are_delivered_by_every_kind_of_poll() {
     let suite = Suite::start().await;
     let stream = suite.create(json!({ "method": POLL })).await;
     let next = async |state: &str, poll: Value| {
@@ -212,8 +213,8 @@ async fn verifications_are_pushed_with_the_receivers_authorization_or_none() {
 async fn events_have_the_members_that_caep_requires() {
     for kind in [EventType::CredentialChange, EventType::SessionRevoked] {
         let suite = Suite::start().await;
-        let wanted = json!({ "events_requested": [kind.uri()] });
-        let stream = suite.ask("POST", suite.url("configuration_endpoint"), wanted).await.1;
+        let body = json!({ "events_requested": [kind.uri()] });
+        let stream = suite.ask("POST", suite.url("configuration_endpoint"), body).await.1;
         suite.api.hold();
         let [claims] = suite.poll(&stream, json!({})).await.try_into().unwrap();
         assert_eq!(
@@ -260,7 +261,7 @@ impl Suite {
         self.metadata[name].as_str().unwrap()
     }
 
-    /// Methods and addresses, and whether they change something. All but the first name the stream.
+    /// Returns each endpoint's method and URL, and whether it changes anything. All but the first refer to the stream.
     fn endpoints(&self, stream: &Value) -> Vec<(&'static str, String, bool)> {
         let (streams, status) = (self.url("configuration_endpoint"), self.url("status_endpoint"));
         let id = stream["stream_id"].as_str().unwrap();
@@ -287,9 +288,9 @@ impl Suite {
         let secret = self.client_secret();
         let form =
             format!("grant_type=client_credentials&scope={scope}&client_id=gate&client_secret={secret}");
-        let answer = self.send("", "POST", server["token_endpoint"].as_str().unwrap(), &form).await;
-        assert_eq!(answer.status, 200, "{}", answer.body);
-        answer.body
+        let response = self.send("", "POST", server["token_endpoint"].as_str().unwrap(), &form).await;
+        assert_eq!(response.status, 200, "{}", response.body);
+        response.body
     }
 
     async fn token(&self, scope: &str) -> String {
@@ -308,21 +309,21 @@ impl Suite {
     }
 
     async fn set_status(&self, stream: &Value, status: &str) {
-        let wanted = json!({ "stream_id": stream["stream_id"], "status": status, "reason": "a test" });
-        assert_eq!(self.ask("POST", self.url("status_endpoint"), wanted.clone()).await, (200, wanted));
+        let body = json!({ "stream_id": stream["stream_id"], "status": status, "reason": "a test" });
+        assert_eq!(self.ask("POST", self.url("status_endpoint"), body.clone()).await, (200, body));
     }
 
     async fn verify(&self, stream: &Value, state: &str) {
-        let wanted = json!({ "stream_id": stream["stream_id"], "state": state });
-        assert_eq!(self.ask("POST", self.url("verification_endpoint"), wanted).await.0, 204);
+        let body = json!({ "stream_id": stream["stream_id"], "state": state });
+        assert_eq!(self.ask("POST", self.url("verification_endpoint"), body).await.0, 204);
     }
 
     async fn poll(&self, stream: &Value, body: Value) -> Vec<Value> {
-        let (status, answer) =
+        let (status, response) =
             self.ask("POST", stream["delivery"]["endpoint_url"].as_str().unwrap(), body).await;
-        assert_eq!(status, 200, "{answer}");
+        assert_eq!(status, 200, "{response}");
         let mut all = Vec::new();
-        for (jti, token) in answer["sets"].as_object().unwrap() {
+        for (jti, token) in response["sets"].as_object().unwrap() {
             let claims = self.verified(token.as_str().unwrap()).await;
             assert_eq!(claims["jti"], *jti);
             all.push(claims);
@@ -330,7 +331,7 @@ impl Suite {
         all
     }
 
-    /// The claims of a token that passes the checks for all tokens.
+    /// Runs the checks that apply to all event tokens, and returns the claims.
     async fn verified(&self, token: &str) -> Value {
         let keys = self.send("", "GET", self.url("jwks_uri"), "").await.body;
         let (keys, head): (JwkSet, _) =
@@ -350,8 +351,8 @@ impl Suite {
 
     async fn ask(&self, method: &str, url: &str, body: Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let answer = self.send(&self.bearer(), method, url, &body).await;
-        (answer.status, answer.body)
+        let response = self.send(&self.bearer(), method, url, &body).await;
+        (response.status, response.body)
     }
 
     async fn send(&self, authorization: &str, method: &str, url: &str, body: &str) -> Reply {
@@ -362,20 +363,21 @@ impl Suite {
         }
         let (head, body) =
             self.api.send(request.body(Body::from(body.to_owned())).unwrap()).await.into_parts();
-        let said = |name: &str| head.headers.get(name).map_or("", |it| it.to_str().unwrap()).to_owned();
-        assert!(head.status != 200 || said("content-type").starts_with("application/json"), "{url}");
+        let header_value =
+            |name: &str| head.headers.get(name).map_or("", |it| it.to_str().unwrap()).to_owned();
+        assert!(head.status != 200 || header_value("content-type").starts_with("application/json"), "{url}");
         let body = serde_json::from_slice(&to_bytes(body, usize::MAX).await.unwrap()).unwrap_or_default();
-        Reply { status: head.status.as_u16(), challenge: said("www-authenticate"), body }
+        Reply { status: head.status.as_u16(), challenge: header_value("www-authenticate"), body }
     }
 }
 
 fn configuration(delivery: Value) -> Value {
     let events = [EventType::SessionRevoked.uri(), EventType::CredentialChange.uri(), UNSUPPORTED];
-    let mut wanted = json!({ "description": "a test", "events_requested": events });
+    let mut body = json!({ "description": "a test", "events_requested": events });
     if !delivery.is_null() {
-        wanted["delivery"] = delivery;
+        body["delivery"] = delivery;
     }
-    wanted
+    body
 }
 
 fn push(endpoint: &Receiver) -> Value {

@@ -1,4 +1,4 @@
-//! Streams as a receiver manages and polls them, over the real model.
+//! Tests of how a receiver manages and polls streams, against the real model.
 
 use axum::http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -24,7 +24,7 @@ struct Receiver {
 }
 
 impl Receiver {
-    /// With a stream that is polled.
+    /// Creates a receiver with a poll stream.
     async fn new() -> Self {
         Self::with(Api::new(), json!({})).await
     }
@@ -36,39 +36,39 @@ impl Receiver {
         Self::with(Api::over(node), json!({ "delivery": delivery, "events_requested": events })).await
     }
 
-    async fn with(api: Api, wanted: Value) -> Self {
-        let (status, stream) = api.ask("gate", "POST", STREAMS, Some(wanted)).await;
+    async fn with(api: Api, configuration: Value) -> Self {
+        let (status, stream) = api.ask("gate", "POST", STREAMS, Some(configuration)).await;
         assert_eq!(status, StatusCode::CREATED, "{stream}");
         Self { api, id: stream["stream_id"].as_str().unwrap().to_owned() }
     }
 
     async fn ask(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
         let body = Some(body).filter(|body| !body.is_null());
-        let (status, answer) = self.api.ask("gate", method, path, body).await;
-        (status.as_u16(), answer)
+        let (status, response) = self.api.ask("gate", method, path, body).await;
+        (status.as_u16(), response)
     }
 
-    /// The ids and claims of what comes at once, and whether there is more.
+    /// Polls without waiting. Returns the ids and claims of the events, and whether more are available.
     async fn poll(&self, body: Value) -> (Vec<(String, Value)>, bool) {
         let mut body = body;
         body["returnImmediately"] = true.into();
-        let (status, answer) = self.ask("POST", &format!("{STREAMS}/{}/events", self.id), body).await;
-        assert_eq!(status, 200, "{answer}");
-        let mut sets: Vec<(String, Value)> = answer["sets"]
+        let (status, response) = self.ask("POST", &format!("{STREAMS}/{}/events", self.id), body).await;
+        assert_eq!(status, 200, "{response}");
+        let mut sets: Vec<(String, Value)> = response["sets"]
             .as_object()
             .unwrap()
             .iter()
             .map(|(id, token)| (id.clone(), claims(token.as_str().unwrap())))
             .collect();
         sets.sort_by_key(|(_, claims)| claims["iat"].as_u64());
-        (sets, answer["moreAvailable"] == true)
+        (sets, response["moreAvailable"] == true)
     }
 
     async fn set_status(&self, status: &str) {
         assert_eq!(self.ask("POST", STATUS, json!({ "stream_id": self.id, "status": status })).await.0, 200);
     }
 
-    /// One more event: a hold, or its end.
+    /// Emits one event, by creating a hold or lifting the current one.
     fn tell(&self) {
         let state = self.api.node.context.consensus.local();
         match state.revocations().values().find(|row| row.lifted.is_none()) {
@@ -100,7 +100,7 @@ fn ids(sets: &[(String, Value)]) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn what_is_acknowledged_is_received_and_what_is_refused_has_failed() {
+async fn acknowledged_events_count_as_received_and_rejected_ones_as_failed() {
     let receiver = Receiver::new().await;
     for _ in 0..4 {
         receiver.tell();
@@ -115,7 +115,7 @@ async fn what_is_acknowledged_is_received_and_what_is_refused_has_failed() {
     let event = &claims["events"][EventType::CredentialChange.uri()];
     assert_eq!((&event["change_type"], &event["revolve"]["revision"]), (&json!("revoke"), &json!(1)));
 
-    // It has them for a while, and ids that it was never given mean nothing.
+    // Delivered events are not repeated immediately, and ids that were never delivered are ignored.
     let taken =
         ["event-4".into(), receiver.jti("event-4"), receiver.jti("event-99"), receiver.jti("event-1")];
     let refused = json!({ receiver.jti("event-2"): { "err": "invalid_request", "description": "what?" } });
@@ -138,7 +138,7 @@ async fn a_stream_is_managed_as_the_framework_says() {
     assert_eq!(shown["delivery"]["method"], POLL);
     assert_eq!(shown["events_delivered"], json!(EventType::ALL.map(EventType::uri)));
     assert_eq!(receiver.ask("GET", STREAMS, Value::Null).await, (200, json!([shown])));
-    assert_eq!(receiver.ask("POST", STREAMS, json!({})).await.0, 409, "one is enough");
+    assert_eq!(receiver.ask("POST", STREAMS, json!({})).await.0, 409, "a consumer has only one stream");
 
     let only = json!([EventType::SessionRevoked.uri(), "https://e.example/unknown"]);
     let change =
@@ -161,15 +161,19 @@ async fn a_stream_is_managed_as_the_framework_says() {
     }
 
     for status in ["paused", "disabled", "enabled"] {
-        let wanted = json!({ "stream_id": receiver.id, "status": status, "reason": "drill" });
-        assert_eq!(receiver.ask("POST", STATUS, wanted.clone()).await, (200, wanted.clone()));
+        let body = json!({ "stream_id": receiver.id, "status": status, "reason": "drill" });
+        assert_eq!(receiver.ask("POST", STATUS, body.clone()).await, (200, body.clone()));
         let named = format!("{STATUS}?stream_id={}", receiver.id);
-        assert_eq!(receiver.ask("GET", &named, Value::Null).await, (200, wanted));
+        assert_eq!(receiver.ask("GET", &named, Value::Null).await, (200, body));
     }
     let unknown = json!({ "stream_id": "other", "status": "paused" });
     assert_eq!(receiver.ask("POST", STATUS, unknown.clone()).await.0, 404);
     assert_eq!(receiver.ask("POST", VERIFICATIONS, unknown.clone()).await.0, 404);
-    assert_eq!(receiver.api.ask("", "POST", STATUS, Some(unknown.clone())).await.0, 401, "before all else");
+    assert_eq!(
+        receiver.api.ask("", "POST", STATUS, Some(unknown.clone())).await.0,
+        401,
+        "authentication comes first"
+    );
     assert_eq!(receiver.api.ask("operator", "POST", STATUS, Some(unknown)).await.0, 403);
 
     assert_eq!(receiver.ask("DELETE", &named, Value::Null).await.0, 204);
@@ -178,13 +182,13 @@ async fn a_stream_is_managed_as_the_framework_says() {
 }
 
 #[tokio::test]
-async fn nothing_comes_while_a_stream_rests_and_after_a_gap_the_whole_state() {
+async fn a_paused_stream_delays_events_and_a_disabled_one_resumes_with_a_snapshot() {
     let receiver = Receiver::new().await;
     let status = async |status: &str| receiver.set_status(status).await;
     status("paused").await;
     receiver.tell();
-    let asked = json!({ "stream_id": receiver.id, "state": "s" });
-    assert_eq!(receiver.ask("POST", VERIFICATIONS, asked.clone()).await.0, 204);
+    let verify = json!({ "stream_id": receiver.id, "state": "s" });
+    assert_eq!(receiver.ask("POST", VERIFICATIONS, verify.clone()).await.0, 204);
     assert!(receiver.poll(json!({})).await.0.is_empty());
     status("enabled").await;
     let (sets, _) = receiver.poll(json!({})).await;
@@ -196,7 +200,7 @@ async fn nothing_comes_while_a_stream_rests_and_after_a_gap_the_whole_state() {
     assert!(receiver.row().channel.stream().unwrap().verifications.is_empty());
 
     status("disabled").await;
-    assert_eq!(receiver.ask("POST", VERIFICATIONS, asked).await.0, 204);
+    assert_eq!(receiver.ask("POST", VERIFICATIONS, verify).await.0, 204);
     receiver.tell();
     status("enabled").await;
     let (sets, _) = receiver.poll(json!({})).await;
@@ -210,16 +214,16 @@ async fn nothing_comes_while_a_stream_rests_and_after_a_gap_the_whole_state() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_disabled_and_enabled_twice_is_told_at_once_and_under_new_ids() {
-    let (receiver, mut known) = (Receiver::new().await, Vec::new());
+async fn each_reenabling_of_a_stream_sends_a_snapshot_with_a_new_id() {
+    let (receiver, mut seen_ids) = (Receiver::new().await, Vec::new());
     for _ in 0..2 {
         receiver.set_status("disabled").await;
         receiver.set_status("enabled").await;
         let (sets, _) = receiver.poll(json!({})).await;
         assert_eq!(ids(&sets), ["snapshot-0"]);
-        assert!(receiver.poll(json!({})).await.0.is_empty(), "it has that one");
-        assert!(!known.contains(&sets[0].0));
-        known.push(sets[0].0.clone());
+        assert!(receiver.poll(json!({})).await.0.is_empty(), "the snapshot was already delivered");
+        assert!(!seen_ids.contains(&sets[0].0));
+        seen_ids.push(sets[0].0.clone());
         receiver.poll(json!({ "ack": [sets[0].0] })).await;
     }
     receiver.tell();
@@ -227,7 +231,7 @@ async fn a_stream_that_is_disabled_and_enabled_twice_is_told_at_once_and_under_n
 }
 
 #[tokio::test]
-async fn an_answer_from_before_a_restore_or_another_subscription_counts_for_nothing() {
+async fn an_acknowledgement_from_before_a_restore_or_subscription_change_is_ignored() {
     let receiver = Receiver::new().await;
     let apply = |command| receiver.api.node.cluster.apply("test", command).unwrap();
     receiver.tell();
@@ -267,7 +271,7 @@ async fn an_answer_from_before_a_restore_or_another_subscription_counts_for_noth
 }
 
 #[tokio::test]
-async fn a_token_that_is_refused_for_its_key_stays_owed() {
+async fn an_event_rejected_with_invalid_key_stays_outstanding() {
     let receiver = Receiver::new().await;
     receiver.tell();
     receiver.poll(json!({})).await;
@@ -277,48 +281,48 @@ async fn a_token_that_is_refused_for_its_key_stays_owed() {
 }
 
 #[tokio::test]
-async fn a_leak_is_polled_in_caep_and_risc_and_one_of_them_is_enough() {
+async fn a_leak_is_polled_as_caep_and_risc_and_acknowledging_either_is_enough() {
     let (caep, risc) = (EventType::CredentialChange.uri(), EventType::CredentialCompromise.uri());
-    for (known, most) in [(caep, 1), (caep, 10), (risc, 1), (risc, 10)] {
+    for (supported, max_events) in [(caep, 1), (caep, 10), (risc, 1), (risc, 10)] {
         let receiver = Receiver::new().await;
         receiver.api.revoke(ReasonCode::KeyCompromise);
-        let (mut told, mut answers) = (Vec::new(), json!({}));
+        let (mut delivered, mut answers) = (Vec::new(), json!({}));
         for _ in 0..3 {
-            answers["maxEvents"] = most.into();
+            answers["maxEvents"] = max_events.into();
             let (sets, _) = receiver.poll(answers).await;
             answers = json!({ "ack": [], "setErrs": {} });
             for (jti, claims) in &sets {
-                if claims["events"].get(known).is_some() {
+                if claims["events"].get(supported).is_some() {
                     answers["ack"] = json!([jti]);
                 } else {
                     answers["setErrs"][jti] = json!({ "err": "invalid_request" });
                 }
             }
-            told.extend(sets);
+            delivered.extend(sets);
         }
-        assert_eq!(ids(&told), ["compromise-1", "event-1"], "{known} {most}");
-        assert_eq!(told[0].1["txn"], told[1].1["txn"]);
-        assert_eq!(told[0].1["events"][risc]["credential_type"], "password");
+        assert_eq!(ids(&delivered), ["compromise-1", "event-1"], "{supported} {max_events}");
+        assert_eq!(delivered[0].1["txn"], delivered[1].1["txn"]);
+        assert_eq!(delivered[0].1["events"][risc]["credential_type"], "password");
         let row = receiver.row();
-        assert_eq!((row.received.cursor(), row.failed.len()), (1, 0), "{known} {most}");
+        assert_eq!((row.received.cursor(), row.failed.len()), (1, 0), "{supported} {max_events}");
     }
 }
 
 #[tokio::test]
-async fn a_leak_is_pushed_in_caep_and_risc_and_only_what_a_proxy_has_answered_comes_again() {
+async fn a_leak_is_pushed_as_caep_and_risc_and_only_a_proxy_error_is_retried() {
     let endpoint = test_receiver::Receiver::start(202, "").await;
     endpoint.answer_with(&[(400, r#"{"err": "invalid_request"}"#), (400, "<html>"), (202, "")]);
     let receiver = Receiver::pushed_to(&endpoint, &[], Level::NEWEST).await;
     receiver.api.revoke(ReasonCode::KeyCompromise);
     let row = test_receiver::row(&receiver.api.node, |row| row.received.cursor() == 1).await;
-    let told: Vec<Value> =
+    let delivered: Vec<Value> =
         endpoint.posted(3).await.iter().map(|it| claims(&it.body)["jti"].clone()).collect();
-    assert_eq!(told, ["event-1", "compromise-1", "compromise-1"].map(|id| json!(receiver.jti(id))));
+    assert_eq!(delivered, ["event-1", "compromise-1", "compromise-1"].map(|id| json!(receiver.jti(id))));
     assert!(row.failed.is_empty(), "{row:?}");
 }
 
 #[tokio::test]
-async fn only_what_was_asked_for_is_pushed_and_a_receiver_that_is_gone_ends_it() {
+async fn only_requested_events_are_pushed_and_http_410_disables_the_stream() {
     for level in [Level::SECOND, Level::THIRD] {
         let endpoint = test_receiver::Receiver::start(410, "").await;
         let receiver = Receiver::pushed_to(&endpoint, &[EventType::CredentialCompromise.uri()], level).await;
@@ -328,25 +332,29 @@ async fn only_what_was_asked_for_is_pushed_and_a_receiver_that_is_gone_ends_it()
         let row = test_receiver::row(&receiver.api.node, is_disabled).await;
         assert!(row.why_untold().ends_with("(HTTP 410)"), "{row:?}");
         assert_eq!(row.is_gone, level == Level::THIRD);
-        let told = claims(&endpoint.posted(1).await[0].body);
-        assert_eq!(told["jti"], receiver.jti("event-2"), "the hold is not for it");
+        let delivered = claims(&endpoint.posted(1).await[0].body);
+        assert_eq!(
+            delivered["jti"],
+            receiver.jti("event-2"),
+            "the receiver did not request the hold's event type"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_receiver_that_waits_is_answered_at_once_when_there_is_news() {
+async fn a_long_poll_returns_as_soon_as_there_is_an_event() {
     let receiver = Receiver::new().await;
     let path = format!("{STREAMS}/{}/events", receiver.id);
-    let (answer, ()) = tokio::join!(receiver.ask("POST", &path, json!({})), async {
+    let (response, ()) = tokio::join!(receiver.ask("POST", &path, json!({})), async {
         tokio::task::yield_now().await;
         receiver.tell();
     });
-    assert!(answer.1["sets"].get(receiver.jti("event-1")).is_some(), "{answer:?}");
-    assert!(answer.1.get("moreAvailable").is_none());
+    assert!(response.1["sets"].get(receiver.jti("event-1")).is_some(), "{response:?}");
+    assert!(response.1.get("moreAvailable").is_none());
 }
 
 #[tokio::test]
-async fn the_status_of_each_version_stands_at_its_number() {
+async fn a_status_list_is_served_with_an_etag_and_changes_with_a_hold() {
     let api = Api::new();
     let path = "/v1/status-lists/orders-db";
     let uri = "https://revolve.example/v1/status-lists/orders-db";

@@ -3,11 +3,11 @@
 use regex::Regex;
 use serde_json::Value;
 
-/// `root` resolves references. Stricter than the standard, an object may have only the properties that its schema lists, so that a
-/// field which the description lacks is noticed.
+/// `root` resolves references. Unlike in the standard, an object may have only the properties that its schema lists, so
+/// that a field missing from the OpenAPI document is noticed.
 pub(super) fn validate(root: &Value, schema: &Value, value: &Value) -> Result<(), String> {
     let ensure = |holds: bool, keyword: &str| match schema.get(keyword) {
-        Some(rule) if !holds => Err(format!("{value} is against `{keyword}`: {rule}")),
+        Some(rule) if !holds => Err(format!("{value} violates `{keyword}`: {rule}")),
         Some(_) | None => Ok(()),
     };
     let list = |keyword: &str| schema[keyword].as_array().into_iter().flatten();
@@ -49,10 +49,10 @@ pub(super) fn validate(root: &Value, schema: &Value, value: &Value) -> Result<()
     }
 }
 
-/// What a reference leads to; anything else as it is.
+/// Resolves a `$ref`, and returns any other value unchanged.
 pub(super) fn resolve<'a>(root: &'a Value, part: &'a Value) -> &'a Value {
     let Some(target) = part["$ref"].as_str() else { return part };
-    root.pointer(target.trim_start_matches('#')).unwrap_or_else(|| panic!("`{target}` leads nowhere"))
+    root.pointer(target.trim_start_matches('#')).unwrap_or_else(|| panic!("`{target}` does not resolve"))
 }
 
 fn has_type(value: &Value, name: &Value) -> bool {
