@@ -1,4 +1,4 @@
-//! The audit log: every command and every refusal is one record, each bound to the one before it.
+//! The audit log: one record for each command and each refusal, chained to the previous record by its hash.
 
 mod chain;
 mod log;
@@ -13,16 +13,16 @@ use crate::{table::Row, time::Time};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// Its number: 1, 2, 3 … without gaps.
+    /// The sequence number, counted from 1 without gaps.
     pub sequence: u64,
     pub at: Time,
-    /// Who: a principal, a node or the system.
+    /// A principal, a node or the system.
     pub actor: String,
-    /// What was asked, such as `revocation.create`.
+    /// The requested action, such as `revocation.create`.
     pub action: String,
-    /// Of what, such as `credential/orders-db`.
+    /// The object of the action, such as `credential/orders-db`.
     pub object: String,
-    /// Why and with what effect, for people.
+    /// A human-readable description of the reason and the effect.
     pub detail: String,
     /// The code of the refusal, if it was refused.
     pub refused: Option<String>,
@@ -42,7 +42,7 @@ impl Row for AuditRecord {
 }
 
 impl AuditRecord {
-    /// The hash this record should carry: SHA-256 over its fields, texts preceded by their length.
+    /// Computes the record's hash: SHA-256 over its fields, with each string prefixed by its length.
     #[must_use]
     pub fn expected_hash(&self) -> [u8; 32] {
         let text = Text {
@@ -58,7 +58,7 @@ impl AuditRecord {
     }
 }
 
-/// What an encoded record begins with: all of it but the hashes.
+/// The leading fields of an encoded record: everything except the hashes.
 #[derive(Deserialize)]
 struct Text<'a> {
     sequence: u64,
@@ -92,8 +92,8 @@ impl<'a> Text<'a> {
     }
 }
 
-/// The hash that a record should carry which is encoded with postcard and cut before its four hashes; `None` when that is
-/// no record. `hashes` are the first three: the state before, the state after, the record before.
+/// Computes a record's hash from `text`, its postcard encoding without the four trailing hashes. `hashes` are the state
+/// before, the state after and the previous record's hash. Returns `None` if `text` is malformed.
 #[must_use]
 pub fn hash_of_encoded(text: &[u8], hashes: [&[u8; 32]; 3]) -> Option<[u8; 32]> {
     Text::of(text).map(|text| text.hash(hashes))
@@ -113,7 +113,7 @@ pub enum BrokenChain {
     WrongHead { sequence: u64 },
 }
 
-/// The end of the chain, kept beside the records.
+/// The last record of the chain, stored separately from the records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditHead {
     /// The number of the last record.
@@ -154,7 +154,7 @@ pub fn verify(
 mod tests {
     use super::*;
 
-    /// A chain of so many records, of which every ninth is a refusal.
+    /// Builds a chain of `length` records, of which every ninth is a refusal.
     pub(super) fn chain(length: u64) -> (Vec<AuditRecord>, AuditHead) {
         let mut head = AuditHead::default();
         let records = (1..=length)
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_follows_from_an_encoded_record_too() {
+    fn the_hash_can_be_computed_from_an_encoded_record() {
         let (mut records, _) = chain(2);
         records[1].refused = Some("policy".into());
         for record in records {

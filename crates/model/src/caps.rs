@@ -1,12 +1,12 @@
-//! Every limit of the domain, in one place.
+//! All limits, defaults and thresholds of the model.
 
 use crate::time::Span;
 
-/// Longest name of anything an operator names, in bytes.
+/// Longest resource name, in bytes.
 pub const NAME_BYTES: usize = 63;
 /// Longest free text (purpose, reason, ticket, note), in bytes.
 pub const TEXT_BYTES: usize = 1_024;
-/// Longest value of a parameter: some describe a whole interface.
+/// Longest parameter value, in bytes. Some parameters describe a whole API.
 pub const PARAM_BYTES: usize = 8 * 1_024;
 /// Longest value of the parameter `ca_cert`, which may hold a bundle of certificates.
 pub const CA_CERT_BYTES: usize = 64 * 1_024;
@@ -24,17 +24,17 @@ pub const LIST: usize = 1_024;
 pub const RESOURCES: usize = 10_000;
 /// Most ranges in one acknowledgement.
 pub const ACK_RANGES: usize = 1_024;
-/// Most failed receipts kept per consumer; older ones are forgotten first.
+/// Most failed receipts kept per consumer; the oldest are dropped first.
 pub const FAILED_RECEIPTS: usize = 1_024;
-/// Most history entries of one rotation; the oldest go first.
+/// Most history entries of one rotation; the oldest are dropped first.
 pub const PASSAGES: usize = 64;
-/// Instances of one consumer whose receipts are kept apart; those furthest behind go first.
+/// Most instances per consumer whose receipts are tracked separately; those furthest behind are dropped first.
 pub const INSTANCES: usize = 1_024;
 /// Longest name of an instance, in bytes.
 pub const INSTANCE_BYTES: usize = 253;
-/// The credentials that an instance can name. One that follows more counts for all of its consumer's.
+/// Most credentials that an instance can list. An instance with more is treated as following all of its consumer's.
 pub const INSTANCE_CREDENTIALS: usize = 32;
-/// One in so many instances moves to a new version at a time, as long as the old one works; at least one does.
+/// While the old version still works, one in this many instances may switch at a time, but at least one.
 pub const INSTANCES_TO_ONE_TURN: u32 = 4;
 /// An instance that takes longer than this to switch has halted the rollout.
 pub const TURN: Span = Span::minutes(5);
@@ -52,9 +52,9 @@ pub const ENVELOPE_GRACE: Span = Span::hours(1);
 pub const FORMER_SERVERS: usize = 8;
 /// Notes kept of one grant.
 pub const GRANT_NOTES: usize = 8;
-/// How long after it was last seen to log in an active version is tried again.
+/// How often a working active version is checked with a test login.
 pub const LOGIN_CHECKED_EVERY: Span = Span::days(1);
-/// How long after it was refused an active version is tried again.
+/// How often an active version is checked after the target refused it.
 pub const REFUSED_CHECKED_EVERY: Span = Span::minutes(10);
 /// Non-transient failures after which a rotation rolls back, if it still can.
 pub const LASTING_FAILURES: u32 = 3;
@@ -68,13 +68,13 @@ pub const SECRET_MAX: u16 = 256;
 pub const GRANT_MAX: Span = Span::hours(4);
 /// Shortest break-glass grant.
 pub const GRANT_MIN: Span = Span::seconds(1);
-/// Lifetime of an envelope, unless another is asked for.
+/// Default lifetime of an envelope.
 pub const ENVELOPE_TTL: Span = Span::days(730);
 /// Longest lifetime of an envelope.
 pub const ENVELOPE_MAX: Span = Span::days(1_827);
-/// How long before its end an envelope asks for a successor.
+/// How long before its expiry an envelope is reported as due for replacement.
 pub const ENVELOPE_ENDS_SOON: Span = Span::days(30);
-/// How long after its printing or its last drill an envelope asks for a drill.
+/// How long after its printing or its last drill an envelope is due for a drill.
 pub const ENVELOPE_DRILL_EVERY: Span = Span::days(182);
 /// Most envelopes that are not closed.
 pub const ENVELOPES: usize = 256;
@@ -82,24 +82,24 @@ pub const ENVELOPES: usize = 256;
 pub const ENVELOPE_HOLDERS: usize = 9;
 /// Longest public key of a holder.
 pub const HOLDER_KEY_BYTES: usize = 16 * 1_024;
-/// Longest time that a template may allow a lease until it is renewed.
+/// Longest TTL that a template may allow for a lease.
 pub const LEASE_MAX: Span = Span::hours(12);
-/// Longest time from the issue of a lease to its end, however often it is renewed.
+/// Longest total lifetime of a lease, including renewals.
 pub const LEASE_IN_ALL: Span = Span::hours(24);
 pub const TEMPLATES: usize = 10_000;
 /// Most objects that a template may read, or write.
 pub const MAY_OBJECTS: usize = 64;
 /// Longest object, column or value in `may`.
 pub const MAY_NAME_BYTES: usize = 255;
-/// All of `may` in words. Each lease keeps a copy.
+/// Longest text form of a whole `may` block, in bytes. Each lease keeps a copy.
 pub const MAY_BYTES: usize = 4 * 1_024;
 /// Most steps of one task, and most logins of one step.
 pub const TASK_STEPS: usize = 16;
 /// Deepest chain of delegated tasks.
 pub const TASK_DEPTH: usize = 4;
-/// Longest time that a task with steps lasts.
+/// Longest duration of a task with steps.
 pub const TASK_MAX: Span = LEASE_IN_ALL;
-/// Most tasks that are kept, those that have ended included.
+/// Most tasks kept, including finished ones.
 pub const TASKS: usize = 10_000;
 /// Longest name of a task at a gate, so that a review of all its sessions fits into one request.
 pub const GATE_TASK_BYTES: usize = 128;
@@ -107,63 +107,63 @@ pub const GATE_TASK_BYTES: usize = 128;
 pub const GATE_SESSIONS: usize = 10_000;
 /// Most tasks that one identity has at gates without a lease.
 pub const GATE_CALLERS: usize = 1_024;
-/// Room for the records of forgotten tasks and leases, from which receipts are made, in encoded bytes.
+/// Storage for the records of pruned tasks and leases, in encoded bytes. Task receipts are built from them.
 pub const RECEIPT_BYTES: u64 = 16 << 20;
-/// Leases and calls that only name a task are one run until the name was not in use for this long.
+/// Leases and calls of an undeclared task belong to one run until the task name goes unused for this long.
 pub const RUN_PAUSE: Span = Span::hours(1);
-/// Room for the summaries of calls at gates, in encoded bytes.
+/// Storage for the summaries of calls at gates, in encoded bytes.
 pub const CALL_BYTES: u64 = 16 << 20;
-/// Most distinct requests that one run lists of each sort: approved, stopped, and others …
+/// Most distinct requests that one run lists per category: approved, stopped and other.
 pub const CALL_GROUPS: usize = 32;
-/// … and most of them that one rule has stopped.
+/// Most distinct requests that one run lists as stopped by the same rule.
 pub const CALL_GROUPS_OF_RULE: usize = 8;
-/// Longest request, reason or approver in a summary, in bytes; what is longer is cut.
+/// Longest request, reason or approver in a summary, in bytes; longer text is truncated.
 pub const CALL_TEXT_BYTES: usize = 256;
-/// Most chains of records whose heads one run keeps.
+/// Most record chains whose heads one run keeps.
 pub const CALL_HEADS: usize = 64;
-/// Most leases of one run whose last calls are known to be committed.
+/// Most leases per run that are marked as having all of their calls committed.
 pub const CALL_LEASES: usize = 1_000;
-/// Most chains of records of one gate's consumer; the one that was silent for longest is forgotten.
+/// Most record chains per gate consumer; the one that has been idle longest is dropped first.
 pub const CHAINS: usize = 1_024;
-/// How long a consumer job may be silent, unless it says otherwise.
+/// Default time within which a consumer job must be renewed.
 pub const JOB_TTL: Span = Span::hours(1);
-/// Longest time from the start of a consumer job to its end, however often it is renewed.
+/// Longest total duration of a consumer job, including renewals.
 pub const JOB_MAX: Span = Span::days(7);
-/// How long a rotation waits for jobs before it begins, unless its schedule says otherwise.
+/// Default time that a rotation waits for consumer jobs before it begins. Its schedule can override this.
 pub const JOB_WAIT: Span = Span::hours(1);
-/// When the end of a job's `ttl` is noticed later than this, the cluster was away …
+/// A job's expiry timer that fires later than this indicates that the cluster was unavailable.
 pub const JOB_TIMER_LATE: Span = Span::seconds(2);
-/// … and the job has its `ttl` again, but at most this long, to be heard.
+/// After such an outage, a job gets its `ttl` again to renew itself, but at most this long.
 pub const JOB_OUTAGE_GRACE: Span = Span::minutes(5);
 pub const JOBS: usize = 10_000;
 pub const JOBS_OF_CREDENTIAL: usize = 100;
 /// Longest text of one policy, in bytes.
 pub const POLICY_BYTES: usize = 16 * 1_024;
 pub const POLICIES: usize = 10_000;
-/// Requests that are kept to try other policies with.
+/// Most evaluated requests kept for testing new policies.
 pub const ASKED: usize = 10_000;
 /// Longest sign-in session.
 pub const SIGNED_IN_MAX: Span = Span::hours(24);
-/// Names of people that are kept; of more, the one unused for longest is forgotten.
+/// Most names of people kept; the least recently used is dropped first.
 pub const PEOPLE: usize = 50_000;
 /// Most addresses with which one account signs in.
 pub const ADDRESSES: usize = 32;
-/// How much of a person's groups their token keeps for policies.
+/// Most bytes of group names that a person's token keeps for policy evaluation.
 pub const GROUP_BYTES: usize = 2 * 1_024;
-/// Findings that are kept; of more, the oldest is forgotten.
+/// Most recorded findings kept; the oldest is dropped first.
 pub const FINDINGS: usize = 1_000;
-/// Names of owners who have left.
+/// Most names of owners who have left.
 pub const DEPARTURES: usize = 200_000;
 pub const DEPARTURES_BELOW_LEVEL_4: usize = 10_000;
-/// Users that a directory reports, including deleted ones until their room is needed.
+/// Most directory users. Deleted users count until they are evicted to make room.
 pub const DIRECTORY_USERS: usize = 50_000;
 /// The longest `userName` or `externalId` of a directory user, in bytes.
 pub const DIRECTORY_TEXT_BYTES: usize = 256;
-/// Earlier names that are kept of one directory user.
+/// Most earlier names kept per directory user.
 pub const EARLIER_NAMES: usize = 16;
-/// How long after its owner has left an identity still has leases.
+/// How long an identity can still get leases after its owner has left.
 pub const ORPHANED_FOR: Span = Span::days(14);
-/// After this time without a sign of use, an identity is found to be unused.
+/// An identity without any sign of use for this long is reported as unused.
 pub const UNUSED_AFTER: Span = Span::days(90);
 /// A credential without a schedule becomes a finding after this time.
 pub const UNROTATED_FOR: Span = Span::days(7);
@@ -171,48 +171,48 @@ pub const UNROTATED_FOR: Span = Span::days(7);
 pub const EXIT_WARNED_AHEAD: Span = Span::days(30);
 /// Most networks, privileges and remembered clients of a legacy key.
 pub const CONTROL_ENTRIES: usize = 64;
-/// How often it is recorded that a target still shows the controls of a legacy key …
+/// How often the state records that a target still reports on the controls of a legacy key.
 pub const CONTROL_SEEN_EVERY: Span = Span::hours(1);
-/// … and how long after the last record they count as unseen.
+/// How long after the last such record the controls count as unmonitored.
 pub const CONTROL_UNSEEN_AFTER: Span = Span::hours(3);
-/// Break-glass for one role becomes routine when it is had more often than this …
+/// Break-glass use of one role is reported as routine above this many grants within [`ROUTINE_WITHIN`].
 pub const ROUTINE_FROM: usize = 2;
-/// … within this time.
+/// The period over which break-glass grants are counted.
 pub const ROUTINE_WITHIN: Span = Span::days(30);
 /// Lifetime of an exchanged workload token.
 pub const EXCHANGED_TOKEN: Span = Span::minutes(10);
 /// Exchanged tokens checked for expiry, oldest first, each time a token is issued.
 pub const EXCHANGED_LOOKED_AT: usize = 1_024;
-/// Most claims that a proof must have.
+/// Most claims that a proof can be required to have.
 pub const CLAIMS: usize = 16;
 /// Longest name or value of a claim that a task can be bound to, in bytes.
 pub const CLAIM_BYTES: usize = 256;
 /// Most bytes of a proof's claims that are kept with its token.
 pub const KEPT_CLAIMS_BYTES: usize = 3 * 1_024;
-/// How long a request waits for an approver before it lapses.
+/// How long a request waits for an approver before it expires.
 pub const REQUEST_LAPSES_AFTER: Span = Span::hours(1);
-/// A due instant reached later than this is a misfire.
+/// A schedule that fires later than this after its due time has misfired.
 pub const MISFIRE_GRACE: Span = Span::seconds(60);
 /// The default of a schedule's `maxDelay`.
 pub const MAX_DELAY: Span = Span::days(7);
-/// Longest `maxDelay`, and longest pause with an end.
+/// Longest `maxDelay`, and longest time-limited pause.
 pub const DEFERRAL_SPAN_MAX: Span = Span::days(366);
-/// A rotation that will be late is a finding from this long before it is due.
+/// A rotation that will be late becomes a finding this long before it is due.
 pub const DELAY_FORESEEN: Span = Span::days(30);
-/// Most freezes, and most periods of one.
+/// Most freezes, and most periods per freeze.
 pub const FREEZES: usize = 100;
 pub const FREEZE_DATES: usize = 64;
 /// Longest time one attempt of a step may take.
 pub const ATTEMPT_MAX: Span = Span::minutes(10);
 /// Longest wait between two attempts of a step.
 pub const RETRY_MAX: Span = Span::hours(1);
-/// The wait after an attempt was lost for the second time; it doubles from then on.
+/// The delay after a second lost attempt. It doubles with each further loss.
 pub const LOST_WAIT: Span = Span(500);
 /// Longest wait before retiring a still-live version again.
 pub const ROUND_WAIT_MAX: Span = Span::minutes(1);
 /// Most places with a recorded status per version.
 pub const PLACES: usize = 64;
-/// Longest name of a place, and longest reason beside it, in bytes.
+/// Longest name of a place, and longest note about it, in bytes.
 pub const PLACE_BYTES: usize = 256;
 /// Longest wait after an attempt was lost.
 pub const LOST_WAIT_MAX: Span = Span::minutes(5);
@@ -224,55 +224,55 @@ pub const OVERLAP_MAX: Span = Span::days(90);
 pub const ACK_WITHIN_MAX: Span = Span::days(90);
 /// Most attempts of one step.
 pub const ATTEMPTS_MAX: u32 = 1_000;
-/// Longest user name at a target, in bytes (PostgreSQL cuts at 63).
+/// Longest user name at a target, in bytes (PostgreSQL truncates at 63).
 pub const USERNAME_BYTES: usize = 63;
-/// Ended rotations kept of one credential; when another one ends, the oldest is forgotten.
+/// Most finished rotations kept per credential; the oldest is dropped first.
 pub const ENDED_ROTATIONS: usize = 16;
-/// Grants kept after their end; when another one ends, the oldest is forgotten. The audit log keeps them all.
+/// Most ended grants kept; the oldest is dropped first. The audit log keeps them all.
 pub const ENDED_GRANTS: usize = 1_000;
-/// Most certificates of clients kept, those that have ended included.
+/// Most client certificates kept, including expired ones.
 pub const CERTIFICATES: usize = 10_000;
-/// How long a certificate is kept after its end, at least.
+/// Minimum time that a certificate is kept after it expires.
 pub const CERTIFICATE_KEPT_AFTER_END: Span = Span::days(7);
-/// Longest text of one ledger entry, in bytes; what is longer is cut.
+/// Longest text of one ledger entry, in bytes; longer text is truncated.
 pub const LEDGER_TEXT_BYTES: usize = 256;
 /// Most login checks in one command.
 pub const LOGIN_CHECKS: usize = 256;
-/// Longest note on what a probe has found, in bytes; what is longer is cut.
+/// Longest note on the result of a probe, in bytes; longer text is truncated.
 pub const LOGIN_CHECK_NOTE_BYTES: usize = 256;
 /// Wait before repeating an inconclusive login check while a restore is unconfirmed.
 pub const LOOK_AGAIN_AFTER: Span = Span::minutes(1);
-/// Most events that are accepted from the records of consumers when a cluster is restored.
+/// Most events that a restore accepts from consumers' feed records.
 pub const SEEN_EVENTS: usize = 1_000_000;
-/// Highest revision, grant or revocation that such a record may name: more than a cluster gives out in a lifetime.
+/// Highest revision, grant or revocation number that such a record may contain. No cluster ever issues this many.
 pub const SEEN_REVISION: u64 = 1 << 48;
-/// Highest version that such a record may name.
+/// Highest version number that such a record may contain.
 pub const SEEN_VERSION: u32 = 1 << 30;
-/// Shortest life of a join token.
+/// Shortest lifetime of a join token.
 pub const JOIN_TOKEN_MIN: Span = Span::seconds(1);
-/// Longest life of a join token.
+/// Longest lifetime of a join token.
 pub const JOIN_TOKEN_MAX: Span = Span::hours(24);
-/// Join tokens kept; when another one is made, the oldest dead one is forgotten.
+/// Most join tokens kept. At the limit, the oldest used, revoked or expired token is dropped.
 pub const JOIN_TOKENS: usize = 256;
-/// Longest text of one audit record, in bytes; what is longer is cut.
+/// Longest text field of an audit record, in bytes; longer text is truncated.
 pub const AUDIT_TEXT_BYTES: usize = 4 * 1_024;
-/// For how long after its issue a token of a consumer is renewed; then a person decides.
+/// How long after issue a consumer token can be renewed. After that, a person must issue a new one.
 pub const TOKEN_RENEWED_FOR: Span = Span::days(365);
 pub const LABELS: usize = 32;
 /// Longest key or value of a label, in bytes.
 pub const LABEL_BYTES: usize = 128;
-/// Verifications of one stream that wait for an answer.
+/// Most pending verifications per stream.
 pub const VERIFICATIONS: usize = 16;
-/// Most types of events that one stream asks for.
+/// Most event types that one stream may request.
 pub const STREAM_EVENTS: usize = 64;
 pub const NOTIFICATIONS: usize = 256;
 /// Most findings of one kind that a notification lists. It summarises the rest.
 pub const CONDITIONS: usize = 50;
 /// Most findings that a notification remembers as sent.
 pub const TOLD: usize = 2 * (CONDITIONS + 1) * crate::finding::Kind::ALL.len();
-/// How long a finding that comes and goes is counted instead of sent, and how long it is remembered once it is gone.
+/// How long a flapping finding is counted instead of sent, and how long it is remembered after it clears.
 pub const RECURRENCE_QUIET: Span = Span::days(1);
-/// A finding that comes and goes is sent nevertheless when it lasts this long.
+/// A flapping finding is sent anyway once it has been open for this long.
 pub const RECURRENCE_TOLD_AFTER: Span = Span::minutes(5);
 /// Shortest interval at which a notification repeats an open finding.
 pub const REPEAT_MIN: Span = Span::minutes(1);
@@ -282,47 +282,47 @@ pub const REPEAT_MAX: Span = Span::days(365);
 pub const NODE_AWAY_TOLD_AFTER: Span = Span::minutes(1);
 /// Tokens and certificates become a finding this long before they expire.
 pub const ACCESS_ENDS_SOON: Span = Span::days(14);
-/// After this time a backup should have been followed by another one.
+/// A backup older than this becomes a finding.
 pub const BACKUP_OLD_AFTER: Span = Span::days(8);
 /// How long a cluster may hold credentials without any backup.
 pub const FIRST_BACKUP_WITHIN: Span = Span::days(1);
-/// How long after its end a grant should have been reviewed.
+/// How soon after it ends a grant must be reviewed.
 pub const GRANT_REVIEWED_WITHIN: Span = Span::days(1);
-/// How long a token without a lifetime of its own works after its last use.
+/// How long a token without a fixed lifetime stays valid after its last use.
 pub const TOKEN_IDLE: Span = Span::days(90);
-/// How often its use is noted.
+/// How often the use of such a token is recorded.
 pub const TOKEN_USE_NOTED_EVERY: Span = Span::days(1);
-/// Longest lifetime of a token, however much it is used.
+/// Longest lifetime of a token, regardless of use.
 pub const TOKEN_MAX: Span = Span::days(731);
-/// The same for a token whose issuer gives a lifetime and a reason.
+/// Longest lifetime of a token whose issuer gives an explicit lifetime and a reason.
 pub const TOKEN_EXCEPTED_MAX: Span = Span::days(1_827);
 /// A token without expiry becomes a finding after this time.
 pub const UNENDING_TOKEN_FOR: Span = Span::days(7);
-/// A longer exception becomes a finding.
+/// An exception that expires further ahead than this becomes a finding.
 pub const EXCEPTION_MAX: Span = Span::days(367);
 /// Most accounts of one target that one command reports.
 pub const ACCOUNTS_REPORTED: usize = 64;
-/// Most rights of one account that are compared one by one; of more, the count is.
+/// Most privileges of one account that are compared individually. Beyond that, only their number is compared.
 pub const ACCOUNT_RIGHTS: usize = 1_024;
-/// Most addresses that are kept of the sessions of one account.
+/// Most client addresses kept per account.
 pub const ACCOUNT_CLIENTS: usize = 8;
-/// An identity is unusually busy with this many times the leases of its busiest minute …
+/// An identity's lease rate is unusual at this multiple of its busiest minute.
 pub const UNUSUAL_FACTOR: u32 = 10;
-/// … and at least this many.
+/// A count below this is never unusual.
 pub const UNUSUAL_FROM: u32 = 20;
-/// How long the busiest minute counts.
+/// How long a peak, such as the busiest minute, serves as the baseline.
 pub const HABIT_LASTS: Span = Span::days(35);
-/// Most granted rights, most used ones and most refused ones of one measurement.
+/// Most granted, used and refused rights in one measurement. The limit applies to each list.
 pub const RIGHTS_MEASURED: usize = 256;
-/// Most rights in the sum of one identity and template.
+/// Most rights in the accumulated usage of one identity and template.
 pub const RIGHTS_SUMMED: usize = 512;
-/// Use is compared with earlier use after so many wholly measured runs.
+/// Usage is compared with earlier usage after this many fully measured runs.
 pub const BASELINE_RUNS: u64 = 5;
-/// A right is needless when it went unused for so long …
+/// A right is reported as unneeded once it has gone unused for this long, and for [`NEEDLESS_AFTER_RUNS`].
 pub const NEEDLESS_AFTER: Span = Span::days(30);
-/// … and in so many wholly measured runs.
+/// The number of fully measured runs without use after which a right can be reported as unneeded.
 pub const NEEDLESS_AFTER_RUNS: u64 = 10;
-/// Reads of a credential within this time count as coming from machines that run side by side.
+/// Reads of a credential within this period are attributed to hosts that run concurrently.
 pub const READS_SIDE_BY_SIDE: Span = Span::hours(1);
 /// Addresses that are remembered for each reader of a credential.
 pub const READER_ADDRESSES: usize = 64;
@@ -331,16 +331,16 @@ pub const READER_ADDRESSES: usize = 64;
 pub const SIGNING_KEY_LIFETIME: Span = Span::days(90);
 /// A new signing key is published for this long before it signs, because partners cache the key set.
 pub const SIGNING_KEY_ANNOUNCED_FOR: Span = Span::days(1);
-/// The old signing key stays published for this long after the new one was made.
+/// The old signing key stays published for this long after the new one was created.
 pub const SIGNING_KEY_OVERLAP: Span = Span::days(8);
-/// Findings that often end by themselves are sent after this long.
+/// Findings that often clear without intervention are sent only after this delay.
 pub const TRANSIENT_FINDING_DELAY: Span = Span::minutes(15);
 /// A schedule is overdue when its rotation has not begun this long after its fire time.
 pub const SCHEDULE_OVERDUE_AFTER: Span = Span::seconds(10);
 
-/// How long a call at a gate waits for a person, and how long their decision stands.
+/// How long a call at a gate waits for approval, and how long the decision stays valid.
 pub const APPROVAL_TTL: Span = Span::hours(1);
-/// Longest call that a person is shown, and so the longest that can be approved.
+/// Longest call that can be shown to an approver, in bytes. Longer calls cannot be approved.
 pub const APPROVAL_CALL_BYTES: usize = 8 * 1_024;
 /// Most open approvals of one identity.
 pub const APPROVALS_OF_IDENTITY: usize = 16;

@@ -1,4 +1,4 @@
-//! Commands: everything that can change the state, with the numbers under which they are persisted.
+//! The commands that change the state, with the numbers under which they are persisted.
 
 use crate::{
     State,
@@ -11,20 +11,20 @@ use crate::{
     time::Time,
 };
 
-/// The encoding that [`StampedCommand::encode`] writes.
+/// The version of the encoding that [`StampedCommand::encode`] writes.
 const VERSION: u8 = 1;
 
-/// A command with the time and the actor it was accepted with. The leader stamps it; `apply` reads no clock.
+/// A command with its timestamp and actor. The leader sets the timestamp, so that `apply` needs no clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StampedCommand {
     /// The leader's clock when it accepted the command.
     pub at: Time,
-    /// Who asked: a principal, `node-N` or `system`; see [`acting`].
+    /// The sender: a principal, `node-N` or `system`. See [`acting`].
     pub actor: String,
     pub command: Command,
 }
 
-/// Separates a principal from its token. It occurs in neither name.
+/// Separates a principal from its token name. Neither can contain this character.
 const WITH: char = '\u{1f}';
 
 /// Joins a principal and its token into an actor. Needs feature level 2.
@@ -68,7 +68,7 @@ pub enum DecodeError {
          it again"
     )]
     UnknownCommand(u16),
-    /// From here on the log may hold what this build does not know.
+    /// Later log entries may use features that this build does not support.
     #[error(
         "the cluster has risen to feature level {0}, which is not known to this build: upgrade this node and start it again"
     )]
@@ -77,7 +77,7 @@ pub enum DecodeError {
     Damaged,
 }
 
-/// Few commands are encoded in more.
+/// The initial buffer size. Most encoded commands fit in it.
 const USUAL_BYTES: usize = 512;
 
 impl StampedCommand {
@@ -92,10 +92,10 @@ impl StampedCommand {
         self.command.encode_body(head)
     }
 
-    /// Reads what [`StampedCommand::encode`] wrote.
+    /// Decodes the output of [`StampedCommand::encode`].
     ///
     /// # Errors
-    /// Unknown versions and numbers must stop the node; they must never be skipped.
+    /// Fails on damaged bytes and on an unknown version or command number. The node must then stop, never skip it.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let [version, low, high, rest @ ..] = bytes else { return Err(DecodeError::Damaged) };
         if *version != VERSION {
@@ -120,7 +120,7 @@ macro_rules! commands {
         pub enum Command { $($name($name),)* }
 
         impl Command {
-            /// The number under which it is persisted; never reused.
+            /// The persisted command number. Numbers are never reused.
             #[must_use]
             pub const fn tag(&self) -> u16 {
                 match self { $(Self::$name(_) => $tag,)* }
@@ -133,7 +133,7 @@ macro_rules! commands {
                 match self { $(Self::$name(_) => $action,)* }
             }
 
-            /// The feature level from which it may be proposed, with what it carries.
+            /// The lowest feature level at which this command, with its contents, may be proposed.
             #[must_use]
             pub fn level(&self) -> Level {
                 match self { $(Self::$name(body) => Apply::level(body),)* }
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_versions_and_numbers_are_named() {
+    fn errors_name_the_unknown_version_or_command() {
         let mut bytes = stamped().encode();
         bytes[0] = 9;
         assert_eq!(StampedCommand::decode(&bytes), Err(DecodeError::UnknownVersion(9)));

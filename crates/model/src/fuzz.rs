@@ -1,5 +1,5 @@
-//! The functions that the fuzz targets call. Each takes any bytes and must return. Tests run them briefly, `fuzz/` for
-//! hours.
+//! Entry points for the fuzz targets. Each must handle arbitrary input without panicking. Unit tests run them briefly,
+//! and `fuzz/` runs them for hours.
 
 use std::{fmt, str::FromStr};
 
@@ -19,11 +19,11 @@ use crate::{
 
 const FIRES: usize = 3;
 
-/// Commands, each behind its length in 16 bits, are decoded and applied to one state, which stays whole.
+/// Decodes commands, each prefixed with its 16-bit length, applies them to one state and checks its consistency.
 ///
 /// # Panics
 ///
-/// When a command does not survive its encoding, or the state its own records.
+/// Panics if a command does not round-trip through its encoding, or the state through its records.
 pub fn commands(mut bytes: &[u8]) {
     let mut state = State::default();
     while let Some((length, rest)) = bytes.split_first_chunk::<2>() {
@@ -43,7 +43,7 @@ pub fn commands(mut bytes: &[u8]) {
     ask(&state);
 }
 
-/// What [`commands`] reads.
+/// Encodes commands as input for [`commands`].
 #[must_use]
 pub fn joined<'a>(commands: impl IntoIterator<Item = &'a StampedCommand>) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -111,16 +111,16 @@ fn ask(state: &State) {
     }
 }
 
-/// The words of a schedule: a time zone and an expression, on a line each, and any instant.
+/// Fuzzes schedule timing. The first line is a time zone, the rest an expression; the start time is a hash of the text.
 ///
 /// # Panics
 ///
-/// When a fire is not after the instant before it.
+/// Panics if the fire times are not strictly increasing.
 pub fn timing(text: &str) {
     let (zone, expression) = text.split_once('\n').unwrap_or(("UTC", text));
     let start = Time(text.bytes().fold(0, |sum, byte| sum.rotate_left(7) ^ u64::from(byte)));
-    let written = Timing::Cron { expression: expression.into(), zone: zone.into() };
-    let read = Timing::cron(expression, zone, Time(1_700_000_000_000));
+    let unchecked = Timing::Cron { expression: expression.into(), zone: zone.into() };
+    let parsed = Timing::cron(expression, zone, Time(1_700_000_000_000));
     let (from, to) = expression.split_once(' ').unwrap_or((expression, ""));
     let period = crate::timing::Dates { from: from.into(), to: to.into() }.period(
         zone,
@@ -129,7 +129,7 @@ pub fn timing(text: &str) {
     );
     assert!(period.ok().is_none_or(|it| it.start < it.end), "{text}");
     let every = Timing::every(Span(start.0 >> 20), Span(start.0 & 0xffff), PERIOD_FLOOR);
-    for timing in [Some(written), read.ok(), every.ok()].into_iter().flatten() {
+    for timing in [Some(unchecked), parsed.ok(), every.ok()].into_iter().flatten() {
         for begin in [Time(1_700_000_000_000), start] {
             let mut last = begin;
             for fire in timing.preview(begin, FIRES) {

@@ -10,19 +10,19 @@ use crate::level::Level;
 /// Padding for omitted fields. The defaults of a type's added fields must fit in it.
 const FIRST_VALUES: [u8; 64] = [0; 64];
 
-/// The fields that a type was given after it was first released, in order.
+/// The fields that were added to a type after its first release, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AddedFields(Vec<(Level, Vec<u8>)>);
 
 impl AddedFields {
-    /// Adds the next field, which is written from the level `since` on.
+    /// Adds the next field, which may be written from level `since` on.
     #[must_use]
     pub fn with(mut self, since: u32, field: &impl Serialize) -> Self {
         self.0.push((Level(since), encode(field)));
         self
     }
 
-    /// The level that the values of these fields need.
+    /// The lowest feature level that supports the values of these fields.
     #[must_use]
     pub fn level(&self) -> Level {
         let used = self.0.iter().filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0));
@@ -35,13 +35,13 @@ impl AddedFields {
 
     /// Trims trailing default fields from `encoded`.
     pub(crate) fn shorten(&self, encoded: &mut Vec<u8>) {
-        let released = encoded.len().saturating_sub(self.len());
-        let used = encoded[released..].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        encoded.truncate(released + used);
+        let original_len = encoded.len().saturating_sub(self.len());
+        let used = encoded[original_len..].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        encoded.truncate(original_len + used);
     }
 }
 
-/// Decodes what this or an older build wrote; `None` for anything else.
+/// Decodes a value written by this or an older build. Returns `None` for anything else.
 pub(crate) fn read<T: DeserializeOwned>(
     encoded: &[u8],
     added_fields: impl Fn(&T) -> AddedFields,
@@ -51,11 +51,11 @@ pub(crate) fn read<T: DeserializeOwned>(
         // Fields that this build does not know.
         Ok(_) => None,
         Err(_) => {
-            let whole = [encoded, &FIRST_VALUES].concat();
-            let (value, rest) = postcard::take_from_bytes(&whole).ok()?;
-            let released = (whole.len() - rest.len()).checked_sub(added_fields(&value).len())?;
+            let padded = [encoded, &FIRST_VALUES].concat();
+            let (value, rest) = postcard::take_from_bytes(&padded).ok()?;
+            let original_len = (padded.len() - rest.len()).checked_sub(added_fields(&value).len())?;
             // The original fields are never omitted, so shorter input is corrupt.
-            (released <= encoded.len() && rest.len() < FIRST_VALUES.len()).then_some(value)
+            (original_len <= encoded.len() && rest.len() < FIRST_VALUES.len()).then_some(value)
         }
     }
 }
@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    /// As it was released.
+    /// The type as first released.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct First {
         name: String,
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_uses_nothing_new_is_written_as_it_was_released() {
+    fn a_value_without_added_fields_keeps_its_original_encoding() {
         let old = First { name: "a".into(), size: 0 };
         assert_eq!(written(&some()[0]), encode(&old));
         assert_eq!(read(&encode(&old), added_fields), Some(some().remove(0)));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn every_value_comes_back_and_says_which_level_it_needs() {
+    fn values_round_trip_and_report_their_level() {
         let levels: Vec<u32> = some().iter().map(|value| added_fields(value).level().0).collect();
         assert_eq!(levels, [1, 2, 2, 3, 3, 2]);
         for value in some() {
@@ -132,14 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn an_older_build_refuses_what_it_does_not_know() {
+    fn an_older_build_rejects_unknown_fields() {
         for value in &some()[1..] {
             assert_eq!(read::<First>(&written(value), |_| AddedFields::default()), None, "{value:?}");
         }
     }
 
     #[test]
-    fn what_lacks_a_field_of_the_first_release_is_damaged() {
+    fn input_without_an_original_field_is_rejected() {
         let bytes = encode(&First { name: "abc".into(), size: 7 });
         for length in 0..bytes.len() {
             assert_eq!(read(&bytes[..length], added_fields), None, "{length}");

@@ -36,12 +36,12 @@ impl fmt::Display for ReviewSubject {
     }
 }
 
-/// The reverse directions of references between rows.
+/// Reverse lookups for the references between rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Index {
     /// The credential that uses a user at a target.
     users: OrdMap<(TargetName, Arc<str>), CredentialName>,
-    /// The credential that fills a place in a store.
+    /// The credential that is written to a path in a store.
     places: OrdMap<(StoreName, Arc<str>), CredentialName>,
     own_logins: OrdMap<System, CredentialName>,
     /// The credentials of an identity.
@@ -54,9 +54,9 @@ pub(crate) struct Index {
     reviews: OrdSet<(Time, ReviewSubject)>,
     /// The active holds.
     holds: OrdSet<RevocationId>,
-    /// The targets that name a server.
+    /// The targets that point to a server.
     servers: OrdSet<(Server, TargetName)>,
-    /// The schedules that are read by the clock of a time zone.
+    /// The schedules that use a time zone.
     zones: OrdSet<(Arc<str>, ScheduleName)>,
 }
 
@@ -89,7 +89,7 @@ impl Index {
         self.servers.remove(&(row.server(), row.name.clone()));
     }
 
-    /// The targets that name the same server as `row`.
+    /// The targets that point to the same server as `row`.
     pub(crate) fn beside(&self, row: &Target) -> impl Iterator<Item = &TargetName> {
         let server = row.server();
         let first = (server.clone(), first_name());
@@ -162,7 +162,7 @@ impl Index {
         self.schedules.get(credential)
     }
 
-    /// The credentials at `target`; one with several users comes several times.
+    /// The credentials at `target`. A credential appears once for each of its users.
     pub(crate) fn credentials_at(&self, target: &TargetName) -> impl Iterator<Item = &CredentialName> {
         let first = (target.clone(), Arc::from(""));
         self.users.range(first..).take_while(move |((at, _), _)| at == target).map(|(_, name)| name)
@@ -192,11 +192,11 @@ impl Index {
 
     /// Reviews due by `now`, most overdue first.
     pub(crate) fn reviews_due(&self, now: Time) -> impl Iterator<Item = &ReviewSubject> {
-        self.reviews.iter().take_while(move |(at, _)| *at <= now).map(|(_, what)| what)
+        self.reviews.iter().take_while(move |(at, _)| *at <= now).map(|(_, subject)| subject)
     }
 }
 
-/// No name comes before it.
+/// The smallest valid name, for use as the lower bound of a range.
 fn first_name<T: std::str::FromStr<Err: fmt::Debug>>() -> T {
-    "0".parse().expect("a digit is a name")
+    "0".parse().expect("a single digit is a valid name")
 }

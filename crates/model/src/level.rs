@@ -14,7 +14,7 @@ use crate::{
     time::Time,
 };
 
-/// A feature level. That of a cluster only rises.
+/// A feature level. A cluster's level never decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Level(pub u32);
 
@@ -25,7 +25,7 @@ impl Level {
     pub const SECOND: Self = Self(2);
     pub const THIRD: Self = Self(3);
     pub const FOURTH: Self = Self(4);
-    /// The highest that this build knows.
+    /// The highest level that this build supports.
     pub const NEWEST: Self = Self::FOURTH;
 }
 
@@ -54,7 +54,7 @@ impl Row for FeatureLevel {
 }
 
 impl State {
-    /// What all members of the cluster understand.
+    /// The feature level that all members of the cluster support.
     #[must_use]
     pub fn level(&self) -> Level {
         self.levels.get(&0).map(|row| row.level).unwrap_or_default()
@@ -63,7 +63,7 @@ impl State {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseLevel {
-    /// What all members know, as the leader has heard.
+    /// The highest level that all members have reported to the leader.
     pub to: Level,
 }
 

@@ -13,7 +13,7 @@ impl Part {
     /// Decodes and hashes a row.
     ///
     /// # Errors
-    /// A record of an unknown table, or one that does not decode.
+    /// Fails if the record belongs to an unknown table or cannot be decoded.
     pub fn add(&mut self, record: RecordRef<'_>) -> Result<(), LoadError> {
         self.0.load_record(record)
     }
@@ -27,7 +27,7 @@ impl Part {
 #[derive(Default)]
 pub struct StateLoader {
     state: State,
-    /// Whether a row came more than once: then what was derived from the earlier one is wrong.
+    /// Whether a row was loaded more than once. If so, the data derived from its earlier value is stale.
     has_replaced: bool,
 }
 
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_make_the_same_state_as_the_whole() {
+    fn loading_in_parts_gives_the_same_state() {
         let records: Vec<_> = (0..50).map(|number| record(&format!("row-{number:02}"), number)).collect();
         let whole = State::load::<LoadError>(records.iter().cloned().map(Ok)).unwrap();
         for size in [1, 7, 50] {
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_row_that_comes_again_only_the_later_one_counts() {
+    fn a_later_row_replaces_an_earlier_one() {
         let (early, late) = (record("row", 1), record("row", 2));
         let loaded = load(&[&[early], slice::from_ref(&late)]);
         assert_eq!(loaded.digest(), load(&[slice::from_ref(&late)]).digest());

@@ -1,5 +1,5 @@
-//! Bugs that tests activate, one at a time, to see that the other tests catch them. Each is a single line elsewhere that
-//! asks [`is_mutated`], which says no in every build without the feature `mutations`.
+//! Deliberate bugs for mutation testing. Tests activate them one at a time to check that other tests catch them. Each
+//! is a single line elsewhere that calls [`is_mutated`], which always returns false without the `mutations` feature.
 
 macro_rules! mutations {
     ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal;)*) => {
@@ -9,7 +9,7 @@ macro_rules! mutations {
         impl Mutation {
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// Its name, by which [`VARIABLE`] chooses it.
+            /// The name that selects this bug in [`VARIABLE`].
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
@@ -21,42 +21,42 @@ macro_rules! mutations {
 mutations! {
     /// An append is acknowledged before it is flushed.
     AckBeforeFlush = "ack-before-flush";
-    /// A vote is given before it is flushed.
+    /// A vote is granted before it is flushed.
     VoteUnflushed = "vote-unflushed";
     /// A wiped node is admitted at once.
     WipedVotes = "wiped-votes";
-    /// A node that was admitted stands for election before its own log says that it votes.
+    /// An admitted node stands for election before its own log lists it as a voter.
     FormerMajority = "former-majority";
-    /// A storage that holds less than it promised is admitted.
+    /// A node is admitted although its storage has lost data that it had acknowledged.
     PromiseForgotten = "promise-forgotten";
-    /// A leader answers a read without asking whether it still leads.
+    /// A leader serves a read without confirming that it is still the leader.
     StaleRead = "stale-read";
     /// A command that this build does not know is skipped.
     UnknownSkipped = "unknown-skipped";
-    /// A frame of a snapshot is taken without its checksum.
+    /// A snapshot frame is accepted without verifying its checksum.
     FrameUnchecked = "frame-unchecked";
-    /// An outcome is taken whatever its fence.
+    /// An outcome is accepted regardless of its fencing number.
     StaleFence = "stale-fence";
     /// An event takes two revisions.
     RevisionSkipped = "revision-skipped";
-    /// A consumer that could not enforce an event has what it enforced before taken from it.
+    /// A failed acknowledgement resets the consumer's record of enforced events.
     CursorBack = "cursor-back";
-    /// The old version dies before the new one was verified.
+    /// The old version is retired before the new one is verified.
     RetiredUnverified = "retired-unverified";
-    /// Sessions of the old version are not cut.
+    /// Sessions of the old version are not severed.
     SessionsKept = "sessions-kept";
-    /// A revocation does not stop the rotation under way, which goes on with a candidate that was revoked.
+    /// A revocation does not stop the running rotation, which continues with the revoked candidate.
     RevokedPromoted = "revoked-promoted";
-    /// A grant's time being up changes nothing.
+    /// A grant stays active after it expires.
     GrantOutlives = "grant-outlives";
     /// A worker acts before its intent is committed.
     EffectBeforeIntent = "effect-before-intent";
 }
 
-/// The environment variable with the name of the bug that a process has from its start.
+/// The environment variable that names the bug to activate when the process starts.
 pub const VARIABLE: &str = "REVOLVE_MUTATION";
 
-/// Whether `bug` is active: never, in this build.
+/// Whether `bug` is active. Always false in this build.
 #[cfg(not(feature = "mutations"))]
 #[must_use]
 pub const fn is_mutated(_bug: Mutation) -> bool {
@@ -77,7 +77,7 @@ mod planting {
         Mutex::new(Mutation::ALL.iter().copied().find(|bug| bug.name() == name))
     });
 
-    /// Plants a bug in this process, in the place of any other, or none.
+    /// Activates `bug` in this process, replacing any other. `None` deactivates it.
     pub fn activate(bug: Option<Mutation>) {
         *PLANTED.lock().unwrap_or_else(PoisonError::into_inner) = bug;
     }

@@ -1,4 +1,4 @@
-//! Names and ids: newtypes that exist only when they are valid.
+//! Validated newtypes for names and ids.
 
 use std::{cell::RefCell, fmt, marker::PhantomData, str::FromStr, sync::Arc};
 
@@ -103,7 +103,7 @@ thread_local! {
 
 /// Interns recent names, because neighbouring rows repeat them.
 fn shared(text: &str) -> Arc<str> {
-    // FNV-1a; of two names in one place the later one stays.
+    // FNV-1a. On a collision, the later name replaces the earlier one.
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
@@ -118,10 +118,10 @@ fn shared(text: &str) -> Arc<str> {
 
 fn is_name(text: &str) -> bool {
     let bytes = text.as_bytes();
-    let plain = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+    let is_alphanumeric = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     (1..=caps::NAME_BYTES).contains(&bytes.len())
-        && bytes.first().is_some_and(plain)
-        && bytes.iter().all(|b| plain(b) || matches!(b, b'-' | b'_' | b'.'))
+        && bytes.first().is_some_and(is_alphanumeric)
+        && bytes.iter().all(|b| is_alphanumeric(b) || matches!(b, b'-' | b'_' | b'.'))
 }
 
 macro_rules! ids {
@@ -139,7 +139,7 @@ macro_rules! ids {
         impl FromStr for $name {
             type Err = IdError;
 
-            /// Reads the displayed form; the prefix may be left out.
+            /// Parses the displayed form. The prefix is optional.
             fn from_str(text: &str) -> Result<Self, IdError> {
                 text.strip_prefix($prefix)
                     .unwrap_or(text)
@@ -159,7 +159,7 @@ pub struct IdError {
 }
 
 impl IdError {
-    /// `given` should have looked like `example`.
+    /// Creates an error for the input `given`, with an `example` of the expected form.
     pub(crate) fn of(given: &str, example: &'static str) -> Self {
         Self { given: redact_token(given).chars().take(80).collect(), example }
     }
@@ -173,13 +173,13 @@ ids! {
     NodeId = "node-";
 }
 
-/// One grant of a person, or one lease. A lease has a bit of its own, and comes behind all grants of people.
+/// The id of a break-glass grant or a lease. Lease ids have a high bit set, so they sort after all break-glass grants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GrantId(pub u64);
 
 impl GrantId {
     const LEASE: u64 = 1 << 62;
-    /// Before every lease.
+    /// The lower bound of all lease ids.
     pub const FIRST_LEASE: Self = Self(Self::LEASE);
 
     #[must_use]
@@ -192,7 +192,7 @@ impl GrantId {
         self.0 & Self::LEASE != 0
     }
 
-    /// Its number, which no other of its kind has.
+    /// The number without the lease bit. Grants and leases are numbered separately.
     #[must_use]
     pub const fn number(self) -> u64 {
         self.0 & !Self::LEASE
@@ -209,14 +209,14 @@ impl fmt::Display for GrantId {
 impl FromStr for GrantId {
     type Err = IdError;
 
-    /// Reads the displayed form; `bg-` may be left out.
+    /// Parses the displayed form. The prefix `bg-` is optional.
     fn from_str(text: &str) -> Result<Self, IdError> {
         let number = |text: &str| text.parse().ok().filter(|number| *number < Self::LEASE);
-        let read = match text.strip_prefix("lease-") {
+        let id = match text.strip_prefix("lease-") {
             Some(rest) => number(rest).map(Self::lease),
             None => number(text.strip_prefix("bg-").unwrap_or(text)).map(Self),
         };
-        read.ok_or_else(|| IdError::of(text, "bg-42"))
+        id.ok_or_else(|| IdError::of(text, "bg-42"))
     }
 }
 
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_is_read_again_takes_no_memory() {
+    fn repeated_names_share_one_allocation() {
         let read = |text: &str| text.parse::<TargetName>().unwrap();
         let (first, second) = (read("orders-db"), read("orders-db"));
         assert!(Arc::ptr_eq(&first.0, &second.0));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_written_as_texts_and_checked_when_they_are_read() {
+    fn names_serialize_as_strings_and_are_validated_on_deserialization() {
         let name: TargetName = "orders-db".parse().unwrap();
         let written = postcard::to_stdvec(&name).unwrap();
         assert_eq!(written, postcard::to_stdvec("orders-db").unwrap());
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_read_back_as_displayed() {
+    fn ids_round_trip_through_display() {
         assert_eq!(GrantId(7).to_string(), "bg-7");
         assert_eq!("bg-7".parse(), Ok(GrantId(7)));
         assert_eq!("7".parse(), Ok(GrantId(7)));

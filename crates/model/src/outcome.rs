@@ -15,19 +15,19 @@ pub enum CommandEffect {
     Unchanged,
     Started(RotationId),
     Begun {
-        /// To be given back with `Finish`.
+        /// The fencing number, which the caller must pass to `Finish`.
         fence: u64,
     },
-    /// A revocation was stated, or the same one stood already.
+    /// A revocation was recorded, or the same one already existed.
     Revoked {
         id: RevocationId,
-        /// The feed entries that carry it.
+        /// The revisions of the events that announce it.
         revisions: Vec<u64>,
     },
     Requested(GrantId),
-    /// Answers were accepted; refused ones are listed with their place.
+    /// A batch of acknowledgements was processed.
     Answered {
-        /// Which answers were refused and why; all others were accepted.
+        /// The index and refusal of each rejected acknowledgement. All others were accepted.
         refused: Vec<(u32, Refusal)>,
     },
     /// The node is admitted, possibly by an earlier command.

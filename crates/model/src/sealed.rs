@@ -1,4 +1,4 @@
-//! Secret material as the model may hold it: sealed, opaque, never printed.
+//! Sealed secrets. The model holds secrets only in this opaque form, and never prints them.
 
 use std::fmt;
 
@@ -10,8 +10,8 @@ use crate::{
     name::{ConsumerName, CredentialName, GrantId, NotificationName, SignInName, StoreName, TargetName},
 };
 
-/// Ciphertext of a secret bundle: key id, nonce and AEAD output, made and opened by `workers::seal`.
-/// The associated data is what [`associated`] returns, so a blob cannot be moved to another place.
+/// Ciphertext of a secret bundle: key id, nonce and AEAD output. `workers::seal` encrypts and decrypts it.
+/// The associated data comes from [`associated`], so a ciphertext cannot be moved to another location.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
 pub struct Ciphertext(Vec<u8>);
@@ -27,8 +27,8 @@ impl Ciphertext {
         &self.0
     }
 
-    /// The number of the data key that it is sealed under, from the header: format 1, then the number, big-endian.
-    /// `None` when it has no such header.
+    /// The number of the data key that sealed this value. The header is the format byte 1, then the number in
+    /// big-endian. Returns `None` if there is no such header.
     #[must_use]
     pub fn key(&self) -> Option<u32> {
         match self.0.split_first_chunk::<5>() {
@@ -37,7 +37,7 @@ impl Ciphertext {
         }
     }
 
-    /// SHA-256 of the ciphertext, by which it is known again.
+    /// SHA-256 of the ciphertext, which identifies it.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(&self.0).into()
@@ -68,7 +68,7 @@ impl fmt::Debug for Ciphertext {
     }
 }
 
-/// Where a sealed secret rests. Displayed as what it is bound to, such as `target/db/admin`.
+/// Where in the state a sealed secret is stored. Displayed as its associated data, such as `target/db/admin`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Place {
     Target(TargetName),
@@ -82,7 +82,7 @@ pub enum Place {
 }
 
 impl Place {
-    /// What a secret that rests here is bound to.
+    /// The associated data that binds a secret to this location.
     #[must_use]
     pub fn associated(&self) -> Vec<u8> {
         match self {
@@ -104,7 +104,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// The places a sealed secret can be bound to.
+/// Builds the associated data for each location of a sealed secret.
 pub mod associated {
     use crate::name::{ConsumerName, CredentialName, GrantId, NotificationName, StoreName, TargetName};
 

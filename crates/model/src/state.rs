@@ -1,4 +1,4 @@
-//! The replicated state: every table, what is derived from them, and `apply`.
+//! The replicated state: its tables, the data derived from them, and the entry points that apply commands.
 
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
@@ -36,10 +36,10 @@ use crate::{
     watch::{Account, ControlWatch, LeaseRate},
 };
 
-/// Numbers that only grow, and the few facts that are not rows.
+/// Monotonic counters, and the few values that belong to no table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// Model time: the latest stamp seen.
+    /// Model time: the latest command timestamp applied so far.
     pub now: Time,
     /// The number of the last rotation.
     pub rotations: u64,
@@ -47,11 +47,11 @@ pub struct Meta {
     pub revocations: u64,
     /// The number of the last grant.
     pub grants: u64,
-    /// The last fencing number handed out.
+    /// The last fencing number issued.
     pub fence: u64,
     /// The revision of the last event.
     pub revision: u64,
-    /// The end of the audit chain.
+    /// The head of the audit chain.
     pub audit: AuditHead,
     /// Always 0. It keeps the positions of later fields.
     unused: u8,
@@ -71,56 +71,56 @@ impl Row for Meta {
 }
 
 impl Meta {
-    /// Reserves the number of a grant or lease.
+    /// Advances the grant or lease counter to `id`, so that the number is not issued again.
     pub(crate) fn know_grant(&mut self, id: GrantId) {
         let last = if id.is_lease() { &mut self.leases } else { &mut self.grants };
         *last = id.number().max(*last);
     }
 }
 
-/// Something that happens at an instant by itself.
+/// A timer, which a tick fires once it is due.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     /// A schedule falls due.
     Schedule(ScheduleName),
-    /// An attempt is lost, or a wait before the next one is over, or an overlap or a grant ends.
+    /// An attempt times out, a retry delay elapses, an overlap ends or a grant expires.
     Job(Job),
     /// An event's deadline passes.
     Event(u64),
-    /// A consumer is excused no longer.
+    /// A consumer's temporary waiver expires.
     Waivers(ConsumerName),
-    /// A consumer job has been silent for its `ttl`.
+    /// A consumer job was not renewed within its `ttl`.
     ConsumerJob(crate::process::consumer_job::JobKey),
     /// An instance of a consumer was not reported as connected in time.
     Instance(crate::feed::instance::InstanceKey),
 }
 
-/// Every table, in load and write order. The level comes early, so that an older build stops before tables it does
-/// not know. Public tables get an accessor.
+/// Declares every table, in load and write order. The feature level comes early, so that an older build stops before it
+/// reaches tables that it does not know. Public tables get an accessor.
 macro_rules! tables {
     ($($(#[$doc:meta])* $vis:vis $table:ident: $row:ty;)*) => {
-        /// The replicated state. A clone shares structure and costs next to nothing.
+        /// The replicated state. Clones share structure, so they are cheap.
         #[derive(Clone, Default)]
         pub struct State {
             $(pub(crate) $table: Table<$row>,)*
             pub(crate) audit: AuditLog,
-            /// Entries of the ledger that were not handed out yet.
+            /// Ledger entries that have not been drained yet.
             pub(crate) stated: Vec<LedgerEntry>,
-            /// Derived: the row of `meta`, written back after each command, or after several that were committed together.
+            /// Derived: the row of `meta`, written back after each command or batch of commands.
             pub(crate) counters: Meta,
-            /// Derived: every timer by its instant.
+            /// Derived: all timers, ordered by due time.
             pub(crate) timers: OrdSet<(Time, Timer)>,
-            /// Derived: jobs that have not reached their end.
+            /// Derived: jobs that have not finished.
             pub(crate) open: OrdSet<Job>,
-            /// Derived: jobs with a step that nobody has begun, by the instant from which it may be.
+            /// Derived: jobs whose next step has not begun, ordered by its earliest start time.
             pub(crate) waiting: OrdSet<(Time, Job)>,
-            /// Derived: those of them that end a login which must not live on.
+            /// Derived: the waiting jobs that are urgent, because they disable a login that must stop working.
             pub(crate) pressing: OrdSet<(Time, Job)>,
             /// Derived: jobs with an attempt in flight.
             pub(crate) begun: OrdSet<Job>,
-            /// Derived: open rotations for whose new version consumers answer.
+            /// Derived: open rotations whose new version was announced for consumers to acknowledge.
             pub(crate) announced: OrdSet<RotationId>,
-            /// Derived: rows found by something other than their key.
+            /// Derived: secondary indexes.
             pub(crate) index: Index,
         }
 
@@ -133,7 +133,7 @@ macro_rules! tables {
             })*
 
             fn records_with(&self, audit: impl Iterator<Item = Record>) -> impl Iterator<Item = Record> {
-                // One type that is nested for each table would pass the compiler's limit.
+                // Boxed, because one nested iterator type per table would exceed the compiler's limit.
                 let tables: Vec<Box<dyn Iterator<Item = Record> + Send + '_>> =
                     vec![$(Box::new(self.$table.records()),)*];
                 tables.into_iter().flatten().chain(audit)
@@ -161,31 +161,31 @@ macro_rules! tables {
 crate::resource::tables_with_resources! {
     meta: Meta;
     levels: FeatureLevel;
-    /// By credential and number.
+    /// Keyed by credential and version number.
     pub versions: Version;
     pub rotations: Rotation;
-    /// By revision; those kept.
+    /// The retained events, keyed by revision.
     pub events: Event;
     pub revocations: Revocation;
     pub grants: Grant;
     pub tokens: Token;
     pub nodes: Node;
-    /// Of clients, by serial.
+    /// Client certificates, keyed by serial.
     pub certificates: Certificate;
     pub revoked_nodes: RevokedNode;
-    /// What was decided about nodes that joined or were removed.
+    /// Admissions and removals of nodes.
     pub memberships: Membership;
     pub join_tokens: JoinToken;
     ledger: LedgerHead;
-    /// That the state was restored from a backup, under 0.
+    /// Has a row under key 0 if the state was restored from a backup.
     pub restoration: Restoration;
-    /// Credentials whose current secret was lost by that.
+    /// Credentials whose current secret was lost in a restore.
     pub lost: LostSecret;
-    /// Every data key there is or was, by number.
+    /// All data keys, including destroyed ones, keyed by number.
     pub data_keys: DataKey;
     pub root_keys: RootKey;
     backups: LastBackup;
-    /// What logging in has found, by credential and version.
+    /// Results of test logins, keyed by credential and version.
     pub login_checks: LoginCheck;
     zones: ZoneRules;
     answered: IdempotencyRecord;
@@ -195,24 +195,24 @@ crate::resource::tables_with_resources! {
     kept_records: crate::process::task_receipt::KeptRecord;
     retentions: crate::process::task_receipt::Retention;
     pub standings: IdentityActivity;
-    /// By their names in lower case.
+    /// Keyed by the owner's name in lower case.
     pub departures: Departure;
     people: Person;
-    /// By id, including deleted ones.
+    /// Keyed by id. Includes deleted users.
     pub directory_users: crate::access::directory::DirectoryUser;
     pub findings: RecordedFinding;
-    /// Recently evaluated requests, by hour.
+    /// Recently evaluated requests, keyed by hour and request hash.
     pub asked: RecordedRequest;
     pub signing_keys: SigningKey;
-    /// What targets have shown of their accounts, by target and name.
+    /// The accounts observed at targets, keyed by target and account name.
     pub accounts: Account;
     habits: LeaseRate;
     networks: crate::access::worker::Network;
     control_watches: ControlWatch;
     readers: crate::resource::consumer::Readers;
-    /// By credential and name.
+    /// Keyed by credential and job name.
     pub consumer_jobs: crate::process::consumer_job::ConsumerJob;
-    /// By lease.
+    /// Keyed by lease.
     origins: crate::access::origin::Origin;
     gate_callers: crate::process::gate_caller::GateCaller;
     gate_passwords: crate::process::gate_password::GatePasswords;
@@ -220,7 +220,7 @@ crate::resource::tables_with_resources! {
     login_usages: crate::usage::LoginUsage;
     usage_sums: crate::usage::UsageSum;
     usage_counters: crate::usage::UsageCounters;
-    /// By gate and key.
+    /// Keyed by gate and chain key.
     pub chains: crate::calls::Chain;
     pub task_calls: crate::calls::TaskCalls;
     call_retentions: crate::calls::CallRetention;
@@ -230,14 +230,14 @@ crate::resource::tables_with_resources! {
 }
 
 impl State {
-    /// Applies one command. Deterministic and total: it refuses by value and never panics on content.
+    /// Applies one command. This is deterministic. Invalid input returns a refusal and never panics.
     pub fn apply(&mut self, stamped: &StampedCommand) -> Outcome {
         let outcome = crate::apply::apply(self, stamped);
         self.write_counters();
         outcome
     }
 
-    /// Applies commands that were committed together, with the same result as one by one.
+    /// Applies a batch of commands that were committed together. The result is the same as applying them one by one.
     pub fn apply_all(&mut self, commands: &[StampedCommand]) -> Vec<Outcome> {
         let outcomes = commands.iter().map(|stamped| crate::apply::apply(self, stamped)).collect();
         self.write_counters();
@@ -251,12 +251,12 @@ impl State {
         records
     }
 
-    /// The whole state as records, one for each row; what [`State::load`] takes.
+    /// Returns the whole state as one record per row, in the form that [`State::load`] accepts.
     pub fn records(&self) -> impl Iterator<Item = Record> {
         self.records_with(self.audit.records())
     }
 
-    /// The same with groups of audit records, as they are held: a fraction of the work and of the bytes.
+    /// Like [`State::records`], but keeps audit records in their compact groups, which is much faster and smaller.
     pub fn grouped_records(&self) -> impl Iterator<Item = Record> {
         self.records_with(self.audit.groups())
     }
@@ -264,7 +264,7 @@ impl State {
     /// Builds a state from records.
     ///
     /// # Errors
-    /// A record of an unknown table, or one that does not decode.
+    /// Fails if a record belongs to an unknown table or cannot be decoded.
     pub fn load<E: From<LoadError>>(records: impl IntoIterator<Item = Result<Record, E>>) -> Result<Self, E> {
         let mut state = Self::default();
         for record in records {
@@ -290,18 +290,18 @@ impl State {
         digest
     }
 
-    /// Moves the rows of `part` here, but nothing that is derived; says whether all of them were new.
+    /// Moves the rows of `part` into this state, without derived data. Returns whether all rows were new.
     pub(crate) fn absorb(&mut self, part: Self) -> bool {
         let mut are_new = true;
         each_table!(merge self, part, table, other => are_new &= table.absorb(other));
         are_new
     }
 
-    /// The digest of what commands are about: everything but the audit log, the ledger's head, the counters,
-    /// and what was noticed of requests that may have been refused.
+    /// The digest that audit records store. It excludes bookkeeping that even a refused command may change: the audit
+    /// log, the ledger head, the counters, idempotency records, findings and recorded requests.
     pub(crate) fn content_digest(&self) -> [u8; 32] {
         let mut digest = Digest::default();
-        let beside = [
+        let excluded = [
             Meta::TAG,
             AuditRecord::TAG,
             LedgerHead::TAG,
@@ -309,7 +309,7 @@ impl State {
             RecordedFinding::TAG,
             RecordedRequest::TAG,
         ];
-        each_table!(read self, table => if !beside.iter().any(|tag| table.has_tag(*tag)) {
+        each_table!(read self, table => if !excluded.iter().any(|tag| table.has_tag(*tag)) {
             digest.add(table.digest());
         });
         digest.to_bytes()

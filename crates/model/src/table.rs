@@ -1,5 +1,5 @@
-//! `Table<K, V>`: an ordered map that shares structure between clones, keeps a digest of its content and
-//! remembers what was touched. Persistence, snapshots and the cross-replica digest are built on it once.
+//! [`Table`]: an ordered map that shares structure between clones, keeps a digest of its content and tracks changed
+//! rows. Persistence, snapshots and the digest that replicas compare are all built on it.
 
 use std::{collections::BTreeSet, fmt, mem, ops::Deref, sync::Arc};
 
@@ -13,27 +13,27 @@ use crate::{
     sealed::Ciphertext,
 };
 
-/// A row type: names its table by a fixed number that is persisted and never reused.
+/// A row type. `TAG` identifies its table; the number is persisted and never reused.
 pub trait Row: Clone + Serialize + DeserializeOwned {
     type Key: Clone + Ord + Serialize + DeserializeOwned;
     const TAG: u8;
-    /// Whether changes to this table feed the ledger.
+    /// Whether changes to this table are recorded in the ledger.
     const IN_LEDGER: bool = false;
 
-    /// The secret that the row holds, if it is of a kind that holds one.
+    /// The sealed secret in this row, if any.
     fn sealed(&self) -> Option<&Ciphertext> {
         None
     }
 
-    /// The fields that came after the type was first released.
+    /// The fields that were added after the type was first released.
     fn added_fields(&self) -> AddedFields {
         AddedFields::default()
     }
 }
 
-/// One row as it is persisted, sent in a snapshot or deleted (`value` is `None`).
+/// One row as it is persisted or sent in a snapshot, or the deletion of a row.
 ///
-/// Postcard writes bytes as it writes a list of numbers, but takes them at once and not one by one.
+/// In postcard, `serde_bytes` gives the same encoding as a list of numbers, but copies the bytes in one step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// The table, see [`Row::TAG`].
@@ -41,7 +41,7 @@ pub struct Record {
     /// The key, encoded with postcard.
     #[serde(with = "serde_bytes")]
     pub key: Vec<u8>,
-    /// The row, encoded with postcard; `None` says that the row was removed.
+    /// The row, encoded with postcard; `None` if the row was removed.
     #[serde(with = "serde_bytes")]
     pub value: Option<Vec<u8>>,
 }
@@ -62,7 +62,7 @@ impl<'a> From<&'a Record> for RecordRef<'a> {
     }
 }
 
-/// A sum over the hashes of all rows: equal content gives equal digests whatever the order of writing.
+/// The sum of the hashes of all rows. Equal content gives equal digests, regardless of write order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest([u64; 4]);
 
@@ -77,7 +77,7 @@ impl Digest {
         bytes
     }
 
-    /// What [`Self::to_bytes`] gave.
+    /// The inverse of [`Self::to_bytes`].
     pub(crate) fn from_bytes(bytes: [u8; 32]) -> Self {
         let mut words = [0; 4];
         for (word, chunk) in words.iter_mut().zip(bytes.as_chunks::<8>().0) {
@@ -95,14 +95,14 @@ impl Digest {
         Self::from_bytes(hash.finalize().into())
     }
 
-    /// Adds what `other` covers.
+    /// Adds the rows that `other` covers.
     pub fn add(&mut self, other: Self) {
         for (a, b) in self.0.iter_mut().zip(other.0) {
             *a = a.wrapping_add(b);
         }
     }
 
-    /// Takes out what `other` covers.
+    /// Removes the rows that `other` covers.
     pub(crate) fn subtract(&mut self, other: Self) {
         for (a, b) in self.0.iter_mut().zip(other.0) {
             *a = a.wrapping_sub(b);
@@ -150,12 +150,12 @@ impl<V> Deref for HashedRow<V> {
     }
 }
 
-/// A key that was written or removed, and what was there before.
+/// A key that was written or removed, with its previous row.
 pub(crate) type PreviousRow<V> = (<V as Row>::Key, Option<Arc<HashedRow<V>>>);
 
 #[derive(Clone)]
 pub struct Table<V: Row> {
-    /// Shared: a write copies the nodes above a row that another clone still has, but never the rows beside it.
+    /// Rows are behind `Arc`, so a write copies the shared tree nodes on its path, but never the neighbouring rows.
     rows: OrdMap<V::Key, Arc<HashedRow<V>>>,
     digest: Digest,
     touched: Vec<Record>,
@@ -180,7 +180,7 @@ impl<V: Row> Default for Table<V> {
 impl<V: Row> Table<V> {
     #[must_use]
     pub fn get(&self, key: &V::Key) -> Option<&V> {
-        self.rows.get(key).map(|held| &held.value)
+        self.rows.get(key).map(|row| &row.value)
     }
 
     #[must_use]
@@ -189,7 +189,7 @@ impl<V: Row> Table<V> {
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&V::Key, &V)> {
-        self.rows.iter().map(|(key, held)| (key, &held.value))
+        self.rows.iter().map(|(key, row)| (key, &row.value))
     }
 
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &V::Key> {
@@ -200,11 +200,11 @@ impl<V: Row> Table<V> {
         &self,
         range: R,
     ) -> impl DoubleEndedIterator<Item = (&V::Key, &V)> {
-        self.rows.range(range).map(|(key, held)| (key, &held.value))
+        self.rows.range(range).map(|(key, row)| (key, &row.value))
     }
 
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
-        self.rows.iter().map(|(_, held)| &held.value)
+        self.rows.iter().map(|(_, row)| &row.value)
     }
 
     #[must_use]
@@ -237,7 +237,7 @@ impl<V: Row> Table<V> {
         self.touched.push(Record { table: V::TAG, key: key_bytes, value: Some(value_bytes) });
     }
 
-    /// Changes the row under `key` in place; `None` when there is none.
+    /// Updates the row under `key`. Returns `None` if there is no such row.
     pub(crate) fn update<T>(&mut self, key: &V::Key, change: impl FnOnce(&mut V) -> T) -> Option<T> {
         let mut value = self.get(key)?.clone();
         let result = change(&mut value);
@@ -246,29 +246,29 @@ impl<V: Row> Table<V> {
     }
 
     pub(crate) fn remove(&mut self, key: &V::Key) -> Option<V> {
-        let held = self.rows.remove(key)?;
-        self.let_go(&held);
+        let row = self.rows.remove(key)?;
+        self.let_go(&row);
         self.touched.push(Record { table: V::TAG, key: encode(key), value: None });
         if V::IN_LEDGER {
-            self.displaced.push((key.clone(), Some(Arc::clone(&held))));
+            self.displaced.push((key.clone(), Some(Arc::clone(&row))));
         }
-        Some(Arc::unwrap_or_clone(held).value)
+        Some(Arc::unwrap_or_clone(row).value)
     }
 
-    /// Gives a row away, with its digest, to be held elsewhere: that does not touch it.
+    /// Removes a row that will be stored elsewhere, and returns it with its digest. No deletion is recorded.
     pub(crate) fn release(&mut self, key: &V::Key) -> Option<(V, Digest)> {
-        let held = self.rows.remove(key)?;
-        self.let_go(&held);
-        let digest = held.digest;
-        Some((Arc::unwrap_or_clone(held).value, digest))
+        let row = self.rows.remove(key)?;
+        self.let_go(&row);
+        let digest = row.digest;
+        Some((Arc::unwrap_or_clone(row).value, digest))
     }
 
-    /// Takes what was written or removed since the last call, in order.
+    /// Appends the records written or removed since the last call to `into`, in order.
     pub(crate) fn drain_touched(&mut self, into: &mut Vec<Record>) {
         into.append(&mut mem::take(&mut self.touched));
     }
 
-    /// Takes the keys that were written or removed since the last call, each once, with what was there before.
+    /// Takes the keys that were written or removed since the last call, each once, with their previous rows.
     pub(crate) fn take_displaced(&mut self) -> Vec<PreviousRow<V>> {
         let mut displaced = mem::take(&mut self.displaced);
         if displaced.len() > 1 {
@@ -278,24 +278,24 @@ impl<V: Row> Table<V> {
         displaced
     }
 
-    /// All rows as records, in the order of their keys.
+    /// All rows as records, in key order.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
-        self.rows.iter().map(|(key, held)| Record {
+        self.rows.iter().map(|(key, row)| Record {
             table: V::TAG,
             key: encode(key),
-            value: Some(encode_row(&held.value)),
+            value: Some(encode_row(&row.value)),
         })
     }
 
-    /// Moves all rows of `other` here; says whether there was none with any of their keys.
+    /// Moves all rows of `other` into this table. Returns whether all of their keys were new.
     pub(crate) fn absorb(&mut self, other: Self) -> bool {
         let mut are_new = true;
         for (key, rows) in other.sealed {
             *self.sealed.entry(key).or_default() += rows;
         }
-        for (key, held) in every_other_first(other.rows.iter()) {
-            self.digest.add(held.digest);
-            if let Some(old) = self.rows.insert(key.clone(), Arc::clone(held)) {
+        for (key, row) in every_other_first(other.rows.iter()) {
+            self.digest.add(row.digest);
+            if let Some(old) = self.rows.insert(key.clone(), Arc::clone(row)) {
                 self.let_go(&old);
                 are_new = false;
             }
@@ -307,7 +307,7 @@ impl<V: Row> Table<V> {
         V::TAG == tag
     }
 
-    /// Adds a record written by [`Table::records`] or [`Table::drain_touched`], without touching it again.
+    /// Loads a record written by [`Table::records`] or [`Table::drain_touched`], without tracking it as a change.
     pub(crate) fn load(&mut self, record: RecordRef<'_>) -> Result<(), LoadError> {
         let undecodable = LoadError::Undecodable { table: V::TAG };
         let key: V::Key = postcard::from_bytes(record.key).map_err(|_| undecodable.clone())?;
@@ -317,8 +317,8 @@ impl<V: Row> Table<V> {
                 self.hold(key, value, record.key, bytes);
             }
             None => {
-                if let Some(held) = self.rows.remove(&key) {
-                    self.let_go(&held);
+                if let Some(row) = self.rows.remove(&key) {
+                    self.let_go(&row);
                 }
             }
         }
@@ -348,9 +348,9 @@ impl<V: Row> Table<V> {
     fn let_go(&mut self, old: &HashedRow<V>) {
         self.digest.subtract(old.digest);
         let Some(key) = old.value.sealed().and_then(Ciphertext::key) else { return };
-        let left = self.sealed_under(key).saturating_sub(1);
-        if left > 0 {
-            self.sealed.insert(key, left);
+        let remaining = self.sealed_under(key).saturating_sub(1);
+        if remaining > 0 {
+            self.sealed.insert(key, remaining);
         } else {
             self.sealed.remove(&key);
         }
@@ -363,7 +363,7 @@ pub(crate) fn every_other_first<T>(items: impl Iterator<Item = T> + Clone) -> im
     items.clone().step_by(2).chain(items.skip(1).step_by(2))
 }
 
-/// A row as it is stored: without new fields that are not used.
+/// Encodes a row for storage, omitting trailing added fields that have their default values.
 fn encode_row<V: Row>(row: &V) -> Vec<u8> {
     let mut bytes = encode(row);
     row.added_fields().shorten(&mut bytes);
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_written_as_lists_of_numbers_are() {
+    fn byte_fields_encode_like_lists_of_numbers() {
         #[derive(Serialize)]
         struct Numbers {
             table: u8,
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn touched_records_rebuild_the_table() {
+    fn drained_changes_rebuild_the_table() {
         let mut a = Table::<Note>::default();
         a.put(1, Note("x".into()));
         a.put(2, Note("y".into()));

@@ -1,4 +1,4 @@
-//! Instants and spans as the model sees them: whole milliseconds, never read from a clock.
+//! Instants and durations in whole milliseconds. The model never reads a clock.
 
 use std::fmt;
 
@@ -16,13 +16,13 @@ impl Time {
     /// The last representable instant; used where "never" must order after everything else.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// This instant moved `span` later, saturating at [`Time::MAX`].
+    /// Adds `span`, saturating at [`Time::MAX`].
     #[must_use]
     pub const fn plus(self, span: Span) -> Self {
         Self(self.0.saturating_add(span.0))
     }
 
-    /// How long it is from `earlier` to this instant; zero when `earlier` is not earlier.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Span {
         Span(self.0.saturating_sub(earlier.0))
@@ -52,7 +52,7 @@ impl Span {
 }
 
 impl fmt::Display for Time {
-    /// RFC 3339 in UTC with milliseconds, or the raw number where the calendar ends.
+    /// RFC 3339 in UTC with milliseconds, or the raw number if it is beyond the calendar's range.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = i64::try_from(self.0).ok().and_then(chrono::DateTime::from_timestamp_millis);
         match at {
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_spans_read_as_people_write_them() {
+    fn times_and_spans_display_in_human_readable_form() {
         assert_eq!(Time(1_790_000_000_123).to_string(), "2026-09-21T14:13:20.123Z");
         assert_eq!(Span(0).to_string(), "0s");
         assert_eq!(Span(250).to_string(), "250ms");

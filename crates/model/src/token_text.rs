@@ -1,12 +1,12 @@
-//! Recognizes tokens in text that is about to be stored or logged, such as a token that was given as the name of a task.
+//! Detects tokens in text that is about to be stored or logged, such as a token passed as a task name by mistake.
 
-/// Stands in for a text that contains a token.
+/// Replaces a text that contains a token.
 const REDACTED: &str = "[redacted token]";
-/// How the cluster's own tokens begin. A name, a dot and the secret follow.
+/// The prefixes of the cluster's own tokens. A name, a dot and the secret follow.
 const PREFIXES: [&str; 2] = ["rvlt_", "rvj_"];
 /// Some drivers truncate names, so the beginning of a secret counts too.
 const SECRET_CHARS: usize = 16;
-/// `{"` in base64url, with which the header and the claims of a JWT begin.
+/// `{"` in base64url. The header and the claims of a JWT both start with it.
 const JSON_START: &str = "eyJ";
 
 /// Whether the text contains one of the cluster's tokens, or a JWT.
@@ -22,7 +22,7 @@ pub fn redact_token(text: &str) -> &str {
     if contains_token(text) { REDACTED } else { text }
 }
 
-/// Names have no capital letters, so no valid name is taken for a token.
+/// Names have no capital letters, so a valid name is never mistaken for a token.
 fn contains_own_token(word: &str) -> bool {
     let is_secret =
         |part: &str| part.len() >= SECRET_CHARS && part.contains(|c: char| c.is_ascii_uppercase());
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_found_also_within_other_text_and_ordinary_names_are_not() {
+    fn embedded_tokens_are_redacted_but_ordinary_names_are_not() {
         let token = "rvlt_ci.deploy-1.q83vEjRWeJA_q83vEjRWeJA-q83vEjRWeJAq83vEjRW";
         let jwt = "eyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhIn0.c2lnbmF0dXJl";
         let join = token.replace("rvlt_", "rvj_") + ".-";

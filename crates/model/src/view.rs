@@ -26,19 +26,19 @@ impl State {
         &self.audit
     }
 
-    /// The last backup that was handed out whole.
+    /// The last backup that was delivered completely.
     #[must_use]
     pub fn last_backup(&self) -> Option<&LastBackup> {
         self.backups.get(&0)
     }
 
-    /// When the first thing was done; [`Time`] 0 before it.
+    /// The time of the first audit record, or [`Time`] 0 if there is none.
     #[must_use]
     pub fn founded(&self) -> Time {
         self.audit.began().unwrap_or_default()
     }
 
-    /// Model time: the latest stamp seen.
+    /// Model time: the latest command timestamp applied so far.
     #[must_use]
     pub fn now(&self) -> Time {
         self.counters.now
@@ -55,7 +55,7 @@ impl State {
         self.counters.audit
     }
 
-    /// The data key that seals what is sealed now, once there is one.
+    /// The active data key, which seals new values.
     #[must_use]
     pub fn data_key(&self) -> Option<&DataKey> {
         self.data_keys.values().find(|key| key.state == DataKeyState::Active)
@@ -72,7 +72,7 @@ impl State {
         self.root_keys.values().find(|key| key.state == RootKeyState::Active)
     }
 
-    /// The root key that another has taken the place of, while nodes may still know each other by it.
+    /// The replaced root key that nodes may still use to authenticate each other.
     #[must_use]
     pub fn leaving_root_key(&self) -> Option<&RootKey> {
         self.root_keys.values().find(|key| key.state == RootKeyState::Leaving)
@@ -91,7 +91,7 @@ impl State {
             + self.sign_ins.sealed_under(key)
     }
 
-    /// Everything that is sealed, in the order of the places, after `after`.
+    /// All sealed values whose location sorts after `after`, in order.
     pub fn sealed_after<'a>(
         &'a self,
         after: Option<&'a Place>,
@@ -163,30 +163,30 @@ impl State {
             .map(|(_, version)| version)
     }
 
-    /// Rotations and grants that have not reached their end.
+    /// Rotations and grants that have not finished.
     pub fn open_jobs(&self) -> impl Iterator<Item = Job> {
         self.open.iter().copied()
     }
 
-    /// The first revision of which everything after it is still kept: a consumer below it needs a snapshot.
+    /// The revision after which all events are retained. A consumer whose cursor is below it needs a snapshot.
     #[must_use]
     pub fn history_starts_after(&self) -> u64 {
         self.events.iter().next().map_or(self.revision(), |(first, _)| first - 1)
     }
 
-    /// The kept events for `consumer` after `revision`, oldest first.
+    /// The retained events for `consumer` with a revision above `after`, oldest first.
     pub fn stream_of<'a>(&'a self, consumer: &'a Consumer, after: u64) -> impl Iterator<Item = &'a Event> {
         let rest = (Bound::Excluded(after), Bound::Unbounded);
         self.events.range(rest).map(|(_, event)| event).filter(|event| consumer.is_owed(event))
     }
 
-    /// The kept events owed to `consumer` that it has neither enforced nor been excused from, oldest first.
+    /// The retained events for `consumer` that are neither enforced nor waived, oldest first.
     pub fn outstanding_of<'a>(&'a self, consumer: &'a Consumer) -> impl Iterator<Item = &'a Event> {
         self.stream_of(consumer, consumer.enforced.cursor())
             .filter(|event| !consumer.has_settled(event.revision))
     }
 
-    /// The required consumers that have not settled `revision`.
+    /// The required consumers for which `revision` is neither enforced nor waived.
     pub fn missing_receipts(&self, revision: u64) -> impl Iterator<Item = &Consumer> {
         let event = self.events.get(&revision);
         self.consumers.values().filter(move |consumer| {
@@ -201,32 +201,32 @@ impl State {
         self.schedules.get(self.index.schedule_of(credential)?)
     }
 
-    /// The required consumers that have not settled the news of `rotation`'s new version, whether or not its event
-    /// is still kept. Empty before there is such an event.
+    /// The required consumers that have not settled the event announcing `rotation`'s new version, even if that event
+    /// was pruned. Empty until the version is announced.
     pub fn awaited_by<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
-        let news = rotation.published_revision;
+        let published = rotation.published_revision;
         self.asked_of(rotation).filter(move |consumer| {
-            news.is_some_and(|revision| {
+            published.is_some_and(|revision| {
                 !consumer.has_settled(revision) || consumer.has_failed_instance(revision)
             })
         })
     }
 
-    /// The required consumers that are to say when they have moved to `rotation`'s new version.
+    /// The required consumers that must acknowledge `rotation`'s new version.
     pub fn asked_of<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
         let target = self.credentials.get(&rotation.credential).map(|row| &row.target);
-        let news = rotation.published_revision.zip(target);
+        let published = rotation.published_revision.zip(target);
         self.consumers.values().filter(move |consumer| {
             consumer.required
                 && rotation.reverting.as_ref().is_none_or(|awaited| awaited.contains(&consumer.name))
-                && news.is_some_and(|(revision, target)| {
+                && published.is_some_and(|(revision, target)| {
                     revision > consumer.since
                         && consumer.subscription.covers_credential(&rotation.credential, target)
                 })
         })
     }
 
-    /// Whether every required consumer has settled every event of `revocation`, kept or not.
+    /// Whether every required consumer has settled every event of `revocation`, including pruned events.
     #[must_use]
     pub fn is_acked(&self, revocation: &Revocation) -> bool {
         revocation.revisions.iter().all(|revision| {
@@ -249,7 +249,7 @@ impl State {
         })
     }
 
-    /// Whether anything of `subject` falls under `subscription`.
+    /// Whether `subscription` covers any part of `subject`.
     pub(crate) fn concerns(&self, subject: &Subject, subscription: &Subscription) -> bool {
         let covers = |row: &Credential| subscription.covers_credential(&row.name, &row.target);
         match subject {
@@ -269,7 +269,7 @@ impl State {
         }
     }
 
-    /// The target an event's subject lives at.
+    /// The target that an event's subject belongs to.
     #[must_use]
     pub fn target_of(&self, about: &EventSubject) -> Option<&TargetName> {
         match about {
@@ -280,7 +280,7 @@ impl State {
         }
     }
 
-    /// Whether a hold on this version stands.
+    /// Whether an active hold covers this version.
     #[must_use]
     pub fn is_held(&self, credential: &CredentialName, version: u32) -> bool {
         let Some(identity) = self.credentials.get(credential).map(|row| &row.identity) else { return false };
@@ -293,13 +293,13 @@ impl State {
         })
     }
 
-    /// The active holds, the newest first.
+    /// The active holds, newest first.
     pub fn holds(&self) -> impl Iterator<Item = &Revocation> {
         self.index.holds().filter_map(|id| self.revocations.get(id))
     }
 
-    /// The number that the next version of `credential` will get; numbers are never used twice, not even when a
-    /// credential is removed and declared again.
+    /// The number of the next version of `credential`. Numbers are never reused, even if a credential is removed and
+    /// declared again.
     #[must_use]
     pub fn next_version(&self, credential: &CredentialName) -> u32 {
         self.versions_of(credential).next_back().map_or(1, |version| version.number + 1)

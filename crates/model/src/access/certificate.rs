@@ -41,7 +41,7 @@ impl Serial {
 impl FromStr for Serial {
     type Err = SerialError;
 
-    /// Also takes what other programs print: capitals, and colons between the bytes.
+    /// Also accepts the forms that other tools print: upper case, and colons between the bytes.
     fn from_str(text: &str) -> Result<Self, SerialError> {
         let digits: String = text.chars().filter(|c| *c != ':').map(|c| c.to_ascii_lowercase()).collect();
         let is_serial = !digits.is_empty()
@@ -114,7 +114,7 @@ pub struct RevokedAs {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Party {
     Certificate(Serial),
-    /// A node, with every certificate that it has or issues itself.
+    /// A node, including every certificate that it holds or issues to itself.
     Node(NodeId),
 }
 
@@ -230,7 +230,7 @@ impl State {
         &names(true) - &names(false)
     }
 
-    /// One that was never recorded can be revoked as well: the holder of the root key issues without the cluster.
+    /// An unrecorded certificate can be revoked too, because the holder of the root key can issue certificates offline.
     fn revoke_serial(&mut self, serial: &Serial, revoked: RevokedAs) -> Outcome {
         match self.certificates.get(serial) {
             Some(row) if row.revoked.is_some() => return Ok(CommandEffect::Unchanged),
@@ -258,12 +258,12 @@ impl State {
             return Ok(());
         }
         let now = self.now();
-        let is_over = |row: &&Certificate| {
+        let is_expired = |row: &&Certificate| {
             row.expires.is_some_and(|end| end.plus(caps::CERTIFICATE_KEPT_AFTER_END) < now)
         };
-        let over: Vec<Serial> =
-            self.certificates.values().filter(is_over).map(|row| row.serial.clone()).collect();
-        for serial in &over {
+        let expired: Vec<Serial> =
+            self.certificates.values().filter(is_expired).map(|row| row.serial.clone()).collect();
+        for serial in &expired {
             self.certificates.remove(serial);
         }
         if self.certificates.len() >= caps::CERTIFICATES {
@@ -279,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn serials_are_read_as_other_programs_print_them() {
+    fn serials_parse_with_upper_case_and_colons() {
         assert_eq!("4F:0C:6A".parse::<Serial>().unwrap().to_string(), "4f0c6a");
         for bad in ["", "4", "4g", "node-1", &"ab".repeat(21)] {
             assert!(bad.parse::<Serial>().is_err(), "{bad}");

@@ -14,7 +14,7 @@ use crate::{
     time::Time,
 };
 
-/// Separates the actor and the parts of the decision. It occurs in no name and no JSON.
+/// Separates the actor and the parts of the decision. It cannot occur in a name or in JSON.
 const PART: char = '\u{1d}';
 const HOUR_MS: u64 = 3_600_000;
 
@@ -29,7 +29,7 @@ pub struct Decision {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The policies that allow it; empty where the role alone decides.
+    /// `by` names the policies that allow the request. It is empty if the role alone allows it.
     Allowed {
         by: String,
     },
@@ -42,13 +42,13 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedRequest {
     pub at: Time,
-    /// What was asked, as JSON.
+    /// The request, as JSON.
     pub request: String,
     pub denied: bool,
 }
 
 impl Row for RecordedRequest {
-    /// The hour, and the beginning of the hash of the request.
+    /// The hour, and a prefix of the request's hash.
     type Key = (u64, u64);
     const TAG: u8 = 78;
 }
@@ -71,7 +71,7 @@ impl Decision {
     /// Splits an actor from its attached decision, if any.
     pub(crate) fn detach(actor: &str) -> (&str, Option<Self>) {
         let Some((actor, rest)) = actor.split_once(PART) else { return (actor, None) };
-        let read = || {
+        let parse = || {
             let mut parts = rest.splitn(3, PART);
             let policies = u64::from_str_radix(parts.next()?, 16).ok()?;
             let text = parts.next()?;
@@ -81,10 +81,10 @@ impl Decision {
             };
             Some(Self { policies, verdict, request: parts.next()?.to_owned() })
         };
-        (actor, read())
+        (actor, parse())
     }
 
-    /// Refuses a denial, and a decision made under outdated policies.
+    /// Refuses the command if the request was denied or the policies have changed since the evaluation.
     pub(crate) fn check(&self, state: &State) -> Result<(), Refusal> {
         if self.policies != state.policy_version() {
             return refuse(Code::PoliciesChanged, "the policies have changed while this was judged");
@@ -95,7 +95,7 @@ impl Decision {
         }
     }
 
-    /// The policies that have allowed it.
+    /// Describes the policies that allowed the request.
     pub(crate) fn by(&self) -> &str {
         match &self.verdict {
             Verdict::Allowed { by } => by,
@@ -103,14 +103,14 @@ impl Decision {
         }
     }
 
-    /// Their names, which [`Self::by`] has in backticks.
+    /// The names of those policies, which appear in backticks in [`Self::by`].
     pub(crate) fn policy_names(&self) -> Vec<String> {
         self.by().split('`').skip(1).step_by(2).map(str::to_owned).collect()
     }
 }
 
 impl State {
-    /// Differs when the policies do.
+    /// A hash of the policies, which changes whenever they do.
     #[must_use]
     pub fn policy_version(&self) -> u64 {
         first_number(&self.policies.digest().to_bytes())
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_decision_travels_with_who_asked() {
+    fn a_decision_round_trips_through_the_actor() {
         for verdict in
             [Verdict::Allowed { by: "a, b".into() }, Verdict::Denied { why: "`night` forbids it".into() }]
         {

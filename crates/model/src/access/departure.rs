@@ -1,4 +1,5 @@
-//! People who leave: their tokens and break-glass logins end, and the secrets that they know are rotated.
+//! Offboarding. When a person leaves, their tokens and break-glass logins are revoked, and the secrets that they know
+//! are rotated.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,7 @@ use crate::{
     time::Time,
 };
 
-/// The reason of every departure that a directory reports. Below level 4, nothing else marks them.
+/// The reason of every departure that a directory reports. Below level 4, only this text identifies such departures.
 pub const DIRECTORY_REASON: &str = "the directory says so";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ pub struct Departure {
 /// Who recorded a departure, which decides who may lift it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DepartureSource {
-    /// It was recorded below level 4.
+    /// The departure was recorded below level 4.
     #[default]
     Unrecorded,
     Person,
@@ -69,7 +70,7 @@ impl Departure {
     }
 }
 
-/// Says that an owner has left, or is back, under every name that they are known to have had.
+/// Records that an owner has left or returned, under all of their known names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDeparture {
     pub owner: String,
@@ -117,7 +118,7 @@ impl State {
         self.departures.get(&principal.to_lowercase())
     }
 
-    /// Whether an owner has left, and no person has recorded that under any name with which they have signed in.
+    /// Whether an owner has left according to the directory only: no person has recorded it under any of their names.
     #[must_use]
     pub fn has_left_by_directory_alone(&self, owner: &str) -> bool {
         let is_from_directory =
@@ -125,9 +126,9 @@ impl State {
         self.has_left(owner) && self.names_of(owner).iter().all(is_from_directory)
     }
 
-    /// Records `departure` under each name of the leaver, and ends their access. A refusal changes nothing.
+    /// Records `departure` under each name of the leaver, and revokes their access. A refusal changes nothing.
     pub(super) fn record_departure(&mut self, leaver: &Leaver, departure: &Departure) -> Outcome {
-        let content = self.content_digest();
+        let digest_before = self.content_digest();
         let new_names: Vec<String> = leaver.names.iter().filter(|it| !self.has_left(it)).cloned().collect();
         let is_new = !new_names.is_empty();
         let is_fourth_level = self.level() >= Level::FOURTH;
@@ -147,10 +148,14 @@ impl State {
         if is_new {
             self.rotate_exposed();
         }
-        Ok(if self.content_digest() == content { CommandEffect::Unchanged } else { CommandEffect::Changed })
+        Ok(if self.content_digest() == digest_before {
+            CommandEffect::Unchanged
+        } else {
+            CommandEffect::Changed
+        })
     }
 
-    /// Lifts those departures of the leaver that `may_lift` accepts.
+    /// Lifts the leaver's departures for which `may_lift` returns true.
     pub(super) fn record_return(
         &mut self,
         leaver: &Leaver,
@@ -177,7 +182,7 @@ impl State {
         }
     }
 
-    /// Writes all departures again, which enters them in the ledger. Below level 4 it has none.
+    /// Rewrites all departures so that they enter the ledger, which does not record them below level 4.
     pub(crate) fn enter_departures_in_ledger(&mut self) {
         for (key, row) in self.departures.clone().iter() {
             self.departures.put(key.clone(), row.clone());
@@ -186,7 +191,7 @@ impl State {
 
     fn rotate_exposed(&mut self) {
         let exposed = self.credentials.values().filter(|row| self.exposed_to(row).is_some());
-        // What is being rotated for an earlier leaver keeps its overlap.
+        // Leave a rotation for an earlier departure alone, so that it keeps its overlap.
         let is_idle = |row: &&Credential| {
             row.rotation.and_then(|id| self.rotations.get(&id)).is_none_or(|it| it.cause != Cause::Departure)
         };
@@ -195,7 +200,7 @@ impl State {
         }
     }
 
-    /// Splits the tokens under a leaver's names into those that end and those that are left alone.
+    /// Splits the tokens under a leaver's names into those to revoke and those to keep.
     fn tokens_to_end(&self, leaver: &Leaver, departure: &Departure) -> (Vec<TokenName>, Vec<TokenName>) {
         let is_directory_itself = |token: &Token| {
             departure.is_from_directory()
@@ -213,30 +218,32 @@ impl State {
         (ending, kept)
     }
 
-    /// Ends the tokens of a person, and the break-glass logins that they have asked for. A repeated departure is
-    /// reported only if it ends something.
+    /// Revokes a person's tokens and ends the break-glass grants that they requested. A repeated departure records a
+    /// finding only if it revokes something.
     fn shut_out(&mut self, leaver: &Leaver, departure: &Departure, is_new: bool) -> Result<(), Refusal> {
         let (now, person) = (self.now(), &departure.owner);
         let (ending, kept) = self.tokens_to_end(leaver, departure);
-        let lasts = |row: &Token| row.is_lasting_admin(now);
-        let stays = self.tokens.values().any(|row| lasts(row) && !ending.contains(&row.name));
-        if !stays && self.tokens.values().any(lasts) {
+        let is_lasting = |row: &Token| row.is_lasting_admin(now);
+        let admin_remains = self.tokens.values().any(|row| is_lasting(row) && !ending.contains(&row.name));
+        if !admin_remains && self.tokens.values().any(is_lasting) {
             let message = format!("`{person}` has the last admin token that does not expire");
             return refuse(Code::LastAdmin, message);
         }
         for name in &ending {
             self.tokens.update(name, |token| token.revoked = Some(now));
         }
-        // Whoever sealed an envelope has never seen its login.
-        let asked = |row: &&Grant| {
+        // The person who sealed an envelope has never seen its login.
+        let is_requested_by_leaver = |row: &&Grant| {
             row.lease.is_none() && !row.is_sealed() && leaver.acted_as(self, &row.requester, row.requested)
         };
-        let grants: Vec<Grant> = self.grants.values().filter(asked).cloned().collect();
+        let grants: Vec<Grant> = self.grants.values().filter(is_requested_by_leaver).cloned().collect();
         let end = GrantEnd::Ended { by: departure.by.clone() };
         // Fails only if the grant has already ended.
         let ended = grants.into_iter().filter_map(|grant| self.finish_early(grant, end.clone()).ok()).count();
-        let is_seen = |row: &&Token| row.is_live(now) && leaver.acted_as(self, &row.issued_by, row.issued);
-        let issued: Vec<&str> = self.tokens.values().filter(is_seen).map(|row| row.name.as_str()).collect();
+        let is_issued_by_leaver =
+            |row: &&Token| row.is_live(now) && leaver.acted_as(self, &row.issued_by, row.issued);
+        let issued: Vec<&str> =
+            self.tokens.values().filter(is_issued_by_leaver).map(|row| row.name.as_str()).collect();
         if ending.len() + ended > 0 || is_new && kept.len() + issued.len() > 0 {
             let mut text = format!(
                 "{person} has left; tokens ended: {}, break-glass grants ended: {ended}",
@@ -281,12 +288,12 @@ impl State {
         })
     }
 
-    /// Whether one of two users in turn still has its password from before Revolve.
+    /// Whether one of two alternating users still has its password from before Revolve managed it.
     fn has_user_without_turn(&self, row: &Credential) -> bool {
-        let had_turn = |user: &str| {
+        let was_rotated = |user: &str| {
             self.versions_of(&row.name).any(|it| it.principal == user && Some(it.number) <= row.current)
         };
-        matches!(row.strategy.usernames()[..], [one, other] if had_turn(one) != had_turn(other))
+        matches!(row.strategy.usernames()[..], [one, other] if was_rotated(one) != was_rotated(other))
     }
 
     /// Starts a rotation when a leaver knows the value. It does not override a pause, a hold or a rotation

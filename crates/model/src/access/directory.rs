@@ -1,4 +1,4 @@
-//! The users that a directory reports by SCIM. They grant no access: they only tell who has left, under which names.
+//! The users that a directory reports over SCIM. They grant no access, and only record who has left under which names.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,12 +19,12 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryUser {
-    /// It stays the same through renames, and is never given to another user.
+    /// Stays the same across renames, and is never reused.
     pub id: String,
     pub name: String,
     /// The directory's own id; empty if it has sent none.
     pub external_id: String,
-    /// What the directory last reported; `None` if it has removed the attribute.
+    /// The value that the directory last reported; `None` if it removed the attribute.
     pub active: Option<bool>,
     /// Oldest first.
     pub earlier_names: Vec<EarlierName>,
@@ -55,7 +55,7 @@ impl DirectoryUser {
         Self { id, name, external_id, active: Some(true), earlier_names, deleted: None }
     }
 
-    /// The present name, and then the earlier ones.
+    /// The current name, followed by the earlier ones.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         std::iter::once(self.name.as_str()).chain(self.earlier_names.iter().map(|it| it.name.as_str()))
     }
@@ -76,7 +76,7 @@ pub fn is_same_name(one: &str, other: &str) -> bool {
     one.chars().flat_map(char::to_lowercase).eq(other.chars().flat_map(char::to_lowercase))
 }
 
-/// Applies one request of a directory, with the departure or return that follows from it.
+/// Applies one SCIM request, including any departure or return that it implies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeDirectoryUser {
     pub id: String,
@@ -93,11 +93,11 @@ pub enum UserOperation {
     Delete,
 }
 
-/// Only the attributes that a request names, so that concurrent requests do not undo each other.
+/// Holds only the attributes that a request sets, so that concurrent requests do not undo each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserChanges {
     pub name: Option<String>,
-    /// An empty one removes it.
+    /// An empty string removes the attribute.
     pub external_id: Option<String>,
     pub active: ActiveChange,
 }
@@ -155,7 +155,7 @@ impl Apply for ChangeDirectoryUser {
         }
         let evicted = if is_new { self.user_to_evict(state)? } else { None };
 
-        let (content, had_left) = (state.content_digest(), state.has_left(&user.name));
+        let (digest_before, had_left) = (state.content_digest(), state.has_left(&user.name));
         let leaver = state.leaver(&user.name, Some(&user));
         let inherited = state.departure_of(&before.name).filter(|_| is_renamed).cloned();
         if let Some(departure) = self.departure(&user, inherited, state.now(), actor) {
@@ -165,7 +165,7 @@ impl Apply for ChangeDirectoryUser {
         }
         if state.has_left(&user.name) != had_left {
             let detail = format!("{}: {DIRECTORY_REASON}", if had_left { "is back" } else { "has left" });
-            state.record(content, actor, "owner.leave", format!("owner/{}", user.name), detail, None);
+            state.record(digest_before, actor, "owner.leave", format!("owner/{}", user.name), detail, None);
         }
 
         if let Some(id) = evicted {
@@ -177,7 +177,11 @@ impl Apply for ChangeDirectoryUser {
         if state.directory_users.get(&user.id) != Some(&user) {
             state.directory_users.put(user.id.clone(), user);
         }
-        Ok(if state.content_digest() == content { CommandEffect::Unchanged } else { CommandEffect::Changed })
+        Ok(if state.content_digest() == digest_before {
+            CommandEffect::Unchanged
+        } else {
+            CommandEffect::Changed
+        })
     }
 }
 
@@ -212,7 +216,7 @@ impl ChangeDirectoryUser {
             user.earlier_names.retain(|it| !is_same_name(&it.name, name));
         }
         if user.earlier_names.len() > caps::EARLIER_NAMES {
-            // A name with a working token must stay, or the token would outlive a departure.
+            // Keep every name that has a valid token, or the token would outlive a departure.
             let is_unused = |it: &EarlierName| state.live_tokens_of(&it.name).is_empty();
             let Some(unused) = user.earlier_names.iter().position(is_unused) else {
                 let message = format!(
@@ -238,8 +242,8 @@ impl ChangeDirectoryUser {
         Ok(user)
     }
 
-    /// In a full table, the user who was deleted first makes room. Leavers get further room, so that the limit on
-    /// users does not keep anybody in.
+    /// When the table is full, returns the user who was deleted first. Leavers get a higher limit, so that a full table
+    /// does not prevent offboarding.
     fn user_to_evict(&self, state: &State) -> Result<Option<String>, Refusal> {
         let count = state.directory_users.len();
         if count < caps::DIRECTORY_USERS {
@@ -253,7 +257,8 @@ impl ChangeDirectoryUser {
         Ok(deleted.map(|(_, id)| id.clone()))
     }
 
-    /// The departure to record, if any. `inherited` is that of the name before a rename, which follows the user.
+    /// The departure to record, if any. `inherited` is the departure under the user's name before a rename; it carries
+    /// over.
     fn departure(
         &self,
         user: &DirectoryUser,
@@ -278,7 +283,8 @@ impl ChangeDirectoryUser {
     }
 }
 
-/// A directory lifts only its own departures. Of a predecessor's, it lifts only that of the name which was passed on.
+/// A directory may lift only departures that it recorded. For an earlier holder of the user's name, it may lift only
+/// the departure under that name.
 fn may_lift(user: &DirectoryUser, departure: &Departure) -> bool {
     match &departure.source {
         DepartureSource::Directory { user: id } => {
@@ -298,7 +304,7 @@ impl State {
         self.directory_users.values().filter(|row| row.deleted.is_none())
     }
 
-    /// The user who has this name, or who had it and has no successor.
+    /// The user who has this name, or who had it earlier if it has not been reassigned.
     pub(super) fn directory_user_known_as(&self, name: &str) -> Option<&DirectoryUser> {
         self.existing_directory_users().find(|row| {
             is_same_name(&row.name, name)

@@ -1,4 +1,4 @@
-//! What a departure covers: which names are the leaver's, and which tokens under them are a person's.
+//! Determines what a departure covers: the leaver's names, and the personal tokens under those names.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::{State, time::Time};
 pub(super) struct Leaver {
     /// The name that was reported comes first.
     pub(super) names: Vec<String>,
-    /// Names that are somebody else's now, each with the time until which it was the leaver's.
+    /// Names that now belong to another person, each with the time until which it was the leaver's.
     passed_on: Vec<(String, Time)>,
 }
 
@@ -21,7 +21,7 @@ impl Leaver {
         Self { names, passed_on: Vec::new() }
     }
 
-    /// Whether the leaver is who acted as `name` at that time.
+    /// Whether `name` belonged to the leaver at time `at`.
     pub(super) fn acted_as(&self, state: &State, name: &str, at: Time) -> bool {
         match self.passed_on.iter().find(|(passed_on, _)| is_same_name(passed_on, name)) {
             Some((_, until)) => at <= *until,
@@ -38,8 +38,8 @@ impl Leaver {
 }
 
 impl State {
-    /// The working tokens that act under any name of this owner, whether a person or a machine holds them. Those
-    /// that workloads get for their own proof are left out.
+    /// The valid tokens whose principal is any name of this owner, whether a person or a machine holds them. Tokens
+    /// that workloads obtained by exchanging a proof are excluded.
     #[must_use]
     pub fn tokens_named_after(&self, owner: &str) -> Vec<&Token> {
         let mut tokens = self.leaver(owner, self.directory_user_known_as(owner)).live_tokens(self);
@@ -53,7 +53,7 @@ impl State {
         self.tokens.values().filter(is_theirs).collect()
     }
 
-    /// Collects the names that belong to `name` by sign-in, and by the renames of its directory user.
+    /// Collects all names of the person called `name`, from their sign-ins and the renames of their directory user.
     pub(super) fn leaver(&self, name: &str, user: Option<&DirectoryUser>) -> Leaver {
         let mut own = vec![name];
         let mut passed_on = Vec::new();
@@ -66,7 +66,8 @@ impl State {
                     own.push(&earlier.name);
                 }
             }
-            // Sign-ins link an address to all its holders, but the directory knows a predecessor to be somebody else.
+            // Sign-ins link an address to all its holders, but the directory knows that an earlier holder is another
+            // person.
             let is_predecessor = |row: &&DirectoryUser| {
                 row.id != user.id && own.iter().any(|name| row.earlier_name(name).is_some())
             };
@@ -84,13 +85,13 @@ impl State {
         earlier.is_taken || self.has_other_account_signed_in(&earlier.name, earlier.until, &user.name)
     }
 
-    /// Whether a token is a person's, and so ends when they leave. People and machines share names, and a token's
-    /// principal is its own name unless one was given.
+    /// Whether a token belongs to a person, and so is revoked when they leave. This takes heuristics, because people
+    /// and machines share one namespace, and a token's principal defaults to the token's name.
     pub(super) fn is_personal_token(&self, token: &Token) -> bool {
         let principal = token.principal.as_str();
         match token.role {
             Role::Operator | Role::Approver | Role::Auditor => true,
-            // The first token of a cluster and a spare one act under their own names, and use does not renew them.
+            // A cluster's first token and spare admin tokens act under their own names and have fixed lifetimes.
             Role::Admin => {
                 !token.acts_under_own_name()
                     || token.terms != Terms::Fixed

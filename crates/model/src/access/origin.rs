@@ -1,4 +1,4 @@
-//! Who asked for a task or a lease, and by which proof.
+//! Records who requested a task or a lease, and how they authenticated.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::{
     table::Row,
 };
 
-/// The claims by which GitHub, GitLab and Kubernetes name a run, a job and a pod.
+/// The claims with which GitHub, GitLab and Kubernetes identify a run, a job or a pod.
 pub const RUN_CLAIMS: [&str; 12] = [
     "repository",
     "workflow_ref",
@@ -34,23 +34,23 @@ pub const RUN_CLAIMS: [&str; 12] = [
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
-    /// Who asked for the lease, or started or declared the task.
+    /// The principal that requested the lease, or started or declared the task.
     pub by: String,
-    /// How they authenticated, in words.
+    /// A description of how the principal authenticated.
     pub proof: String,
-    /// The proof's [`RUN_CLAIMS`], and for a lease those that its task is bound to.
+    /// The proof's [`RUN_CLAIMS`]. For a lease, also the claims that its task is bound to.
     pub claims: BTreeMap<String, String>,
-    /// The policies that allowed it; empty where none applied.
+    /// The policies that allowed the request; empty if none applied.
     pub policies: Vec<String>,
     /// The gate that holds the login of a lease.
     pub gate: Option<ConsumerName>,
 }
 
-/// How [`Origin::proof`] begins for a workload's JWT or certificate.
+/// The prefix of [`Origin::proof`] for a workload's JWT or certificate.
 const WORKLOAD_PROOF: &str = "workload proof";
 
 impl Origin {
-    /// Whether a workload showed a JWT or a certificate for it.
+    /// Whether a workload authenticated with a JWT or a certificate.
     #[must_use]
     pub fn is_exchanged(&self) -> bool {
         self.proof.starts_with(WORKLOAD_PROOF)
@@ -62,24 +62,24 @@ impl Origin {
     }
 }
 
-/// That of a lease. It is kept as long as the lease.
+/// Only the origins of leases are stored as rows. Each is kept as long as its lease.
 impl Row for Origin {
     type Key = GrantId;
     const TAG: u8 = 140;
 }
 
-/// The sender of a command, as its token shows it.
+/// The sender of a command, as identified by its token.
 pub(crate) struct Requester<'a> {
     pub(crate) principal: &'a str,
     /// False for the cluster's own commands.
     pub(crate) has_token: bool,
-    /// None also if it expired and was dropped while the command was under way.
+    /// Also `None` if the token expired and was removed while the command was in flight.
     token: Option<Token>,
     decision: Option<Decision>,
 }
 
 impl<'a> Requester<'a> {
-    /// `actor` is the whole actor of a command, with token and decision.
+    /// Parses the full actor of a command, including its token and policy decision.
     pub(crate) fn of(state: &State, actor: &'a str) -> Self {
         let (actor, decision) = Decision::detach(actor);
         let (principal, name) = who(actor);
@@ -105,14 +105,14 @@ impl<'a> Requester<'a> {
         self.token.as_ref().map_or(self.has_token, |token| token.role == Role::Workload)
     }
 
-    /// A claim of its proof, by name or by JSON pointer.
+    /// Looks up a claim of the sender's proof, by name or by JSON pointer.
     pub(crate) fn claim(&self, name: &str) -> Option<&String> {
         let Terms::Exchanged { claims, .. } = &self.token.as_ref()?.terms else { return None };
         let plain = name.strip_prefix('/').filter(|rest| !rest.contains('/'));
         claims.get(plain.unwrap_or(name))
     }
 
-    /// `bound` names further claims to keep.
+    /// Builds the origin to record. `bound` names claims to keep in addition to [`RUN_CLAIMS`].
     pub(crate) fn origin<'b>(&self, bound: impl IntoIterator<Item = &'b String>) -> Origin {
         let names = RUN_CLAIMS.map(str::to_owned).into_iter().chain(bound.into_iter().cloned());
         let claims = names.filter_map(|name| self.claim(&name).cloned().map(|value| (name, value)));
@@ -135,7 +135,7 @@ fn proof(token: &Token) -> String {
 }
 
 impl State {
-    /// None for a lease from before feature level 3, or one that a restore took from the ledger.
+    /// Returns `None` for a lease from before feature level 3, or one that a restore recovered from the ledger.
     #[must_use]
     pub fn origin_of(&self, lease: GrantId) -> Option<&Origin> {
         self.origins.get(&lease)

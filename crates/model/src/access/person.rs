@@ -1,4 +1,5 @@
-//! Who is who. Addresses change and are reassigned, so a name belongs to the first account that signs in with it.
+//! Maps sign-in accounts to principals. Addresses change and are reassigned, so a name belongs to the first account
+//! that signs in with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +16,10 @@ use crate::{
     time::Time,
 };
 
-/// One name of a person. Somebody who has changed their address has several.
+/// One name of a person. A person who has changed their address has several.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
-    /// What the provider called them, such as `ada@example.com`.
+    /// The address that the provider reported, such as `ada@example.com`.
     pub address: String,
     /// 1 for the first person with this address, 2 for the next.
     pub holder: u32,
@@ -34,12 +35,12 @@ impl Row for Person {
     const TAG: u8 = 90;
 }
 
-/// Who an ID token is about.
+/// The subject of an ID token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProviderAccount {
     /// The claim that holds the subject, and the issuer.
     pub provider: String,
-    /// The provider never gives it to anybody else.
+    /// The provider never reassigns a subject.
     pub subject: String,
     pub address: String,
 }
@@ -59,25 +60,25 @@ impl Person {
 }
 
 impl State {
-    /// The name with which an account acts: its address, or `ADDRESS#2` if another account had that address before.
+    /// The principal of an account: its address, or `ADDRESS#2` if another account had that address before.
     #[must_use]
     pub fn principal_of(&self, account: &ProviderAccount) -> String {
         name_of(&account.address, self.holder_of(account))
     }
 
-    /// The name under which the person of this account has left, if they have.
+    /// The name under which this account's departure is recorded, if any.
     #[must_use]
     pub fn left_as(&self, account: &ProviderAccount) -> Option<String> {
         // A successor's departure under an earlier address does not concern this person.
         let user = self.directory_user_known_as(&account.address);
-        let is_passed_on =
+        let is_reassigned =
             |name: &str| user.and_then(|it| it.earlier_name(name)).is_some_and(|it| it.is_taken);
-        let known = self.people.values().filter(|row| row.has(account)).map(Person::name);
-        let known = known.filter(|name| !is_passed_on(name));
-        known.chain([account.address.clone(), self.principal_of(account)]).find(|name| self.has_left(name))
+        let names = self.people.values().filter(|row| row.has(account)).map(Person::name);
+        let names = names.filter(|name| !is_reassigned(name));
+        names.chain([account.address.clone(), self.principal_of(account)]).find(|name| self.has_left(name))
     }
 
-    /// Whether both names are of one person, however they spell theirs, and whichever address they had.
+    /// Whether both names belong to one person, ignoring case, whitespace and changes of address.
     #[must_use]
     pub fn is_same_person(&self, one: &str, other: &str) -> bool {
         if one == other || self.level() < Level::SECOND {
@@ -88,21 +89,23 @@ impl State {
         one == other || rows.is_some_and(|(one, other)| one.shares_account_with(other))
     }
 
-    /// Also true of two holders of one address, because that may be one person whose account was made anew.
+    /// Like [`Self::is_same_person`], but also true for two holders of one address: the account may have been
+    /// recreated.
     pub(crate) fn may_be_same_person(&self, one: &str, other: &str) -> bool {
-        let covers = |name, wanted| self.names_of(name).iter().any(|it| self.is_same_person(it, wanted));
+        let covers =
+            |name, candidate| self.names_of(name).iter().any(|it| self.is_same_person(it, candidate));
         covers(one, other) || covers(other, one)
     }
 
-    /// `name` itself, and then every other name of those who have it as their name or address.
+    /// Returns `name`, followed by all other names of the people who have it as their name or address.
     pub(crate) fn names_of(&self, name: &str) -> Vec<String> {
         let key = plain(name);
-        let is_meant = |(own, row): &(&String, &Person)| **own == key || plain(&row.address) == key;
-        let meant: Vec<&Person> = self.people.iter().filter(is_meant).map(|(_, row)| row).collect();
+        let is_match = |(own, row): &(&String, &Person)| **own == key || plain(&row.address) == key;
+        let matching: Vec<&Person> = self.people.iter().filter(is_match).map(|(_, row)| row).collect();
         let others = self
             .people
             .iter()
-            .filter(|(own, row)| **own != key && meant.iter().any(|one| one.shares_account_with(row)));
+            .filter(|(own, row)| **own != key && matching.iter().any(|one| one.shares_account_with(row)));
         std::iter::once(name.to_owned()).chain(others.map(|(_, row)| row.name())).collect()
     }
 
@@ -155,12 +158,12 @@ impl State {
             return own.holder;
         }
         let mut holder = match holders().max_by_key(|row| row.holder) {
-            // Two providers that know one address are taken to mean one person.
+            // The same address at two providers is assumed to be one person.
             Some(last) if !last.accounts.contains_key(&account.provider) => return last.holder,
             Some(last) => last.holder + 1,
             None => 1,
         };
-        // Somebody's address may itself end in `#2`.
+        // An address may itself end in `#2`.
         while self.people.contains(&name_of(&address, holder)) {
             holder += 1;
         }

@@ -1,4 +1,4 @@
-//! Audit records without a change: secrets that were read, and refused calls.
+//! Commands that audit secret reads and refused calls.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub struct RecordRead {
     pub version: u32,
     /// The consumer that read it, if it was one.
     pub reader: Option<ConsumerName>,
-    /// Where that consumer called from; empty if it is unknown.
+    /// The consumer's network address; empty if unknown.
     pub address: String,
 }
 
@@ -27,7 +27,7 @@ pub struct RecordRefusals {
     pub refusals: Vec<EdgeRefusal>,
 }
 
-/// A refusal made at the edge: nothing of the request reached the model.
+/// A request that a node refused before it reached the model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EdgeRefusal {
     /// The caller, if known.
@@ -35,7 +35,7 @@ pub struct EdgeRefusal {
     pub action: String,
     pub object: String,
     pub code: String,
-    /// How many of the same kind this one stands for.
+    /// The number of identical refusals that this entry represents.
     pub count: u32,
 }
 

@@ -4,20 +4,20 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
-    /// Everything but approving its own grants.
+    /// May do everything except approve its own grants.
     Admin,
-    /// Declare, rotate, revoke, ask for break-glass.
+    /// May declare, rotate and revoke, and request break-glass access.
     Operator,
-    /// Decide on and review break-glass.
+    /// May approve, deny and review break-glass requests.
     Approver,
     Auditor,
-    /// Follow its own feed, answer for itself, read the credentials it is subscribed to.
+    /// May follow its own feed, acknowledge its events and read the credentials that it subscribes to.
     Consumer,
-    /// Have leases as one identity.
+    /// May obtain leases as one identity.
     Workload,
-    /// Take encrypted backups and export the ledger.
+    /// May take encrypted backups and export the ledger.
     Backup,
-    /// Make the calls to the targets of one private network.
+    /// May execute the calls to the targets of one private network.
     Worker,
 }
 

@@ -1,4 +1,4 @@
-//! What a token that is limited to environments or owners may change.
+//! Checks what a token that is limited to certain environments or owners may change.
 
 use crate::{
     State,
@@ -17,11 +17,11 @@ pub enum Scope<'a> {
     Identity(&'a IdentityName),
     Credential(&'a CredentialName),
     Target(&'a TargetName),
-    /// It belongs to everybody.
+    /// A cluster-wide resource, which a limited token cannot change.
     Shared(&'static str),
-    /// An identity as it is to be.
+    /// An identity as the command declares it.
     Declared(&'a Identity),
-    /// A consumer as it is to be: it has an owner, and no environment.
+    /// A consumer as the command declares it. Only its owner is checked, not an environment.
     Consumer(&'a PutConsumer),
     /// The users of a directory.
     Directory,
@@ -31,7 +31,7 @@ pub enum Scope<'a> {
 const DIRECTORY_ENVIRONMENT: &str = "scim";
 
 impl Token {
-    /// Whether it changes everything that its role may change.
+    /// Whether the token is limited only by its role.
     #[must_use]
     pub const fn is_unlimited(&self) -> bool {
         self.environments.is_empty() && self.owners.is_empty()
@@ -58,7 +58,7 @@ impl State {
         command.scopes(self).into_iter().find_map(|scope| self.outside(token, &scope))
     }
 
-    /// Whether everything that there is at a target is within the limits of the token.
+    /// Whether all credentials at a target are within the token's scope.
     #[must_use]
     pub fn reaches_target(&self, token: &Token, target: &TargetName) -> bool {
         token.is_unlimited() || self.outside(token, &Scope::Target(target)).is_none()
@@ -66,7 +66,7 @@ impl State {
 
     fn outside(&self, token: &Token, scope: &Scope<'_>) -> Option<String> {
         let is_outside = |row: &Identity| !token.covers(row);
-        let place = |row: &Identity| format!("of {} in {}", row.owner, row.environment);
+        let ownership = |row: &Identity| format!("of {} in {}", row.owner, row.environment);
         let identity_of = |name: &CredentialName| {
             self.credentials.get(name).and_then(|row| self.identities.get(&row.identity))
         };
@@ -75,19 +75,19 @@ impl State {
                 .identities
                 .get(name)
                 .filter(|row| is_outside(row))
-                .map(|row| format!("identity `{name}` {}", place(row))),
+                .map(|row| format!("identity `{name}` {}", ownership(row))),
             Scope::Credential(name) => identity_of(name)
                 .filter(|row| is_outside(row))
-                .map(|row| format!("credential `{name}` {}", place(row))),
+                .map(|row| format!("credential `{name}` {}", ownership(row))),
             // A target is in scope only if everything at it is.
             Scope::Target(name) => {
-                let mut there = self.index.credentials_at(name).filter_map(identity_of).peekable();
-                let is_out = there.peek().is_none() || there.any(is_outside);
+                let mut identities = self.index.credentials_at(name).filter_map(identity_of).peekable();
+                let is_out = identities.peek().is_none() || identities.any(is_outside);
                 is_out.then(|| format!("target `{name}`, where others have credentials as well"))
             }
-            Scope::Shared(what) => Some((*what).to_owned()),
+            Scope::Shared(description) => Some((*description).to_owned()),
             Scope::Declared(row) => {
-                is_outside(row).then(|| format!("identity `{}` {}", row.name, place(row)))
+                is_outside(row).then(|| format!("identity `{}` {}", row.name, ownership(row)))
             }
             Scope::Consumer(put) => (!is_in(&token.owners, &put.owner))
                 .then(|| format!("consumer `{}` of {}", put.name, put.owner)),

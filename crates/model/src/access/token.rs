@@ -25,10 +25,10 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     pub name: TokenName,
-    /// The person or machine that acts with it; several tokens of one person carry the same.
+    /// The person or machine that acts with the token. All tokens of one person have the same principal.
     pub principal: String,
     pub role: Role,
-    /// The consumer it speaks for; set for [`Role::Consumer`] and nothing else.
+    /// The consumer that the token acts for. Set only for [`Role::Consumer`].
     pub consumer: Option<ConsumerName>,
     /// SHA-256 of the secret, which has 256 random bits.
     pub hash: [u8; 32],
@@ -37,41 +37,43 @@ pub struct Token {
     pub revoked: Option<Time>,
     /// Empty if the issuer was not recorded.
     pub issued_by: String,
-    /// What it is for, as far as that was said.
+    /// The purpose of the token, if the issuer gave one.
     pub reason: String,
-    /// The only environments in which it changes anything; all when there are none.
+    /// Limits changes to these environments. Empty means no limit.
     pub environments: Vec<String>,
-    /// The only owners for whose identities it changes anything; all when there are none.
+    /// Limits changes to the identities of these owners. Empty means no limit.
     pub owners: Vec<String>,
     pub renewed: Option<Time>,
-    /// The identity as which its holder has leases.
+    /// The identity under which the holder obtains leases.
     pub identity: Option<IdentityName>,
     pub terms: Terms,
 }
 
-/// What else decides how long a token works.
+/// How a token was obtained, and how its expiry behaves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Terms {
     #[default]
     Fixed,
-    /// Each use moves its end on, up to [`caps::TOKEN_MAX`].
+    /// Each use extends the expiry, up to [`caps::TOKEN_MAX`].
     Sliding,
-    /// A workload exchanged a proof with this SHA-256 and these claims for it, from this address, if that is known.
+    /// Issued in exchange for a workload's proof. Holds the proof's SHA-256, its claims and the caller's address, if
+    /// known.
     Exchanged { proof: [u8; 32], from: String, claims: BTreeMap<String, String> },
-    /// A person signed in for it, and was in these groups then.
+    /// Issued when a person signed in. Holds their groups at that time.
     SignedIn { account: Option<ProviderAccount>, groups: Vec<String> },
-    /// A remote worker of this network exchanges it once for a secret of its own.
+    /// A remote worker of this network exchanges it once for its own secret.
     Invitation { network: NetworkName },
-    /// A remote worker of this network has it. It slides as well.
+    /// Held by a remote worker of this network. Each use extends the expiry.
     Worker { network: NetworkName },
-    /// Remote workers of this network enroll with it under names of their own, at most `max_workers` at a time.
+    /// Remote workers of this network enroll with it under their own names, at most `max_workers` at a time.
     ReusableInvitation { network: NetworkName, max_workers: u32 },
-    /// A remote worker that enrolled with this reusable invitation has it. It slides, and is revoked with the invitation.
+    /// Held by a remote worker that enrolled with this reusable invitation. Each use extends the expiry, and revoking
+    /// the invitation revokes this token too.
     WorkerReplica { network: NetworkName, invitation: TokenName },
 }
 
 impl Terms {
-    /// Whether each use moves the end on.
+    /// Whether each use extends the expiry.
     #[must_use]
     pub const fn slides(&self) -> bool {
         matches!(self, Self::Sliding | Self::Worker { .. } | Self::WorkerReplica { .. })
@@ -89,7 +91,7 @@ impl Terms {
         }
     }
 
-    /// Whether it belongs to a remote worker that has enrolled.
+    /// Whether the token belongs to a remote worker that has enrolled.
     #[must_use]
     pub const fn is_enrolled_worker(&self) -> bool {
         matches!(self, Self::Worker { .. } | Self::WorkerReplica { .. })
@@ -137,7 +139,7 @@ impl Token {
         if let Terms::SignedIn { groups, .. } = &self.terms { groups } else { &[] }
     }
 
-    /// Whether it is an admin's, and works for as long as somebody uses it.
+    /// Whether this is a valid admin token that does not expire as long as it is used.
     pub(crate) fn is_lasting_admin(&self, now: Time) -> bool {
         self.role == Role::Admin
             && self.is_live(now)
@@ -149,12 +151,12 @@ impl Token {
     #[must_use]
     pub fn renewal(&self, now: Time) -> Option<Time> {
         if self.terms.slides() {
-            let (idle, noted_every) = match self.terms.invitation() {
+            let (idle, record_interval) = match self.terms.invitation() {
                 Some(_) => (REPLICA_IDLE, REPLICA_USE_NOTED_EVERY),
                 None => (caps::TOKEN_IDLE, caps::TOKEN_USE_NOTED_EVERY),
             };
             let renewed = now.plus(idle).min(self.issued.plus(caps::TOKEN_MAX));
-            let is_due = now.since(self.renewed.unwrap_or(self.issued)) >= noted_every;
+            let is_due = now.since(self.renewed.unwrap_or(self.issued)) >= record_interval;
             return (is_due && self.is_live(now) && Some(renewed) > self.expires).then_some(renewed);
         }
         let renewed_for = match self.role {
@@ -170,14 +172,14 @@ impl Token {
                 return None;
             }
         };
-        let end = self.expires.filter(|_| self.is_live(now))?;
-        let lifetime = end.since(self.renewed.unwrap_or(self.issued));
-        let last = self.issued.plus(renewed_for);
-        let renewed = now.plus(lifetime).min(last);
-        (end.since(now).0 <= lifetime.0 / 3 && renewed > end).then_some(renewed)
+        let expiry = self.expires.filter(|_| self.is_live(now))?;
+        let lifetime = expiry.since(self.renewed.unwrap_or(self.issued));
+        let latest_expiry = self.issued.plus(renewed_for);
+        let renewed = now.plus(lifetime).min(latest_expiry);
+        (expiry.since(now).0 <= lifetime.0 / 3 && renewed > expiry).then_some(renewed)
     }
 
-    /// Whether a workload got it for its own proof, or a person by signing in.
+    /// Whether the token was issued in exchange for a workload's proof or a person's sign-in.
     #[must_use]
     pub fn is_exchanged(&self) -> bool {
         let name = self.name.as_str();
@@ -189,7 +191,7 @@ impl Token {
 /// Name prefix of exchanged workload tokens. The initial expiry follows it, so names sort by expiry.
 pub const EXCHANGED: &str = "exchanged.";
 
-/// The same for people who have signed in.
+/// Name prefix of sign-in tokens, which sort by expiry in the same way.
 pub const SIGNED_IN: &str = "signed-in.";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -202,11 +204,11 @@ pub struct IssueToken {
     pub hash: [u8; 32],
     pub expires: Option<Time>,
     pub reason: String,
-    /// The only environments in which it changes anything; all when there are none.
+    /// Limits changes to these environments. Empty means no limit.
     pub environments: Vec<String>,
-    /// The only owners for whose identities it changes anything; all when there are none.
+    /// Limits changes to the identities of these owners. Empty means no limit.
     pub owners: Vec<String>,
-    /// The identity as which its holder has leases.
+    /// The identity under which the holder obtains leases.
     pub identity: Option<IdentityName>,
     pub terms: Terms,
 }
@@ -328,7 +330,7 @@ impl IssueToken {
         }
     }
 
-    /// Consumers and workloads name whom they stand for, and no other role does.
+    /// Checks that a consumer token names its consumer, a workload token its identity, and other tokens neither.
     fn check_binding(&self, state: &State) -> Result<(), Refusal> {
         match (&self.consumer, self.role) {
             (Some(consumer), Role::Consumer) => drop(state.known_consumer(consumer)?.name.clone()),
@@ -369,14 +371,14 @@ impl IssueToken {
 }
 
 impl State {
-    /// Notices a proof that is shown from a second address while the token for the first one works.
+    /// Records a finding if a proof is presented from a second address while the token for the first is still valid.
     fn note_proof(&mut self, token: &Token) {
         let (Terms::Exchanged { proof, from, .. }, Some(identity)) = (&token.terms, &token.identity) else {
             return;
         };
         let before = self.tokens.range(..token.name.clone()).rev().take(caps::EXCHANGED_LOOKED_AT);
-        let behind = self.tokens.range(token.name.clone()..).take(caps::EXCHANGED_LOOKED_AT);
-        let other = before.chain(behind).find_map(|(_, row)| match &row.terms {
+        let after = self.tokens.range(token.name.clone()..).take(caps::EXCHANGED_LOOKED_AT);
+        let other = before.chain(after).find_map(|(_, row)| match &row.terms {
             Terms::Exchanged { proof: same, from: other, .. } if same == proof && other != from => {
                 Some(other)
             }
@@ -403,8 +405,8 @@ impl State {
     /// Removes expired workload and sign-in tokens, because every exchange creates one.
     fn forget_exchanged_tokens(&mut self) {
         let now = self.now();
-        let first = |beginning: &str| {
-            let from: TokenName = beginning.parse().expect("it is a name");
+        let first = |prefix: &str| {
+            let from: TokenName = prefix.parse().expect("the prefix is a valid name");
             self.tokens.range(from..).take(caps::EXCHANGED_LOOKED_AT)
         };
         let ended: Vec<TokenName> = first(EXCHANGED)
@@ -418,7 +420,7 @@ impl State {
     }
 }
 
-/// Issues an admin token to somebody who has proven the root key.
+/// Issues an admin token to a caller who has proven possession of the root key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoverAdmin {
     pub name: TokenName,
@@ -465,8 +467,8 @@ impl Apply for RenewToken {
         let Some(token) = state.tokens.get(&self.name) else {
             return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
         };
-        let Some(end) = token.renewal(now) else { return Ok(CommandEffect::Unchanged) };
-        let renewed = Token { expires: Some(end), renewed: Some(now), ..token.clone() };
+        let Some(expiry) = token.renewal(now) else { return Ok(CommandEffect::Unchanged) };
+        let renewed = Token { expires: Some(expiry), renewed: Some(now), ..token.clone() };
         state.tokens.put(self.name.clone(), renewed);
         Ok(CommandEffect::Changed)
     }
@@ -491,9 +493,9 @@ impl Apply for RevokeToken {
             return Ok(CommandEffect::Unchanged);
         }
         let is_admin = |token: &Token| token.role == Role::Admin && token.is_live(now);
-        let others =
+        let has_other_admin =
             state.tokens.values().any(|other| other.name != self.name && other.is_lasting_admin(now));
-        if is_admin(token) && !others {
+        if is_admin(token) && !has_other_admin {
             let message = format!("`{}` is the last admin token that does not expire", self.name);
             return refuse(Code::LastAdmin, message);
         }

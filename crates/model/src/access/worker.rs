@@ -18,22 +18,22 @@ use crate::{
     time::{Span, Time},
 };
 
-/// Lifetime of an invitation for one worker, unless another is given.
+/// Default lifetime of an invitation for one worker.
 pub const INVITATION_TTL: Span = Span::hours(1);
-/// The same for a reusable invitation.
+/// Default lifetime of a reusable invitation.
 pub const REUSABLE_INVITATION_TTL: Span = Span::days(90);
 const REUSABLE_INVITATION_MAX: Span = Span::days(365);
 /// Highest `max_workers` of a reusable invitation.
 const REPLICAS_MAX: u32 = 256;
 /// Length of the random part of a replica's name, which is `INVITATION.SUFFIX`.
 pub const REPLICA_SUFFIX_BYTES: usize = 8;
-/// How long a replica's token works after its last recorded use.
+/// How long a replica's token stays valid after its last recorded use.
 pub(super) const REPLICA_IDLE: Span = Span::hours(24);
 pub(super) const REPLICA_USE_NOTED_EVERY: Span = Span::hours(4);
 /// How long a new replica may take to connect before another one can take its place.
 const REPLICA_CONNECTS_WITHIN: Span = Span::seconds(30);
 
-/// A private network, for as long as a target names it or a worker of it is connected.
+/// A private network. The row exists as long as a target refers to the network or one of its workers is connected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
     /// The workers that are connected to each node. Nodes without one are left out.
@@ -47,8 +47,8 @@ impl Row for Network {
     const TAG: u8 = 110;
 }
 
-/// Spends an invitation: its token gets a new secret, which only the worker knows. For a reusable invitation, `name` is a new
-/// one of the form `INVITATION.SUFFIX`, which gets a token of its own.
+/// Redeems an invitation: its token gets a new secret, which only the worker knows. For a reusable invitation, `name`
+/// is a new name of the form `INVITATION.SUFFIX`, and the worker gets its own token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrollWorker {
     pub name: TokenName,
@@ -56,7 +56,7 @@ pub struct EnrollWorker {
     pub hash: [u8; 32],
 }
 
-/// All workers that are connected to a node.
+/// Reports all workers that are connected to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportWorkers {
     pub node: NodeId,
@@ -95,7 +95,7 @@ impl Apply for EnrollWorker {
 }
 
 impl EnrollWorker {
-    /// The new worker's token and its invitation, if the name is free and belongs to a reusable invitation that still works.
+    /// The new worker's token and its invitation, if the name is free and belongs to a valid reusable invitation.
     fn replica(&self, state: &State) -> Option<(Token, Token)> {
         let now = state.now();
         let (prefix, _) =
@@ -136,10 +136,10 @@ impl Apply for ReportWorkers {
         for name in names {
             let old = state.networks.get(&name).cloned();
             let mut row = old.unwrap_or(Network { workers: BTreeMap::new(), changed: now });
-            let had = row.workers.remove(&self.node).is_some();
-            let has = self.workers.get(&name).filter(|workers| !workers.is_empty());
-            row.workers.extend(has.map(|workers| (self.node, workers.clone())));
-            if had != has.is_some() {
+            let had_workers = row.workers.remove(&self.node).is_some();
+            let reported = self.workers.get(&name).filter(|workers| !workers.is_empty());
+            row.workers.extend(reported.map(|workers| (self.node, workers.clone())));
+            if had_workers != reported.is_some() {
                 row.changed = now;
             }
             state.networks.put(name, row);
@@ -150,7 +150,7 @@ impl Apply for ReportWorkers {
 }
 
 impl IssueToken {
-    /// A worker's token begins as an invitation, and nobody else's does.
+    /// Checks that a worker token is issued as an invitation, and that no other token is.
     pub(super) fn check_invitation(&self, state: &State) -> Result<(), Refusal> {
         match (self.role == Role::Worker, self.terms.network()) {
             (false, None) => Ok(()),
@@ -182,7 +182,7 @@ impl IssueToken {
         Ok(())
     }
 
-    /// Whether it invites a worker under the name of an earlier one. No other token's name is ever reused.
+    /// Whether this invites a worker under the name of an earlier worker. Other token names are never reused.
     pub(super) fn replaces_worker(&self, state: &State) -> bool {
         state.level() >= Level::FOURTH
             && self.role == Role::Worker
@@ -191,14 +191,14 @@ impl IssueToken {
 }
 
 impl State {
-    /// What `node` has reported last.
+    /// The workers that `node` last reported.
     #[must_use]
     pub fn workers_at(&self, node: NodeId) -> BTreeMap<NetworkName, BTreeSet<TokenName>> {
         let rows = self.networks.iter();
         rows.filter_map(|(name, row)| Some((name.clone(), row.workers.get(&node)?.clone()))).collect()
     }
 
-    /// The nodes that a worker is connected to. What a silent node has reported may be out of date, and is left out.
+    /// The nodes that a worker is connected to. Unreachable nodes are omitted, because their reports may be stale.
     pub fn nodes_of_worker<'a>(&'a self, token: &'a Token) -> impl Iterator<Item = NodeId> + 'a {
         let row = token.terms.network().and_then(|name| self.networks.get(name));
         let connected = row.into_iter().flat_map(|row| &row.workers);
@@ -209,12 +209,13 @@ impl State {
             .map(|(node, _)| *node)
     }
 
-    /// The workers that enrolled with a reusable invitation, including dead ones that are not removed yet.
+    /// The workers that enrolled with a reusable invitation, including expired and revoked ones that are not pruned
+    /// yet.
     pub fn replicas_of<'a>(&'a self, invitation: &'a TokenName) -> impl Iterator<Item = &'a Token> + 'a {
         self.tokens.values().filter(move |token| token.terms.invitation() == Some(invitation))
     }
 
-    /// Revokes a token as a command of its own, so that the ledger records it even if the row is overwritten next.
+    /// Revokes a token with a separate command, so that the ledger records it even if the row is overwritten next.
     pub(super) fn revoke_worker(
         &mut self,
         name: &TokenName,
@@ -228,21 +229,28 @@ impl State {
         self.apply_by_itself(&StampedCommand { at: self.now(), actor: actor.to_owned(), command }).map(drop)
     }
 
-    /// Removes dead replicas. If the invitation is at its limit, revokes the disconnected replica that was renewed longest ago.
+    /// Prunes expired and revoked replicas. If the invitation is at its limit, first revokes the disconnected replica
+    /// that was renewed longest ago.
     fn make_room_for_replica(&mut self, invitation: &Token) -> Result<(), Refusal> {
         let (now, name) = (self.now(), &invitation.name);
         let live: Vec<&Token> = self.replicas_of(name).filter(|token| token.is_live(now)).collect();
         let max = invitation.terms.max_workers().unwrap_or_default();
         if live.len() >= max as usize {
-            let gone = live.into_iter().filter(|token| {
+            let disconnected = live.into_iter().filter(|token| {
                 now.since(token.issued) >= REPLICA_CONNECTS_WITHIN
                     && self.nodes_of_worker(token).next().is_none()
             });
-            let Some(gone) = gone.min_by_key(|token| token.expires).map(|token| token.name.clone()) else {
+            let Some(disconnected) =
+                disconnected.min_by_key(|token| token.expires).map(|token| token.name.clone())
+            else {
                 let message = format!("invitation `{name}` has reached its limit of {max} workers at a time");
                 return refuse(Code::InUse, message);
             };
-            self.revoke_worker(&gone, SYSTEM, "it was disconnected, and a new worker needed its place")?;
+            self.revoke_worker(
+                &disconnected,
+                SYSTEM,
+                "it was disconnected, and a new worker needed its place",
+            )?;
         }
         // A backup cannot bring these back: they have expired there too, or the ledger has their revocation.
         let dead =
@@ -253,7 +261,7 @@ impl State {
         Ok(())
     }
 
-    /// Adds the network that a target has named, and forgets those without target and worker.
+    /// Adds the network that a target refers to, and removes networks that have neither a target nor a worker.
     pub(crate) fn note_network(&mut self, named: Option<&NetworkName>) {
         if let Some(name) = named.filter(|name| !self.networks.contains(name)) {
             let changed = self.now();

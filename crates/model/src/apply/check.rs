@@ -1,4 +1,4 @@
-//! Checks of content that several commands share.
+//! Input validation that several commands share.
 
 use crate::{
     State,
@@ -14,7 +14,7 @@ use crate::{
     time::Span,
 };
 
-/// A text that must be there, within the limit.
+/// Checks a required text field: it must not be blank or too long.
 pub(crate) fn text(field: &str, value: &str, missing: Code) -> Result<(), Refusal> {
     if value.trim().is_empty() {
         return refuse(missing, format!("`{field}` is empty"));
@@ -22,14 +22,14 @@ pub(crate) fn text(field: &str, value: &str, missing: Code) -> Result<(), Refusa
     optional_text(field, value)
 }
 
-/// A text that may be empty.
+/// Checks a text field that may be empty.
 pub(crate) fn optional_text(field: &str, value: &str) -> Result<(), Refusal> {
     at_most(field, value, caps::TEXT_BYTES)
 }
 
-pub(crate) fn at_most(field: &str, value: &str, longest: usize) -> Result<(), Refusal> {
-    if value.len() > longest {
-        let message = format!("`{field}` has {} bytes, more than {longest}", value.len());
+pub(crate) fn at_most(field: &str, value: &str, max_bytes: usize) -> Result<(), Refusal> {
+    if value.len() > max_bytes {
+        let message = format!("`{field}` has {} bytes, more than {max_bytes}", value.len());
         return refuse(Code::TooLong, message);
     }
     if value.chars().any(|c| c.is_control() && c != '\n' && c != '\t') {
@@ -45,7 +45,7 @@ pub(crate) fn count(field: &str, count: usize, limit: usize) -> Result<(), Refus
     Ok(())
 }
 
-/// A span within its range, ends included.
+/// Checks that a duration is within `min..=max`.
 pub(crate) fn span(field: &str, value: Span, min: Span, max: Span) -> Result<(), Refusal> {
     if value < min || value > max {
         return refuse(Code::OutOfRange, format!("`{field}` is {value}, outside {min} to {max}"));
@@ -103,11 +103,11 @@ pub(crate) fn params(
     params: &std::collections::BTreeMap<String, String>,
 ) -> Result<(), Refusal> {
     check::count("params", params.len(), caps::PARAMS)?;
-    let longest = if level >= Level::SECOND { caps::PARAM_BYTES } else { caps::TEXT_BYTES };
+    let max_bytes = if level >= Level::SECOND { caps::PARAM_BYTES } else { caps::TEXT_BYTES };
     for (key, value) in params {
         check::text("params", key, Code::TextRequired)?;
         let is_ca_bundle = key == "ca_cert" && level >= Level::FOURTH;
-        at_most(key, value, if is_ca_bundle { caps::CA_CERT_BYTES } else { longest })?;
+        at_most(key, value, if is_ca_bundle { caps::CA_CERT_BYTES } else { max_bytes })?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `apply`: one command, one transition, one audit record.
+//! Applies commands. Each command is one state transition with one audit record.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -33,23 +33,23 @@ pub(crate) trait Apply: Serialize + DeserializeOwned {
     /// The feature level that introduced the command.
     const SINCE: Level = Level::FIRST;
 
-    /// Whether it ends the resource that it is about.
+    /// Whether the command removes the resource that it refers to.
     const REMOVES: bool = false;
 
-    /// Whether `apply` gets the actor with its token and decision, for `Requester`, and not only the principal.
+    /// Whether `apply` receives the full actor, with token and policy decision, instead of only the principal.
     const NEEDS_REQUESTER: bool = false;
 
-    /// The fields that it was given after its release.
+    /// The fields that were added after the command was first released.
     fn added_fields(&self) -> AddedFields {
         AddedFields::default()
     }
 
-    /// The feature level that it needs with what it carries.
+    /// The lowest feature level that supports the command with its contents.
     fn level(&self) -> Level {
         Self::SINCE.max(self.added_fields().level())
     }
 
-    /// What it is about, for the audit log, such as `credential/orders-db`.
+    /// The object of the audit record, such as `credential/orders-db`.
     fn object(&self) -> String;
 
     /// The detail of the audit record. It must not include sealed secrets.
@@ -62,20 +62,21 @@ pub(crate) trait Apply: Serialize + DeserializeOwned {
         String::new()
     }
 
-    /// What it changes, for scoped tokens. Only operator and approver commands can be in scope.
+    /// The resources that the command changes, for checking scoped tokens. Only commands of operators and approvers can
+    /// be in scope.
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<Scope<'a>> {
         vec![Scope::Shared("the cluster")]
     }
 
-    /// Whether a record of the audit log is written for it; a few write their own.
+    /// Whether an audit record is written automatically. A few commands write their own.
     fn is_audited(&self) -> bool {
         true
     }
 
-    /// Makes the transition, or refuses and leaves the state as it is.
+    /// Performs the transition, or refuses and leaves the state unchanged.
     fn apply(&self, state: &mut State, actor: &str) -> Outcome;
 
-    /// Writes what one audit record cannot hold.
+    /// Writes further audit records when one is not enough.
     fn record_more(&self, _: &mut State, _: &str, _: &Outcome) {}
 }
 
@@ -101,15 +102,15 @@ impl State {
         let (actor, decision) = Decision::detach(&stamped.actor);
         if !command.is_audited() {
             let outcome = command.apply(self, actor);
-            // From the third level on, a refusal is audited even for such a command.
+            // From feature level 3 on, a refusal is audited even if the command is not.
             if outcome.is_ok() || self.level().max(command.level()) < Level::THIRD {
                 return outcome;
             }
         }
         let before = self.content_digest();
-        let judged = decision.as_ref().map_or(Ok(()), |decision| decision.check(self));
-        let by = if command.needs_requester() { stamped.actor.as_str() } else { who(actor).0 };
-        let outcome = judged.and_then(|()| command.apply(self, by));
+        let authorized = decision.as_ref().map_or(Ok(()), |decision| decision.check(self));
+        let caller = if command.needs_requester() { stamped.actor.as_str() } else { who(actor).0 };
+        let outcome = authorized.and_then(|()| command.apply(self, caller));
         if command.removes() && outcome.is_ok() {
             self.forget_labels(&command.object());
         }
@@ -136,12 +137,12 @@ impl State {
 }
 
 impl State {
-    /// Applies a command that follows from another one.
+    /// Applies a command that another command triggers.
     pub(crate) fn apply_by_itself(&mut self, stamped: &StampedCommand) -> Outcome {
         apply_plain(self, stamped)
     }
 
-    /// Writes an audit record of something that happened by itself.
+    /// Writes an audit record of an automatic change.
     pub(crate) fn record_effect(&mut self, before: [u8; 32], action: &str, object: String, detail: String) {
         self.record(before, SYSTEM, action, object, detail, None);
     }
@@ -155,7 +156,7 @@ impl State {
         detail: String,
         refused: Option<&str>,
     ) {
-        let bearable = |mut text: String| {
+        let truncate = |mut text: String| {
             text.truncate(text.floor_char_boundary(caps::AUDIT_TEXT_BYTES));
             text
         };
@@ -163,10 +164,10 @@ impl State {
         let mut record = AuditRecord {
             sequence: head.sequence + 1,
             at: self.counters.now,
-            actor: bearable(actor.to_owned()),
-            action: bearable(action.to_owned()),
-            object: bearable(object),
-            detail: bearable(detail),
+            actor: truncate(actor.to_owned()),
+            action: truncate(action.to_owned()),
+            object: truncate(object),
+            detail: truncate(detail),
             refused: refused.map(str::to_owned),
             before,
             after: self.content_digest(),
@@ -184,7 +185,7 @@ impl State {
         }
     }
 
-    /// Writes a row that a timer depends on, and moves the timer and the list of open jobs with it.
+    /// Runs `write`, which changes a row that `timer` depends on, then updates the timer and the job indexes to match.
     pub(crate) fn timed<T>(&mut self, timer: Timer, write: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.instant_of(&timer);
         if let Timer::Job(job) = timer {
@@ -234,7 +235,7 @@ fn append(detail: &mut String, more: &str) {
     detail.push_str(more);
 }
 
-/// The beginning of `text`, at most `bytes` long.
+/// Truncates `text` to at most `bytes` bytes, at a character boundary.
 pub(crate) fn clip(text: &str, bytes: usize) -> &str {
     text.get(..text.floor_char_boundary(bytes)).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Idempotency keys: a command repeated under the same key takes effect once and gets the first result.
+//! Idempotency keys: a command repeated with the same key takes effect once, and each repeat returns the first result.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -26,30 +26,30 @@ pub struct IdempotencyRecord {
 }
 
 impl Row for IdempotencyRecord {
-    /// The day, who asked, and the key.
+    /// The day, the caller and the idempotency key.
     type Key = (u64, String, String);
     const TAG: u8 = 60;
 }
 
 impl State {
-    /// Applies a command unless its caller has sent it under the same key before. What is refused may be sent again.
+    /// Applies a command unless its caller has already sent it with the same key. A refused command may be retried.
     pub(super) fn apply_once(&mut self, stamped: &StampedCommand, key: &str) -> Outcome {
         let (day, caller) = (day(self.now()), who(&stamped.actor).0);
         let command: [u8; 32] = {
             let bare = StampedCommand { at: Time(0), actor: String::new(), command: stamped.command.clone() };
             Sha256::digest(bare.encode()).into()
         };
-        let of_day = |day| (day, caller.to_owned(), key.to_owned());
+        let row_key = |day| (day, caller.to_owned(), key.to_owned());
         for day in [day, day.saturating_sub(1)] {
-            let Some(answered) = self.answered.get(&of_day(day)) else { continue };
-            if answered.command == command {
-                return Ok(answered.applied.clone());
+            let Some(earlier) = self.answered.get(&row_key(day)) else { continue };
+            if earlier.command == command {
+                return Ok(earlier.applied.clone());
             }
             let message = format!("the key `{key}` was given to another request before: use a new one");
             return refuse(Code::Conflict, message);
         }
         let applied = super::apply_plain(self, stamped)?;
-        self.answered.put(of_day(day), IdempotencyRecord { command, applied: applied.clone() });
+        self.answered.put(row_key(day), IdempotencyRecord { command, applied: applied.clone() });
         let old = self.answered.range(..(day.saturating_sub(1), String::new(), String::new()));
         let old: Vec<_> = old.take(FORGOTTEN).map(|(key, _)| key.clone()).collect();
         for key in old {
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_is_answered_as_the_first_and_changes_nothing() {
+    fn a_repeat_returns_the_first_result_and_changes_nothing() {
         let mut state = State::default();
         let alice = once("alice", "k1");
         assert_eq!(put(&mut state, 1, &alice, "a"), Ok(CommandEffect::Changed));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_known_for_a_day_and_forgotten_later() {
+    fn a_key_is_kept_for_a_day_and_then_pruned() {
         let mut state = State::default();
         let alice = once("alice", "k1");
         put(&mut state, DAY_MS - 1, &alice, "a").unwrap();

@@ -15,7 +15,7 @@ use crate::{
 
 const UNREADABLE: LoadError = LoadError::Undecodable { table: AuditRecord::TAG };
 const HASH_BYTES: usize = 32;
-/// The state before and after, the record before, and its own: so an encoded record ends.
+/// The number of hashes at the end of an encoded record. See [`Hashes`].
 const HASHES: usize = 4;
 
 /// The state before is stored, because it differs from the previous record's state after.
@@ -29,7 +29,7 @@ const WHOLE: u8 = 8;
 
 #[derive(Default, Serialize, Deserialize)]
 struct CompactRecords<'a> {
-    /// Hashes that are kept, those of all records.
+    /// The stored hashes of all records, concatenated.
     #[serde(borrow, with = "serde_bytes")]
     hashes: &'a [u8],
     #[serde(borrow)]
@@ -38,9 +38,9 @@ struct CompactRecords<'a> {
 
 #[derive(Serialize, Deserialize)]
 struct Line<'a> {
-    /// How many numbers come between the record before and this one.
+    /// The gap in sequence numbers between the previous record and this one.
     skipped: u64,
-    /// Which hashes are kept; the state after is one of them unless the record is whole.
+    /// Flags for the stored hashes. The state after is always stored, unless the record is unabridged.
     kept: u8,
     #[serde(borrow, with = "serde_bytes")]
     text: &'a [u8],
@@ -109,7 +109,7 @@ pub(super) fn abridge<'a>(
         .expect("plain data always encodes into memory")
 }
 
-/// Restores the full records with their numbers. Fails if they are damaged or the last hash does not match.
+/// Restores the full records with their sequence numbers. Fails if they are damaged or the last hash does not match.
 pub(super) fn complete(abridged: &[u8]) -> Result<Vec<(u64, Vec<u8>)>, LoadError> {
     expand(abridged, true)
 }
@@ -130,17 +130,17 @@ pub(super) fn expand(abridged: &[u8], checked: bool) -> Result<Vec<(u64, Vec<u8>
             last = None;
             continue;
         }
-        let mut hash = |bit: u8, following: Option<[u8; HASH_BYTES]>| {
-            let hash = if bit == 0 || kept & bit != 0 { kept_hashes.next() } else { following };
+        let mut hash = |bit: u8, computed: Option<[u8; HASH_BYTES]>| {
+            let hash = if bit == 0 || kept & bit != 0 { kept_hashes.next() } else { computed };
             hash.ok_or(UNREADABLE)
         };
         let before = hash(BEFORE, last.map(|last| last.after))?;
         let after = hash(0, None)?;
         let previous = hash(PREVIOUS, last.map(|last| last.own))?;
         let mut hashes = Hashes { before, after, previous, own: [0; HASH_BYTES] };
-        let following = hashes.follows(text).ok_or(UNREADABLE)?;
-        hashes.own = hash(OWN, Some(following))?;
-        if checked && hashes.own != following {
+        let computed = hashes.follows(text).ok_or(UNREADABLE)?;
+        hashes.own = hash(OWN, Some(computed))?;
+        if checked && hashes.own != computed {
             return Err(UNREADABLE);
         }
         records.push((sequence, hashes.join(text)));
@@ -151,12 +151,12 @@ pub(super) fn expand(abridged: &[u8], checked: bool) -> Result<Vec<(u64, Vec<u8>
 
 /// A summary of abridged records that needs no hashing.
 pub(super) struct Outline {
-    /// The numbers of the first and the last one.
+    /// The sequence numbers of the first and the last record.
     pub(super) sequences: RangeInclusive<u64>,
     pub(super) records: usize,
-    /// When the first was made.
+    /// The timestamp of the first record.
     pub(super) began: Time,
-    /// How many bytes they take: more may follow.
+    /// The encoded length of the records. Other data may follow them.
     pub(super) bytes: usize,
 }
 
@@ -166,7 +166,7 @@ pub(super) fn outline(bytes: &[u8]) -> Option<Outline> {
     let (CompactRecords { hashes, lines }, rest) =
         postcard::take_from_bytes::<CompactRecords<'_>>(bytes).ok()?;
     let (mut next, mut first, mut needed) = (0_u64, None, 0);
-    let mut follows_one = false;
+    let mut has_predecessor = false;
     for Line { skipped, kept, text } in &lines {
         let sequence = next.checked_add(*skipped)?;
         next = sequence.checked_add(1)?;
@@ -174,13 +174,13 @@ pub(super) fn outline(bytes: &[u8]) -> Option<Outline> {
             postcard::from_bytes::<AuditRecord>(text).ok()?.at
         } else {
             let kept_before = kept & (BEFORE | PREVIOUS);
-            if !follows_one && kept_before != BEFORE | PREVIOUS {
+            if !has_predecessor && kept_before != BEFORE | PREVIOUS {
                 return None;
             }
             needed += 1 + (kept & (BEFORE | PREVIOUS | OWN)).count_ones() as usize;
             Text::of(text)?.at
         };
-        follows_one = *kept != WHOLE;
+        has_predecessor = *kept != WHOLE;
         first.get_or_insert((sequence, at));
     }
     let (first, began) = first?;
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_comes_back_as_it_was_and_takes_a_hash_for_each_record() {
+    fn a_chain_round_trips_and_stores_one_hash_per_record() {
         let records = chain(200);
         let abridged = abridge(records.iter());
         assert_eq!(complete(&abridged).unwrap(), records.clone().into_iter().collect::<Vec<_>>());
@@ -217,9 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_follow_is_kept() {
+    fn hashes_that_cannot_be_recomputed_are_stored() {
         let mut records = chain(10);
-        // Gaps, another state in between, a foreign record in the chain, one with a wrong hash, and none at all.
+        // A gap, a state change between records, a foreign record, a wrong hash and bytes that are not a record.
         records.remove(&3);
         records.insert(5, chain(20)[&15].clone());
         records.get_mut(&7).unwrap()[20] ^= 1;
@@ -239,7 +239,7 @@ mod tests {
             changed[byte] ^= 1;
             match complete(&changed) {
                 Err(_) => {}
-                // The number of the first stands apart; it is a key, which the digest of the state covers.
+                // The first sequence number is not covered here. It is a key, which the state digest covers.
                 Ok(records) => assert!(
                     records.iter().zip(&sound).all(|(a, b)| a.1 == b.1) && records != sound,
                     "byte {byte}"

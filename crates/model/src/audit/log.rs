@@ -16,7 +16,7 @@ use crate::{
     time::Time,
 };
 
-/// Records in a group: those with the sequences from a multiple of this one up to the next.
+/// Records per group. Each group starts at a multiple of this number.
 const RECORDS: u64 = 64;
 /// The table tag of groups, which no row type uses. The key is the group number, big-endian.
 pub const GROUPS: u8 = u8::MAX;
@@ -26,7 +26,7 @@ const ABRIDGED: u8 = 253;
 
 const DIGEST_BYTES: usize = 32;
 
-/// Encoded records by their sequences, as parts of the groups that they belong to.
+/// Packs encoded records, keyed by sequence number, into one possibly partial group per group number.
 pub fn in_groups(records: &BTreeMap<u64, Vec<u8>>) -> impl Iterator<Item = Record> {
     let mut next = 0;
     iter::from_fn(move || {
@@ -42,7 +42,7 @@ fn record(number: u64, value: Vec<u8>) -> Record {
     Record { table: GROUPS, key: number.to_be_bytes().into(), value: Some(value) }
 }
 
-/// A group that nothing is added to any more.
+/// A closed group, which receives no more records.
 struct Group {
     /// The persisted form.
     value: Box<[u8]>,
@@ -73,22 +73,23 @@ impl Group {
 
     fn rows(&self) -> Vec<(u64, Vec<u8>)> {
         let abridged = &self.value[1..self.value.len() - DIGEST_BYTES];
-        chain::expand(abridged, false).expect("its outline was read when it was taken in")
+        chain::expand(abridged, false).expect("the group was validated when it was loaded")
     }
 
     fn records(&self) -> impl DoubleEndedIterator<Item = (u64, AuditRecord)> + use<> {
-        let decode =
-            |bytes: Vec<u8>| postcard::from_bytes(&bytes).expect("its outline was read when it was taken in");
+        let decode = |bytes: Vec<u8>| {
+            postcard::from_bytes(&bytes).expect("the group was validated when it was loaded")
+        };
         self.rows().into_iter().map(move |(sequence, bytes)| (sequence, decode(bytes)))
     }
 }
 
-/// The audit records of a state, by their sequences. Records are only ever appended.
+/// The audit records of a state, ordered by sequence number. The log is append-only.
 #[derive(Clone, Default)]
 pub struct AuditLog {
     /// All groups but the newest, by number.
     groups: OrdMap<u64, Arc<Group>>,
-    /// The sum of their digests, and of their records.
+    /// The summed digest of the closed groups. `grouped` counts their records.
     digest: Digest,
     grouped: usize,
     newest: Table<AuditRecord>,
@@ -100,7 +101,7 @@ impl AuditLog {
         self.range(sequence..=sequence).next()
     }
 
-    /// The records whose sequences lie in `range`, in order.
+    /// The records whose sequence numbers are in `range`, in order.
     pub fn range(&self, range: impl RangeBounds<u64>) -> impl DoubleEndedIterator<Item = AuditRecord> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         let group = |bound: Bound<u64>| match bound {
@@ -135,7 +136,7 @@ impl AuditLog {
         self.len() == 0
     }
 
-    /// The digest of the content: the same however it is held.
+    /// The digest of all records. It does not depend on how they are grouped.
     #[must_use]
     pub fn digest(&self) -> Digest {
         let mut digest = self.digest;
@@ -159,12 +160,12 @@ impl AuditLog {
                 records.insert(sequence, encode(&record));
                 digest.add(row);
             }
-            let group = Group::close(&records, digest).expect("what was just encoded is read");
+            let group = Group::close(&records, digest).expect("a freshly encoded group is valid");
             self.hold(number, Arc::new(group));
         }
     }
 
-    /// The first group that is still held as rows while there is a newer one.
+    /// The oldest group that is still stored as rows although a newer group has started.
     fn first_ended(&self) -> Option<u64> {
         let mut sequences = self.newest.keys();
         let first = sequences.next()? / RECORDS;
@@ -187,7 +188,7 @@ impl AuditLog {
         self.newest.drain_touched(into);
     }
 
-    /// Each record by itself, in order.
+    /// All audit records as individual rows, in order.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
         let grouped = self.groups.values().flat_map(|group| group.rows());
         let record = |(sequence, value)| Record {
@@ -198,7 +199,7 @@ impl AuditLog {
         grouped.map(record).chain(self.newest.records())
     }
 
-    /// The groups as they are held, and each record behind them by itself.
+    /// The closed groups in their stored form, followed by the newest records as individual rows.
     pub(crate) fn groups(&self) -> impl Iterator<Item = Record> {
         let groups = self.groups.iter().map(|(number, group)| record(*number, group.value.to_vec()));
         groups.chain(self.newest.records())
@@ -228,7 +229,7 @@ impl AuditLog {
             self.hold(number, Arc::new(group));
             return Ok(());
         }
-        // A part of one.
+        // This is a partial group, so load its records as rows.
         for (sequence, value) in chain::complete(value.strip_prefix(&[ABRIDGED]).ok_or(undecodable)?)? {
             let (table, key) = (AuditRecord::TAG, encode(&sequence));
             self.newest.load(RecordRef { table, key: &key, value: Some(&value) })?;
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_the_same_however_they_are_held() {
+    fn grouping_does_not_change_the_records() {
         let (log, table) = log();
         assert!(log.values().eq(table.values().cloned()));
         assert!(log.values().rev().eq(table.values().rev().cloned()));
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_touched_is_what_was_appended() {
+    fn drained_changes_are_the_appended_records() {
         let ((mut log, mut table), mut touched) = (log(), [Vec::new(), Vec::new()]);
         log.drain_touched(&mut touched[0]);
         table.drain_touched(&mut touched[1]);
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_begins_in_one_part_and_ends_in_another_is_one() {
+    fn a_group_split_across_two_parts_is_merged() {
         let (_, table) = log();
         let mut records: BTreeMap<_, _> =
             table.iter().map(|(sequence, record)| (*sequence, encode(record))).collect();
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn who_makes_all_hashes_anew_passes_over_the_digest() {
+    fn verified_expansion_ignores_the_trailing_digest() {
         let (log, _) = log();
         for group in log.groups.values() {
             assert!(group.value.len() > DIGEST_BYTES);

@@ -1,4 +1,4 @@
-//! A gate commits the segments of a chain in their order, each once.
+//! Commits the segments of a gate's record chain, in order and exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::{
     usage::listed,
 };
 
-/// The node has checked the chain's signature. All times are by the gate's clock.
+/// Commits one segment. The node has already checked the chain's signature. All times are by the gate's clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitSegment {
     pub gate: ConsumerName,
@@ -33,18 +33,18 @@ pub struct CommitSegment {
     pub sealed: Time,
     pub sent: Time,
     pub summaries: Vec<CallSummary>,
-    /// For each summary, the databases of its requests. Empty entries at the end of each list are left out.
+    /// For each summary, the databases of its requests. Trailing empty entries are omitted from each list.
     pub databases: Vec<Vec<String>>,
 }
 
-/// What one session did in a segment; for a fixed password, all sessions of a listener.
+/// The calls of one session in a segment. For a fixed password, it covers all sessions of a listener.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallSummary {
     pub identity: IdentityName,
     pub task: String,
     pub lease: Option<GrantId>,
     pub is_daily: bool,
-    /// When its first call began, and when its last began or it ended.
+    /// When the first call began. `last` is when the last call began or the session ended.
     pub first: Time,
     pub last: Time,
     pub totals: CallTotals,
@@ -66,7 +66,7 @@ impl Apply for CommitSegment {
         AddedFields::default().with(4, &self.databases)
     }
 
-    /// Losses and foreign calls are audited.
+    /// Only lost segments and calls of foreign identities are audited, by `apply` itself.
     fn is_audited(&self) -> bool {
         false
     }
@@ -117,26 +117,27 @@ impl CommitSegment {
 
     fn add_summaries(&self, state: &mut State) {
         let mut changed = BTreeMap::new();
-        for (at, summary) in self.summaries.iter().enumerate().filter(|(_, it)| state.serves(&self.gate, it))
+        for (index, summary) in
+            self.summaries.iter().enumerate().filter(|(_, it)| state.serves(&self.gate, it))
         {
             let (key, run) = self.run_of(state, &changed, summary);
-            let known = state.task_calls.get(&key);
-            // A chain that was forgotten is committed again from its start.
+            let stored = state.task_calls.get(&key);
+            // After a chain was pruned, the gate commits it again from the start. Do not count those calls twice.
             let is_counted = |head: &Head| head.chain == self.chain && head.last >= self.number;
             let is_idle = summary.is_daily && summary.totals.calls() == 0;
-            if known.map_or(is_idle && !changed.contains_key(&key), |row| row.heads.iter().any(is_counted)) {
+            if stored.map_or(is_idle && !changed.contains_key(&key), |row| row.heads.iter().any(is_counted)) {
                 continue;
             }
             let last = self.shifted(state, summary.last);
-            let row = changed.entry(key).or_insert_with(|| known.cloned().unwrap_or_else(|| empty(run)));
+            let row = changed.entry(key).or_insert_with(|| stored.cloned().unwrap_or_else(|| empty(run)));
             row.last = row.last.max(last);
-            self.add(summary, self.databases.get(at).map_or(&[], Vec::as_slice), row);
+            self.add(summary, self.databases.get(index).map_or(&[], Vec::as_slice), row);
         }
         changed.into_iter().for_each(|(key, row)| state.put_calls(key, row));
         state.forget_calls(caps::CALL_BYTES);
     }
 
-    /// The run of its lease, or else the run that was under way at its first call.
+    /// Returns the run of the summary's lease, or else the run that was in progress at its first call.
     fn run_of(
         &self,
         state: &State,
@@ -190,22 +191,22 @@ impl CommitSegment {
         }
     }
 
-    /// An instant of the gate's clock, by the cluster's.
+    /// Converts a time from the gate's clock to the cluster's.
     fn shifted(&self, state: &State, at: Time) -> Time {
         Time(state.now().0.saturating_sub(self.sent.since(at).0))
     }
 }
 
 impl State {
-    /// Those whose calls the segment's gate may not record.
+    /// The identities in the segment whose calls its gate is not allowed to record.
     #[must_use]
     pub fn foreign_identities(&self, segment: &CommitSegment) -> BTreeSet<IdentityName> {
         let foreign = segment.summaries.iter().filter(|summary| !self.serves(&segment.gate, summary));
         foreign.map(|summary| summary.identity.clone()).collect()
     }
 
-    /// Whether the gate has let the identity in, lends it logins, or uses its credential for a fixed password. What it has
-    /// begun to record it may finish.
+    /// Whether the gate may record this summary: it admitted the identity, holds leases for it, or uses its credential
+    /// for a fixed password. A gate may always finish recording an open session.
     fn serves(&self, gate: &ConsumerName, summary: &CallSummary) -> bool {
         let (identity, task) = (&summary.identity, &summary.task);
         let Some(consumer) = self.consumers.get(gate) else { return false };
@@ -224,12 +225,12 @@ impl State {
                 && credentials.any(|row| consumer.subscription.covers_credential(&row.name, &row.target))
     }
 
-    /// Makes room for a new chain of `gate`, and forgets those of consumers that are gone.
+    /// Makes room for a new chain of `gate`, and drops the chains of removed consumers.
     fn forget_chains(&mut self, gate: &ConsumerName) {
         let own = || self.chains.iter().filter(|(key, _)| key.0 == *gate);
         let oldest = own().min_by_key(|(_, row)| row.committed).filter(|_| own().count() >= caps::CHAINS);
-        let gone = self.chains.keys().filter(|key| !self.consumers.contains(&key.0));
-        for key in gone.chain(oldest.map(|(key, _)| key)).cloned().collect::<Vec<_>>() {
+        let orphaned = self.chains.keys().filter(|key| !self.consumers.contains(&key.0));
+        for key in orphaned.chain(oldest.map(|(key, _)| key)).cloned().collect::<Vec<_>>() {
             self.chains.remove(&key);
         }
     }

@@ -1,5 +1,5 @@
-//! What the cluster keeps of the requests that passed gates: a bounded summary for each run of a task, and the heads of the
-//! chained segments in which the gates have every single one.
+//! The cluster's record of requests that passed through gates: a bounded summary for each run of a task, and the heads
+//! of the segment chains in which the gates log every request.
 
 mod commit;
 mod summary;
@@ -24,7 +24,7 @@ use crate::{
 /// The public key that signs the segments of a chain.
 pub type ChainKey = [u8; 32];
 
-/// Whose task, its name, and when the run started.
+/// The identity, the task name and the start time of the run.
 pub type RunKey = (IdentityName, String, Time);
 
 /// The last committed segment of a chain.
@@ -32,7 +32,7 @@ pub type RunKey = (IdentityName, String, Time);
 pub struct Chain {
     pub number: u64,
     pub hash: [u8; 32],
-    /// By the gate's clock.
+    /// When the segment was sealed, by the gate's clock.
     pub sealed: Time,
     pub committed: Time,
 }
@@ -53,8 +53,8 @@ pub struct TaskCalls {
     pub heads: Vec<Head>,
     /// The leases whose sessions have ended, with all their calls counted here.
     pub closed: BTreeSet<GrantId>,
-    /// The database in which each of `requests` ran; read them with [`with_databases`]. A missing or empty entry means that the
-    /// request was not SQL, or came from an older gate. A table's name in a request means that database's table.
+    /// The database in which each of `requests` ran; read them with [`with_databases`]. A missing or empty entry means
+    /// that the request was not SQL or came from an older gate. Table names in a request refer to that database.
     pub databases: Vec<String>,
 }
 
@@ -69,14 +69,14 @@ impl Row for TaskCalls {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunKind {
-    /// It lasts until its name was not in use for [`caps::RUN_PAUSE`].
+    /// A run of an undeclared task. It ends when the task name goes unused for [`caps::RUN_PAUSE`].
     Named,
     Declared,
-    /// One day (UTC) of the callers with a listener's fixed password.
+    /// One UTC day of calls made with a listener's fixed password.
     Daily,
 }
 
-/// The segments of one chain that hold calls of a run. The hash of the last covers those before it.
+/// The segments of one chain that contain calls of a run. The last segment's hash covers the earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     pub gate: ConsumerName,
@@ -84,15 +84,16 @@ pub struct Head {
     pub first: u64,
     pub last: u64,
     pub hash: [u8; 32],
-    /// By the gate's clock; they tell its calls from those of other runs in the same segments.
+    /// With `until`, the time range by the gate's clock. It separates this run's calls from others in the same
+    /// segments.
     pub from: Time,
     pub until: Time,
     pub calls: u64,
-    /// Whether a session of the task was open when the last was sealed.
+    /// Whether a session of the task was open when the last segment was sealed.
     pub is_open: bool,
 }
 
-/// How much is kept of the calls of one identity. It has room of its own, so that calls push out no login.
+/// The storage used by one identity's calls. Calls have their own budget, so that they never evict login records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallRetention(pub Retention);
 
@@ -102,7 +103,7 @@ impl Row for CallRetention {
 }
 
 impl State {
-    /// The rows and bytes that gates have committed of the present run of a task.
+    /// The rows and bytes that gates have committed for the current run of a task.
     #[must_use]
     pub fn gate_use(&self, identity: &IdentityName, task: &str, now: Time) -> (u64, u64) {
         let now = now.max(self.now());
@@ -116,12 +117,12 @@ impl State {
         row.map_or((0, 0), |row| (row.totals.rows, row.totals.bytes))
     }
 
-    /// Who was let in without a lease: identity, task and gate, with the first and the last time.
+    /// The callers admitted without a lease: identity, task and gate, with the first and last time of admission.
     pub fn admissions(&self) -> impl Iterator<Item = (&(IdentityName, String, ConsumerName), Time, Time)> {
         self.gate_callers.iter().map(|(key, row)| (key, row.since, row.last))
     }
 
-    /// The calls of runs of `identity` that began up to this instant may be forgotten.
+    /// Calls of `identity` may have been pruned for runs that began up to the returned time.
     #[must_use]
     pub fn calls_forgotten_until(&self, identity: &IdentityName) -> Option<Time> {
         self.call_retentions.get(identity)?.0.forgotten_until
@@ -135,9 +136,10 @@ impl State {
         self.task_calls.put(key, row);
     }
 
-    /// The identity that takes the most room loses the tenth of its runs that were silent for longest.
-    pub(crate) fn forget_calls(&mut self, most_bytes: u64) {
-        while self.call_retentions.values().map(|row| row.0.bytes).sum::<u64>() > most_bytes {
+    /// Prunes calls until they fit in `max_bytes`. Each pass drops the longest-idle tenth of the runs of the identity
+    /// that uses the most storage.
+    pub(crate) fn forget_calls(&mut self, max_bytes: u64) {
+        while self.call_retentions.values().map(|row| row.0.bytes).sum::<u64>() > max_bytes {
             let Some((identity, row)) = self.call_retentions.iter().max_by_key(|(_, row)| row.0.bytes) else {
                 return;
             };
@@ -165,13 +167,13 @@ impl State {
 }
 
 impl TaskCalls {
-    /// When the day ends that began at `started`.
+    /// The end of a daily run that began at `started`.
     #[must_use]
     pub const fn end_of_day(started: Time) -> Time {
         started.plus(Span::days(1))
     }
 
-    /// Whether what began `at` belongs to this run of an undeclared task.
+    /// Whether activity at time `at` belongs to this run of an undeclared task.
     fn takes(&self, started: Time, at: Time) -> bool {
         self.run == RunKind::Named && started.since(at).max(at.since(self.last)) <= caps::RUN_PAUSE
     }

@@ -7,16 +7,16 @@ use crate::{apply::clip, caps};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CallOutcome {
     Done,
-    /// The upstream answered with an error.
+    /// The upstream returned an error.
     Failed,
     Refused,
-    /// It was stopped while it was under way.
+    /// The call was stopped while in progress.
     Cut,
-    /// It was passed on without being judged.
+    /// The call was forwarded without authorization checks.
     Passed,
 }
 
-/// All calls, listed or not.
+/// Totals over all calls, including those that are not listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallTotals {
     pub done: u64,
@@ -24,18 +24,18 @@ pub struct CallTotals {
     pub refused: u64,
     pub cut: u64,
     pub passed: u64,
-    /// How many of all these a person had approved.
+    /// How many of these calls a person approved.
     pub approved: u64,
     pub rows: u64,
     pub bytes: u64,
 }
 
-/// Calls that asked the same and ended alike.
+/// Calls with the same request and the same outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallGroup {
     pub listener: String,
     pub protocol: String,
-    /// Without literals.
+    /// The request, without literals.
     pub what: String,
     pub outcome: CallOutcome,
     /// The rule, or the upstream's code; may be empty.
@@ -86,22 +86,22 @@ impl CallTotals {
 }
 
 impl CallGroup {
-    /// Adds it to its like, or lists it if there is room. Approved, stopped and other calls each have room of their own, and
-    /// no rule takes all of that for refusals; so a flood of one sort hides no other.
-    /// `databases` are those of `groups`, as in [`super::TaskCalls::databases`].
+    /// Merges this group into a matching entry of `groups`, or appends it if there is room. Approved, stopped and other
+    /// calls have separate limits, as do the refusals of each rule, so a flood of one kind cannot hide the others.
+    /// `databases` runs parallel to `groups`, as in [`super::TaskCalls::databases`].
     pub fn add_to(&self, database: &str, groups: &mut Vec<Self>, databases: &mut Vec<String>) {
         let (new, database) = (self.clipped(), clip(database, caps::NAME_BYTES));
         let same =
             with_databases(groups, databases).position(|(it, of)| it.key() == new.key() && of == database);
-        if let Some(known) = same.and_then(|at| groups.get_mut(at)) {
-            known.count = known.count.saturating_add(new.count);
-            known.rows = known.rows.saturating_add(new.rows);
-            known.bytes = known.bytes.saturating_add(new.bytes);
+        if let Some(existing) = same.and_then(|at| groups.get_mut(at)) {
+            existing.count = existing.count.saturating_add(new.count);
+            existing.rows = existing.rows.saturating_add(new.rows);
+            existing.bytes = existing.bytes.saturating_add(new.bytes);
             return;
         }
-        let of_its_sort = || groups.iter().filter(|it| it.sort() == new.sort());
-        let of_its_rule = of_its_sort().filter(|it| it.is_stopped() && it.reason == new.reason).count();
-        if of_its_sort().count() < caps::CALL_GROUPS && of_its_rule < caps::CALL_GROUPS_OF_RULE {
+        let same_category = || groups.iter().filter(|it| it.sort() == new.sort());
+        let same_rule = same_category().filter(|it| it.is_stopped() && it.reason == new.reason).count();
+        if same_category().count() < caps::CALL_GROUPS && same_rule < caps::CALL_GROUPS_OF_RULE {
             if !database.is_empty() {
                 databases.resize(groups.len(), String::new());
                 databases.push(database.to_owned());
@@ -139,7 +139,7 @@ impl CallGroup {
     }
 }
 
-/// Each group with its database, which is empty if it is not known.
+/// Pairs each group with its database, which is empty if unknown.
 pub fn with_databases<'a>(
     groups: &'a [CallGroup],
     databases: &'a [String],

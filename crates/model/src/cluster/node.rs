@@ -17,16 +17,16 @@ use crate::{
     time::Time,
 };
 
-/// A node that has announced itself. Who votes is Raft's business and is kept there.
+/// A node that has announced itself. Raft tracks separately which nodes vote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub id: NodeId,
-    /// Where clients reach it, `host:port`.
+    /// The address for clients, `host:port`.
     pub client_address: String,
     pub version: String,
-    /// Whether the leader hears it, so that work may be given to it.
+    /// Whether the leader can reach the node. Only reachable nodes are assigned work.
     pub reachable: bool,
-    /// When the leader stopped hearing it. A new leader could not tell.
+    /// When the node became unreachable. It is stored, because a new leader would not know.
     pub silent_since: Option<Time>,
 }
 
@@ -39,8 +39,9 @@ impl Row for Node {
     }
 }
 
-/// The node that works on `job`: highest random weight among `nodes`, so that a change moves only its own share.
-/// The number of failed attempts takes part, so that a job does not stay with a node that cannot do it.
+/// Assigns `job` to one of `nodes` by rendezvous hashing, so that adding or removing a node moves only that node's
+/// jobs. The hash includes the number of failed attempts, so that a job does not stay on a node that cannot complete
+/// it.
 #[must_use]
 pub fn assignee(job: Job, failures: u32, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
     nodes.max_by_key(|node| mix(mix(job.number() ^ u64::from(failures).rotate_left(40)) ^ node.0))
@@ -63,7 +64,7 @@ pub struct AnnounceNode {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportReachable {
-    /// The nodes the leader hears, itself included.
+    /// The nodes that the leader can reach, including itself.
     pub nodes: BTreeSet<NodeId>,
 }
 
@@ -79,7 +80,7 @@ pub enum ClusterChange {
     TransferLeader,
     /// The node does not vote, and may come back as a learner.
     Rejoin,
-    /// The node is to vote as soon as it has caught up.
+    /// The node becomes a voter as soon as it has caught up.
     Promote,
 }
 

@@ -60,7 +60,7 @@ impl Apply for AddSigningKey {
 pub struct RotateSigningKey {
     pub id: u32,
     pub sealed: Ciphertext,
-    /// Withdraws the old key, as after a leak.
+    /// Withdraws the old key at once, for example after a leak.
     pub immediately: bool,
     pub reason: String,
 }
@@ -111,9 +111,10 @@ impl State {
         self.signing_keys.values().next_back().map(|row| self.now().since(row.created))
     }
 
-    /// The newest key, after the old one while the newest is younger than `overlap`.
+    /// Returns the old key, if the newest is younger than `overlap`, followed by the newest.
     fn signing_keys_with_overlap(&self, overlap: Span) -> impl Iterator<Item = u32> {
-        let past = if self.signing_key_age() >= Some(overlap) { self.signing_keys.len() - 1 } else { 0 };
-        self.signing_keys.keys().copied().skip(past)
+        let superseded =
+            if self.signing_key_age() >= Some(overlap) { self.signing_keys.len() - 1 } else { 0 };
+        self.signing_keys.keys().copied().skip(superseded)
     }
 }

@@ -1,5 +1,5 @@
-//! The rules of time zones that the cluster has agreed on. They are taken from the newest data that a leader has had, so that
-//! nodes with different data compute the same instants.
+//! Replicated time zone rules. They come from the newest data that any leader has had, so that nodes with different
+//! local data compute the same fire times.
 
 use std::collections::BTreeMap;
 
@@ -17,9 +17,9 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZoneRules {
-    /// Its name in the IANA database.
+    /// The zone's name in the IANA database.
     pub name: String,
-    /// The release that they are of, such as `2026f`.
+    /// The release of the IANA database, such as `2026f`.
     pub release: String,
     /// In TZif format (RFC 9636).
     pub data: Vec<u8>,
@@ -37,7 +37,7 @@ impl Zones for State {
 }
 
 impl State {
-    /// By which rules schedules are read.
+    /// The rules for evaluating schedules.
     #[must_use]
     pub fn clock(&self) -> Clock<'_> {
         Clock { zones: self, repeats: self.level() >= Level::SECOND }
@@ -52,7 +52,7 @@ impl State {
     }
 }
 
-/// The zones of its timing and its window; UTC needs no rules.
+/// The time zones of a schedule's timing and window, except UTC, which needs no rules.
 pub(crate) fn zones_of(schedule: &Schedule) -> impl Iterator<Item = &str> {
     std::iter::once(&schedule.timing).chain(&schedule.window).map(Timing::zone).filter(|zone| *zone != "UTC")
 }
@@ -79,12 +79,12 @@ impl Apply for SetZones {
     /// Newer rules move future fire times, but none that is already due.
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         let (release, now) = (&self.release, state.now());
-        let is_news = |state: &State, zone: &String, data: &Vec<u8>| {
+        let has_changed = |state: &State, zone: &String, data: &Vec<u8>| {
             state.zones.get(zone).is_none_or(|old| old.release < *release && old.data != *data)
         };
         let mut moved = Vec::new();
         for (zone, data) in &self.rules {
-            if is_news(state, zone, data) {
+            if has_changed(state, zone, data) {
                 moved.extend(state.index.schedules_in(zone).cloned());
             }
             let rules = ZoneRules { name: zone.clone(), release: release.clone(), data: data.clone() };

@@ -15,19 +15,19 @@ pub use super::revocation::{LiftRevocation, Revoke};
 /// One numbered entry of the feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Its number: 1, 2, 3 … without gaps.
+    /// The event number, counted from 1 without gaps.
     pub revision: u64,
     pub at: Time,
     pub kind: EventKind,
     pub about: EventSubject,
     pub target: TargetName,
-    /// Why, in words of RFC 5280.
+    /// The RFC 5280 reason code.
     pub reason: ReasonCode,
-    /// The revocation behind it, if one was stated.
+    /// The revocation that caused the event, if any.
     pub revocation: Option<RevocationId>,
     /// When required consumers must have enforced it.
     pub deadline: Time,
-    /// Whether the passing of the deadline has been audited.
+    /// Whether the deadline has passed and any missing acknowledgements have been audited.
     pub escalated: bool,
 }
 
@@ -68,7 +68,7 @@ pub enum EventSubject {
     Grant(GrantId),
 }
 
-/// Why something is no longer valid: the words of RFC 5280 section 5.3.1, and one of our own.
+/// Why something is no longer valid: the reason codes of RFC 5280, section 5.3.1, plus `BreakGlassEnded`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReasonCode {
     Unspecified,
@@ -76,10 +76,10 @@ pub enum ReasonCode {
     KeyCompromise,
     /// The owner or workload has changed.
     AffiliationChanged,
-    /// A newer version takes its place.
+    /// A newer version replaces it.
     Superseded,
     CessationOfOperation,
-    /// Not valid for the time being; the only one that can be lifted.
+    /// Temporarily invalid. This is the only revocation that can be lifted.
     Hold,
     PrivilegeWithdrawn,
     BreakGlassEnded,
@@ -111,7 +111,7 @@ impl ReasonCode {
         }
     }
 
-    /// Whether a new version is made in place of the revoked one.
+    /// Whether a new version is created to replace the revoked one.
     #[must_use]
     pub const fn asks_for_repair(self) -> bool {
         matches!(self, Self::Unspecified | Self::KeyCompromise | Self::Superseded)
@@ -142,7 +142,7 @@ pub struct Revocation {
     pub reason: String,
     pub by: String,
     pub at: Time,
-    /// The feed entries that carry it.
+    /// The revisions of the events that announce it.
     pub revisions: Vec<u64>,
     /// When required consumers must have enforced it.
     pub deadline: Time,
@@ -168,7 +168,7 @@ pub enum Subject {
     Credentials(BTreeSet<CredentialName>),
 }
 
-/// Names of a set that are written out.
+/// How many names of a set are displayed.
 const NAMED: usize = 3;
 
 impl std::fmt::Display for Subject {

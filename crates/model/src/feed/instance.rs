@@ -1,5 +1,5 @@
-//! The instances of a consumer. An event counts as enforced when every running instance has enforced it, and at least as many
-//! as the consumer declares. An instance that shuts down cleanly is no longer expected.
+//! The instances of a consumer. An event counts as enforced once every running instance has enforced it, and at least
+//! as many instances as the consumer declares. An instance that shuts down cleanly is no longer expected.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +23,9 @@ pub(crate) type InstanceKey = (ConsumerName, String);
 /// An instance that is connected to the feed, or was a short time ago.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningInstance {
-    /// When it counts as gone, unless it is reported again.
+    /// When the instance counts as gone, unless it is reported again.
     pub expires: Time,
-    /// The credentials that it follows; empty for all of its consumer's.
+    /// The credentials that the instance follows. Empty means all of its consumer's.
     pub credentials: Vec<CredentialName>,
 }
 
@@ -50,12 +50,12 @@ pub struct RemoveInstance {
     pub instance: String,
 }
 
-/// The instances that keep a consumer from having enforced an event.
+/// The instances that have yet to enforce an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AwaitedInstances<'a> {
     /// Running instances that have not enforced it.
     pub running: Vec<&'a str>,
-    /// How many more are expected by the declared `instances`, and are not connected.
+    /// How many more instances the consumer declares that are not connected.
     pub missing: usize,
 }
 
@@ -66,7 +66,7 @@ impl Apply for ReportInstance {
         format!("consumer/{}", self.consumer)
     }
 
-    /// It is repeated for as long as the instance is connected.
+    /// Not audited, because the report repeats for as long as the instance is connected.
     fn is_audited(&self) -> bool {
         false
     }
@@ -186,7 +186,7 @@ impl State {
         consumer.expected_instances() == 1 && self.running_instances(&consumer.name).all(|it| it == instance)
     }
 
-    /// Marks those of `revisions` as enforced by the consumer for which no instance is awaited.
+    /// Marks each of `revisions` as enforced by the consumer if no instance is still awaited for it.
     pub(super) fn enforce_where_complete(
         &self,
         consumer: &mut Consumer,
@@ -205,7 +205,7 @@ impl State {
         }
     }
 
-    /// Stores a consumer of which fewer instances may be expected now, and lets the rotations go on that waited for them.
+    /// Stores a consumer that may now expect fewer instances, and resumes the rotations that were waiting for them.
     pub(crate) fn recount_instances(&mut self, mut consumer: Consumer) {
         if self.level() >= Level::FOURTH && !consumer.instance_enforced.is_empty() {
             let announced = self.awaited_news();
@@ -218,7 +218,8 @@ impl State {
         self.check_drains();
     }
 
-    /// An instance was not reported in time. It may have crashed, so unlike one that has left it is still expected.
+    /// Expires an instance that was not reported in time. It may have crashed, so it is still expected, unlike one that
+    /// shut down cleanly.
     pub(crate) fn expire_instance(&mut self, key: &InstanceKey) {
         let Some(RunningInstance { expires, credentials }) = self.instances.get(key).cloned() else { return };
         // A late timer means that the cluster was unavailable, so the instance could not have connected.

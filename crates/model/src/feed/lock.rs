@@ -1,4 +1,4 @@
-//! Identity locks. One log entry revokes all access of an identity, and it gets nothing new until it is unlocked.
+//! Identity locks. One log entry revokes all access of an identity, which gets no new access until it is unlocked.
 
 use serde::{Deserialize, Serialize};
 
@@ -48,28 +48,28 @@ impl Apply for LockIdentity {
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
         check::text("reason", &self.reason, Code::TextRequired)?;
         state.known_identity(&self.name)?;
-        let stated = |code| Revoke {
+        let revocation = |code| Revoke {
             subject: Subject::Identity(self.name.clone()),
             code,
             reason: self.reason.clone(),
             ack_within: RotationPolicy::default().ack_within,
         };
-        let held = state.revoke(actor, &stated(ReasonCode::Hold), true)?;
-        match state.revoke(actor, &stated(ReasonCode::PrivilegeWithdrawn), false) {
-            Ok(ended) => Ok(both(held, ended)),
-            // It has no standing login.
-            Err(_) => Ok(held),
+        let hold = state.revoke(actor, &revocation(ReasonCode::Hold), true)?;
+        match state.revoke(actor, &revocation(ReasonCode::PrivilegeWithdrawn), false) {
+            Ok(withdrawal) => Ok(both(hold, withdrawal)),
+            // The identity has no standing login.
+            Err(_) => Ok(hold),
         }
     }
 }
 
-fn both(held: CommandEffect, ended: CommandEffect) -> CommandEffect {
+fn both(hold: CommandEffect, withdrawal: CommandEffect) -> CommandEffect {
     if let (CommandEffect::Revoked { id, revisions }, CommandEffect::Revoked { revisions: more, .. }) =
-        (&held, &ended)
+        (&hold, &withdrawal)
     {
         return CommandEffect::Revoked { id: *id, revisions: [revisions.as_slice(), more].concat() };
     }
-    held
+    hold
 }
 
 impl Apply for UnlockIdentity {
@@ -98,9 +98,9 @@ impl Apply for UnlockIdentity {
         for id in holds {
             LiftRevocation { id, reason: self.reason.clone() }.apply(state, actor)?;
         }
-        let own = state.credentials.values().filter(|row| row.identity == self.name);
-        let own: Vec<CredentialName> = own.map(|row| row.name.clone()).collect();
-        for credential in own {
+        let credentials = state.credentials.values().filter(|row| row.identity == self.name);
+        let credentials: Vec<CredentialName> = credentials.map(|row| row.name.clone()).collect();
+        for credential in credentials {
             state.renew_after_lock(&credential, since);
         }
         Ok(CommandEffect::Changed)
@@ -108,31 +108,32 @@ impl Apply for UnlockIdentity {
 }
 
 impl State {
-    /// Whether an identity is on hold as a whole.
+    /// Whether an active hold covers the whole identity.
     #[must_use]
     pub fn is_locked(&self, identity: &IdentityName) -> bool {
         self.holds_on(identity).next().is_some()
     }
 
-    /// The active holds on an identity as a whole.
+    /// The active holds that cover the whole identity.
     pub(crate) fn holds_on(&self, identity: &IdentityName) -> impl Iterator<Item = &Revocation> {
         let is_on = move |subject: &Subject| matches!(subject, Subject::Identity(name) if name == identity);
         self.holds().filter(move |row| is_on(&row.subject))
     }
 
-    /// The identity whose lock has left a credential without a login, and keeps it from a new one.
+    /// The credential's identity, if the credential has no live version and the identity's lock prevents a new one.
     pub(crate) fn locks_out(&self, credential: &CredentialName) -> Option<&IdentityName> {
-        let lives = self.versions_of(credential).any(|version| version.state.is_live());
+        let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
         let identity = &self.credentials.get(credential)?.identity;
-        (self.level() >= Level::SECOND && !lives && self.is_locked(identity)).then_some(identity)
+        (self.level() >= Level::SECOND && !has_live_version && self.is_locked(identity)).then_some(identity)
     }
 
-    /// Where the lock has ended the last version, a new one follows. What had ended before stays so.
+    /// Starts a new version if the lock revoked the last one. A credential that was revoked before the lock stays
+    /// revoked.
     fn renew_after_lock(&mut self, credential: &CredentialName, since: Time) {
         let rotation = self.credentials.get(credential).and_then(|row| row.rotation);
-        let last = self.versions_of(credential).next_back().and_then(|version| version.revoked);
-        let lives = self.versions_of(credential).any(|version| version.state.is_live());
-        if lives || last.is_none_or(|at| at < since) {
+        let revoked_at = self.versions_of(credential).next_back().and_then(|version| version.revoked);
+        let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
+        if has_live_version || revoked_at.is_none_or(|at| at < since) {
             return;
         }
         match rotation {

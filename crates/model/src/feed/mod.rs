@@ -1,4 +1,4 @@
-//! The feed: numbered events, revocations, and what consumers answer.
+//! The feed: numbered events, revocations, and consumers' acknowledgements.
 
 pub mod event;
 pub mod instance;

@@ -1,8 +1,8 @@
-//! The revisions that a consumer has answered for.
+//! The revisions that a consumer has acknowledged.
 
 use serde::{Deserialize, Serialize};
 
-/// Revisions answered for: all up to `upto`, and ranges above it, sorted, apart and inclusive.
+/// A set of revisions: all up to `upto`, plus sorted, disjoint, inclusive ranges above it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipts {
     upto: u64,
@@ -15,7 +15,7 @@ impl Receipts {
         Self { upto, above: Vec::new() }
     }
 
-    /// The revision up to which there is no hole.
+    /// The highest revision up to which there is no gap.
     #[must_use]
     pub const fn cursor(&self) -> u64 {
         self.upto
@@ -32,7 +32,7 @@ impl Receipts {
         revision <= self.upto || self.above.iter().any(|&(from, to)| (from..=to).contains(&revision))
     }
 
-    /// Covers `from..=to` as well. Says whether anything was new.
+    /// Adds `from..=to`. Returns whether any revision was new.
     pub fn cover(&mut self, from: u64, to: u64) -> bool {
         let from = from.max(self.upto + 1);
         if from > to || self.above.iter().any(|&(a, b)| a <= from && to <= b) {
@@ -50,8 +50,8 @@ impl Receipts {
         true
     }
 
-    /// Moves the cursor over covered revisions and over those between them that are not owed: `first_owed` finds
-    /// the first revision that is, from one up to, not including, another.
+    /// Advances the cursor over acknowledged revisions, and over gaps that contain no event for this consumer.
+    /// `first_owed(from, to)` returns the first revision in `from..to` that the consumer must acknowledge.
     pub fn close_up(&mut self, first_owed: impl Fn(u64, u64) -> Option<u64>) {
         while let Some(&(from, to)) = self.above.first() {
             let next = self.upto + 1;
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn revisions_that_are_not_owed_do_not_hold_the_cursor_back() {
+    fn the_cursor_skips_revisions_that_are_not_for_the_consumer() {
         let mut receipts = Receipts::up_to(0);
         receipts.cover(4, 4);
         receipts.close_up(|_, _| Some(2));

@@ -20,19 +20,19 @@ use crate::{
     time::Span,
 };
 
-/// One command covers many consumers.
+/// Records deliveries to many consumers in one command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deliver {
     /// Each consumer with the highest revision about to be delivered to it.
     pub upto: BTreeMap<ConsumerName, u64>,
 }
 
-/// One command covers many consumers.
+/// Records acknowledgements from many consumers in one command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledge {
-    /// The answers, in the order they arrived.
+    /// The acknowledgements, in order of arrival.
     pub answers: Vec<Answer>,
-    /// Which instance of its consumer gives each answer; left out while none is named.
+    /// The instance that sent each acknowledgement. Empty if none names an instance.
     pub instances: Vec<String>,
 }
 
@@ -40,7 +40,8 @@ pub struct Acknowledge {
 pub struct Answer {
     pub consumer: ConsumerName,
     pub receipt: Receipt,
-    /// For which events: first and last revision, both included. Of a webhook, 0 stands for the whole state as of the last.
+    /// The acknowledged revisions, as inclusive ranges. For a webhook, a range that starts at 0 stands for a snapshot
+    /// of the whole state at the range's last revision.
     pub ranges: Vec<(u64, u64)>,
 }
 
@@ -48,7 +49,7 @@ pub struct Answer {
 pub enum Receipt {
     Received,
     Enforced,
-    /// It could not act by it.
+    /// The consumer could not enforce the event.
     Failed {
         detail: String,
     },
@@ -56,10 +57,10 @@ pub enum Receipt {
     Undelivered {
         detail: String,
     },
-    /// The leader stops posting to it. This refers to no event.
+    /// The leader stops posting to the webhook. This refers to no event.
     Gone {
         detail: String,
-        /// Whether the receiver said so itself.
+        /// Whether the receiver itself reported that it is gone.
         said_so: bool,
     },
 }
@@ -119,14 +120,14 @@ impl Apply for Acknowledge {
         }
     }
 
-    /// Adds the answers one by one; a refused one does not hold up the others.
+    /// Applies the acknowledgements one by one. A refused one does not block the others.
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         let mut refused = Vec::new();
-        let news = state.awaited_news();
+        let announced = state.awaited_news();
         let instances = self.instances.iter().map(String::as_str).chain(std::iter::repeat(""));
-        for ((place, answer), instance) in (0..).zip(&self.answers).zip(instances) {
-            if let Err(refusal) = state.take_answer(answer, instance, &news) {
-                refused.push((place, refusal));
+        for ((index, answer), instance) in (0..).zip(&self.answers).zip(instances) {
+            if let Err(refusal) = state.take_answer(answer, instance, &announced) {
+                refused.push((index, refusal));
             }
         }
         state.check_drains();
@@ -135,7 +136,7 @@ impl Apply for Acknowledge {
 }
 
 impl State {
-    /// Appends an event with the next revision. `None` only when its subject is not known any more.
+    /// Appends an event with the next revision. Returns `None` only if its subject no longer exists.
     pub(crate) fn append_event(
         &mut self,
         kind: EventKind,
@@ -161,15 +162,15 @@ impl State {
         Some(revision)
     }
 
-    /// Each refused answer is audited under the consumer it claimed to come from.
+    /// Audits each refused acknowledgement under the consumer that it claimed to come from.
     pub(crate) fn record_refused_answers(
         &mut self,
         actor: &str,
         command: &Acknowledge,
         refused: &[(u32, Refusal)],
     ) {
-        for (place, refusal) in refused {
-            let claimed = usize::try_from(*place).ok().and_then(|place| command.answers.get(place));
+        for (index, refusal) in refused {
+            let claimed = usize::try_from(*index).ok().and_then(|index| command.answers.get(index));
             let object = claimed.map(|answer| format!("consumer/{}", answer.consumer)).unwrap_or_default();
             let digest = self.content_digest();
             self.record(
@@ -183,28 +184,28 @@ impl State {
         }
     }
 
-    /// The events that rotations under way wait for: they are owed even after they have left the history.
+    /// The events that running rotations wait for. Consumers must acknowledge them even after they are pruned.
     pub(super) fn awaited_news(&self) -> Vec<(u64, CredentialName, TargetName)> {
-        let news = |id: &RotationId| {
+        let announcement = |id: &RotationId| {
             let rotation = self.rotations.get(id)?;
             let credential = self.credentials.get(&rotation.credential)?;
             Some((rotation.published_revision?, credential.name.clone(), credential.target.clone()))
         };
-        self.announced.iter().filter_map(news).collect()
+        self.announced.iter().filter_map(announcement).collect()
     }
 
     fn take_answer(
         &mut self,
         answer: &Answer,
         instance: &str,
-        news: &[(u64, CredentialName, TargetName)],
+        announced: &[(u64, CredentialName, TargetName)],
     ) -> Result<(), Refusal> {
         let consumer = self.known_consumer(&answer.consumer)?.clone();
         match &answer.receipt {
             Receipt::Undelivered { detail } => self.note_undelivered(consumer, detail),
             Receipt::Gone { detail, said_so } => self.note_gone(consumer, detail, *said_so),
             Receipt::Received | Receipt::Enforced | Receipt::Failed { .. } => {
-                self.take_receipt(consumer, answer, instance, news)
+                self.take_receipt(consumer, answer, instance, announced)
             }
         }
     }
@@ -214,7 +215,7 @@ impl State {
         mut consumer: Consumer,
         answer: &Answer,
         instance: &str,
-        news: &[(u64, CredentialName, TargetName)],
+        announced: &[(u64, CredentialName, TargetName)],
     ) -> Result<(), Refusal> {
         check::count("ranges", answer.ranges.len(), caps::ACK_RANGES)?;
         check_instance(&consumer, instance, &answer.receipt)?;
@@ -227,18 +228,23 @@ impl State {
         if let Receipt::Failed { detail } = &answer.receipt {
             check::optional_text("detail", detail)?;
         }
-        self.update_rollout(&mut consumer, answer, instance, news.iter().map(|(revision, ..)| *revision));
+        self.update_rollout(
+            &mut consumer,
+            answer,
+            instance,
+            announced.iter().map(|(revision, ..)| *revision),
+        );
         for &(first, last) in &answer.ranges {
             self.measure(&mut consumer, &answer.receipt, last);
             consumer.received.cover(first, last);
             match &answer.receipt {
                 Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {}
                 Receipt::Enforced if !self.is_only_instance(&consumer, instance) => {
-                    let awaited = news.iter().map(|(revision, ..)| *revision);
-                    let counting = awaited.filter(|revision| (first..=last).contains(revision));
-                    let kept = self.events.range(first..=last).map(|(revision, _)| *revision);
+                    let awaited = announced.iter().map(|(revision, ..)| *revision);
+                    let awaited_in_range = awaited.filter(|revision| (first..=last).contains(revision));
+                    let retained = self.events.range(first..=last).map(|(revision, _)| *revision);
                     consumer.enforce_by(instance, first, last);
-                    self.enforce_where_complete(&mut consumer, counting.chain(kept));
+                    self.enforce_where_complete(&mut consumer, awaited_in_range.chain(retained));
                 }
                 Receipt::Enforced => {
                     consumer.enforced.cover(first, last);
@@ -259,7 +265,7 @@ impl State {
                 }
             }
         }
-        self.advance_cursors(&mut consumer, news);
+        self.advance_cursors(&mut consumer, announced);
         consumer.last_answer = Some(self.now());
         if !consumer.is_gone {
             consumer.end_outage();
@@ -269,19 +275,20 @@ impl State {
         Ok(())
     }
 
-    /// Moves a consumer's cursors past the events that it is not owed, and forgets what lies behind them.
+    /// Advances a consumer's cursors past events that are not for it, and drops per-event data behind the cursors.
     pub(super) fn advance_cursors(
         &self,
         consumer: &mut Consumer,
-        news: &[(u64, CredentialName, TargetName)],
+        announced: &[(u64, CredentialName, TargetName)],
     ) {
-        let probe = consumer.clone();
+        let snapshot = consumer.clone();
         let first_owed = |from: u64, to: u64| {
-            let kept = self.events.range(from..to).find(|(_, event)| probe.is_owed(event)).map(|(at, _)| *at);
-            let awaited = news.iter().filter(|(revision, credential, target)| {
-                (from..to).contains(revision) && probe.subscription.covers_credential(credential, target)
+            let retained =
+                self.events.range(from..to).find(|(_, event)| snapshot.is_owed(event)).map(|(at, _)| *at);
+            let awaited = announced.iter().filter(|(revision, credential, target)| {
+                (from..to).contains(revision) && snapshot.subscription.covers_credential(credential, target)
             });
-            awaited.map(|(revision, ..)| *revision).chain(kept).min()
+            awaited.map(|(revision, ..)| *revision).chain(retained).min()
         };
         consumer.received.close_up(first_owed);
         consumer.enforced.close_up(first_owed);
@@ -289,21 +296,21 @@ impl State {
         consumer.waived = consumer.waived.split_off(&(consumer.enforced.cursor() + 1));
     }
 
-    /// How long the last event of a range has taken, if it is news.
+    /// Records how long the consumer took to acknowledge event `last`, unless it had already done so.
     fn measure(&self, consumer: &mut Consumer, receipt: &Receipt, last: u64) {
         let Some(event) = self.events.get(&last).filter(|_| self.level() >= Level::SECOND) else { return };
-        let took = self.now().since(event.at);
+        let latency = self.now().since(event.at);
         if !consumer.received.contains(last) {
-            consumer.received_after = took;
+            consumer.received_after = latency;
         }
         if matches!(receipt, Receipt::Enforced) && !consumer.enforced.contains(last) {
-            consumer.enforced_after = took;
+            consumer.enforced_after = latency;
         }
     }
 
     fn check_range(&self, consumer: &Consumer, (first, last): (u64, u64)) -> Result<(), Refusal> {
-        let is_state = first == 0 && consumer.channel.keeps_place();
-        if first == 0 && !is_state || first > last {
+        let is_snapshot = first == 0 && consumer.channel.keeps_place();
+        if first == 0 && !is_snapshot || first > last {
             return refuse(Code::InvalidRange, format!("`{first}-{last}` is not a range of revisions"));
         }
         if last > self.revision() {
@@ -325,24 +332,25 @@ impl State {
         Ok(())
     }
 
-    /// An event's deadline has passed, or it leaves the history: the silence of required consumers is audited, once.
+    /// Audits, once, the required consumers that have not enforced an event by its deadline or by the time it is
+    /// pruned.
     pub(crate) fn escalate(&mut self, revision: u64) {
         if self.events.get(&revision).is_none_or(|event| event.escalated) {
             return;
         }
-        let silent: Vec<String> = self.missing_receipts(revision).map(|row| row.name.to_string()).collect();
+        let overdue: Vec<String> = self.missing_receipts(revision).map(|row| row.name.to_string()).collect();
         let before = self.content_digest();
         self.timed(Timer::Event(revision), |state| {
             state.events.update(&revision, |event| event.escalated = true)
         });
-        if !silent.is_empty() {
-            let detail = format!("not enforced in time by {}", silent.join(", "));
+        if !overdue.is_empty() {
+            let detail = format!("not enforced in time by {}", overdue.join(", "));
             self.record_effect(before, "receipt.overdue", format!("event/{revision}"), detail);
         }
     }
 }
 
-/// Where a consumer has several instances, one that has acted says which it is.
+/// A consumer with several instances must name the instance that enforced an event.
 fn check_instance(consumer: &Consumer, instance: &str, receipt: &Receipt) -> Result<(), Refusal> {
     if consumer.instances > 1 && instance.is_empty() && *receipt == Receipt::Enforced {
         let (name, instances) = (&consumer.name, consumer.instances);

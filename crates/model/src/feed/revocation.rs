@@ -94,7 +94,7 @@ impl Apply for LiftRevocation {
         let first_event = revocation.revisions.first().and_then(|first| state.events.get(first));
         let within =
             first_event.map_or(RotationPolicy::default().ack_within, |event| event.deadline.since(event.at));
-        // Versions that died during the hold were already announced, and new ones were held too.
+        // Versions revoked during the hold were already announced, and versions created during it were held too.
         let held = state.live_versions(&revocation.subject).unwrap_or_default();
         let mut revisions = Vec::new();
         for (credential, number) in
@@ -131,7 +131,7 @@ impl State {
             check::count("credentials", names.len(), caps::LIST)?;
         }
         let mut versions = self.live_versions(&command.subject)?;
-        let unwanted = self.unwanted_repairs(command);
+        let obsolete = self.unwanted_repairs(command);
         let mut inherited = self.inherited_by(command);
         self.check_spares_own_login(&versions)?;
         inherited.retain(|(name, _)| !self.credentials.get(name).is_some_and(Credential::rotates_itself));
@@ -141,31 +141,31 @@ impl State {
                 && row.lifted.is_none()
                 && (row.code == ReasonCode::Hold) == is_hold
         };
-        let standing = self.revocations.values().rev().find(repeats).cloned();
+        let existing = self.revocations.values().rev().find(repeats).cloned();
         inherited.retain(|(name, _)| versions.contains_key(name) || !self.was_ended_as_a_whole(name));
         for (name, users) in &inherited {
             versions.entry(name.clone()).or_insert_with(|| self.add_inherited_versions(name, users));
         }
-        // An identity that has no credential of its own is kept from leases.
+        // A revocation also blocks the leases of an identity that has no credential of its own.
         let (leases, callers, may_lease) = if let Subject::Identity(name) = &command.subject {
             (self.leases_of(name), self.open_callers_of(name), self.may_lease(name))
         } else {
             (Vec::new(), Vec::new(), false)
         };
-        let bars = !leases.is_empty() || !callers.is_empty() || may_lease && standing.is_none();
-        let is_repeat = standing.as_ref().is_some_and(|row| row.code == command.code);
-        let bars = bars || !is_repeat && self.ends_fixed_password(command);
+        let blocks_access = !leases.is_empty() || !callers.is_empty() || may_lease && existing.is_none();
+        let is_repeat = existing.as_ref().is_some_and(|row| row.code == command.code);
+        let blocks_access = blocks_access || !is_repeat && self.ends_fixed_password(command);
         let nothing_new =
-            versions.is_empty() && unwanted.is_empty() && !bars && !(always && standing.is_none());
-        let announced = match standing {
-            Some(standing) if nothing_new || is_hold && leases.is_empty() => {
-                return Ok(CommandEffect::Revoked { id: standing.id, revisions: standing.revisions });
+            versions.is_empty() && obsolete.is_empty() && !blocks_access && !(always && existing.is_none());
+        let announced = match existing {
+            Some(existing) if nothing_new || is_hold && leases.is_empty() => {
+                return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions });
             }
             None if nothing_new => {
                 let message = format!("{} has no version that is still honoured", command.subject);
                 return refuse(Code::NothingToRevoke, message);
             }
-            Some(standing) if versions.is_empty() => standing.revisions,
+            Some(existing) if versions.is_empty() => existing.revisions,
             Some(_) | None => Vec::new(),
         };
         let (id, revisions) = self.state_revocation(actor, command, &versions, announced);
@@ -177,7 +177,7 @@ impl State {
         for (credential, users) in inherited {
             self.close_inherited(&credential, users);
         }
-        for rotation in unwanted {
+        for rotation in obsolete {
             self.redirect(rotation, Order::RevokeOnly, "nothing is to follow, by a further revocation");
         }
         if let Subject::Identity(name) = &command.subject {
@@ -189,7 +189,7 @@ impl State {
         Ok(CommandEffect::Revoked { id, revisions })
     }
 
-    /// Revolve needs its administrative login to end the others, and could not replace it once it is revoked.
+    /// Refuses to revoke Revolve's own admin login. Revolve needs it to disable other logins, and could not replace it.
     fn check_spares_own_login(&self, versions: &BTreeMap<CredentialName, Vec<u32>>) -> Result<(), Refusal> {
         let is_in_use = |(name, numbers): &(&CredentialName, &Vec<u32>)| {
             let own = self.credentials.get(*name).filter(|row| row.rotates_itself());
@@ -205,8 +205,8 @@ impl State {
         )
     }
 
-    /// Writes the revocation and its events, and marks the versions unless it is a hold. `announced` lists events
-    /// that already carry it.
+    /// Writes the revocation and its events, and marks the versions as revoked unless it is a hold. `announced` lists
+    /// the events that already announce it.
     fn state_revocation(
         &mut self,
         actor: &str,
@@ -286,8 +286,9 @@ impl State {
         if row.current.is_some_and(|current| numbers.contains(&current)) {
             self.credentials.update(credential, |row| row.current = None);
         }
-        let survives = self.versions_of(credential).any(|version| version.state.is_live());
-        let order = if code.asks_for_repair() || survives { Order::RevokeFirst } else { Order::RevokeOnly };
+        let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
+        let order =
+            if code.asks_for_repair() || has_live_version { Order::RevokeFirst } else { Order::RevokeOnly };
         match row.rotation {
             Some(_) if is_mutated(Mutation::RevokedPromoted) => {}
             Some(id) => self.reorder(id, order, numbers),
@@ -301,16 +302,16 @@ impl State {
         }
     }
 
-    /// Turns the rotation under way around: first the revoked versions die, then it goes on.
+    /// Reorders the running rotation: it retires the revoked versions first, and then continues.
     fn reorder(&mut self, id: RotationId, order: Order, numbers: Vec<u32>) {
         let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
-        let called_off = rotation.progress.attempt.take();
+        let cancelled = rotation.progress.attempt.take();
         let mut passed = rotation.passed;
-        if called_off.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
+        if cancelled.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
             passed = passed.with(Stage::Uncertain);
         }
         rotation.target_change = TargetChange::Possible;
-        // An abort ends as one only if the version that it has restored survives.
+        // An aborted rotation still ends as aborted only if the version that it restored is not revoked.
         let stays_reverted = rotation.is_reverted() && rotation.to.is_some_and(|to| !numbers.contains(&to));
         if !stays_reverted && rotation.reverting.take().is_some() {
             rotation.from = self.version_in_use(&rotation);
@@ -331,18 +332,18 @@ impl State {
         if !stays_reverted {
             rotation.from = rotation.from.filter(|from| !numbers.contains(from));
         }
-        // A version that was to be retired in due course, but is not revoked, is left alone for now.
-        let dying = |number: &u32| {
+        // A version that was due for normal retirement, but is not revoked, is left alone for now.
+        let is_revoked = |number: &u32| {
             let key = (rotation.credential.clone(), *number);
             self.versions.get(&key).is_some_and(|version| version.state == VersionState::Revoked)
         };
         let others = numbers.iter().filter(|number| !rotation.retiring.contains(number));
-        let retiring: Vec<u32> = rotation.retiring.iter().chain(others).copied().filter(dying).collect();
+        let retiring: Vec<u32> = rotation.retiring.iter().chain(others).copied().filter(is_revoked).collect();
         rotation.retiring = retiring;
         rotation.order = order;
         let Ok((stage, passed)) = transition(rotation.stage, Event::Reordered, order, passed) else { return };
         self.note(&mut rotation, "turned around by a revocation".to_owned());
-        rotation.progress.retry = rotation.progress.retry.after_calling_off(called_off);
+        rotation.progress.retry = rotation.progress.retry.after_calling_off(cancelled);
         rotation.refuted = 0;
         rotation.drain_until = None;
         rotation.passed = passed;
@@ -360,15 +361,15 @@ impl State {
         });
     }
 
-    /// The repairs under way that `command`, which wants nothing alive, leaves without a purpose.
+    /// The running rotations that would replace a revoked version, although `command` asks for no replacement.
     fn unwanted_repairs(&self, command: &Revoke) -> Vec<RotationId> {
         if command.code == ReasonCode::Hold || command.code.asks_for_repair() {
             return Vec::new();
         }
         let repair = |row: &Credential| {
             let rotation = self.rotations.get(&row.rotation?)?;
-            let lives = self.versions_of(&row.name).any(|version| version.state.is_live());
-            (rotation.order == Order::RevokeFirst && !lives).then_some(rotation.id)
+            let has_live_version = self.versions_of(&row.name).any(|version| version.state.is_live());
+            (rotation.order == Order::RevokeFirst && !has_live_version).then_some(rotation.id)
         };
         match &command.subject {
             Subject::Credential(name) => self.credentials.get(name).and_then(repair).into_iter().collect(),
@@ -382,7 +383,7 @@ impl State {
         }
     }
 
-    /// The old versions still die, and `order` says whether others follow them.
+    /// Changes a rotation's order. It still retires the old versions, and `order` decides whether a new one follows.
     pub(super) fn redirect(&mut self, id: RotationId, order: Order, note: &str) {
         let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
         let Ok((stage, passed)) = transition(rotation.stage, Event::Reordered, order, rotation.passed) else {

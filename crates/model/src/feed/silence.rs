@@ -17,12 +17,12 @@ use crate::{
     time::{Span, Time},
 };
 
-/// How long a consumer may be silent, and what follows then.
+/// A consumer's acknowledgement deadlines, and what happens when it misses them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Silence {
-    /// Whom to ask at the third party; may be empty.
+    /// The contact at the third party; may be empty.
     pub contact: String,
-    /// Time to enforce the end of a version or grant; 0 uses the event's deadline.
+    /// Time to enforce a revocation or the end of a grant; 0 uses the event's deadline.
     pub revoked_within: Span,
     /// Time to enforce other events; 0 uses the event's deadline.
     pub rotated_within: Span,
@@ -49,7 +49,7 @@ impl Silence {
 }
 
 impl Consumer {
-    /// When it must have enforced an event.
+    /// The time by which this consumer must have enforced `event`.
     #[must_use]
     pub const fn deadline(&self, event: &Event) -> Time {
         let own = match event.kind {
@@ -62,13 +62,13 @@ impl Consumer {
     }
 }
 
-/// Excuses a consumer from an event, or for 0 from all that is outstanding.
+/// Excuses a consumer from one event, or from all outstanding events if `revision` is 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaiveReceipt {
     pub consumer: ConsumerName,
     pub revision: u64,
     pub reason: String,
-    /// 0 means permanent.
+    /// The duration of the waiver; 0 means permanent.
     pub lasts: Span,
 }
 
@@ -100,16 +100,17 @@ impl Apply for WaiveReceipt {
         if self.lasts.0 > 0 {
             state.check_is_another(actor, consumer)?;
         }
-        // A waiver that ends can be given another end, or none.
-        let for_now = consumer.waived_until.keys().filter(|revision| !consumer.enforced.contains(**revision));
+        // A temporary waiver can be given a new expiry, or made permanent.
+        let temporary =
+            consumer.waived_until.keys().filter(|revision| !consumer.enforced.contains(**revision));
         let excused: Vec<u64> = if self.revision == 0 && self.lasts.0 > 0 {
-            state.outstanding_of(consumer).map(|event| event.revision).chain(for_now.copied()).collect()
+            state.outstanding_of(consumer).map(|event| event.revision).chain(temporary.copied()).collect()
         } else {
             state.check_owed(consumer, self.revision)?;
             let is_open = |revision: &u64| {
                 !consumer.has_settled(*revision)
                     || consumer.has_failed_instance(*revision)
-                    || for_now.clone().any(|it| it == revision)
+                    || temporary.clone().any(|it| it == revision)
             };
             Some(self.revision).filter(is_open).into_iter().collect()
         };
@@ -133,14 +134,14 @@ impl Apply for WaiveReceipt {
 }
 
 impl State {
-    /// Nobody excuses themselves.
+    /// Refuses a waiver from the consumer's owner, or from a principal that holds one of its tokens.
     fn check_is_another(&self, actor: &str, consumer: &Consumer) -> Result<(), Refusal> {
-        let speaks = self.tokens.values().any(|token| {
+        let holds_token = self.tokens.values().any(|token| {
             token.consumer.as_ref() == Some(&consumer.name)
                 && token.principal == actor
                 && token.is_live(self.now())
         });
-        if speaks || consumer.owner == actor {
+        if holds_token || consumer.owner == actor {
             let message = format!("`{actor}` answers for consumer `{}` and cannot excuse it", consumer.name);
             return refuse(Code::OwnWaiver, message);
         }
@@ -161,24 +162,24 @@ impl State {
         Ok(())
     }
 
-    /// Waivers of a consumer whose time is over: what it has not enforced meanwhile is outstanding again.
+    /// Removes a consumer's expired waivers. Events that it has not enforced in the meantime become outstanding again.
     pub(crate) fn end_waivers(&mut self, name: &ConsumerName) {
         let (before, now) = (self.content_digest(), self.now());
-        let mut back = Vec::new();
+        let mut reopened = Vec::new();
         self.timed(Timer::Waivers(name.clone()), |state| {
             state.consumers.update(name, |row| {
-                let over = row.waived_until.iter().filter(|(_, until)| **until <= now);
-                let over: Vec<u64> = over.map(|(revision, _)| *revision).collect();
-                for revision in over {
+                let expired = row.waived_until.iter().filter(|(_, until)| **until <= now);
+                let expired: Vec<u64> = expired.map(|(revision, _)| *revision).collect();
+                for revision in expired {
                     row.waived_until.remove(&revision);
                     if row.waived.remove(&revision) {
-                        back.push(revision);
+                        reopened.push(revision);
                     }
                 }
             })
         });
-        if !back.is_empty() {
-            let detail = format!("revisions {}", crate::apply::list(back.iter()));
+        if !reopened.is_empty() {
+            let detail = format!("revisions {}", crate::apply::list(reopened.iter()));
             self.record_effect(before, "feed.waiver.end", format!("consumer/{name}"), detail);
         }
     }
@@ -189,7 +190,7 @@ impl State {
         self.late_by(consumer, consumer.silence.suspend_after, now)
     }
 
-    /// The oldest event whose deadline has passed by `span` and more; none where that is 0.
+    /// The oldest outstanding event that is at least `span` past its deadline. Returns `None` if `span` is 0.
     pub(crate) fn late_by<'a>(&'a self, consumer: &'a Consumer, span: Span, now: Time) -> Option<&'a Event> {
         let is_late = |event: &&Event| consumer.deadline(event).plus(span) <= now;
         if span.0 == 0 { None } else { self.outstanding_of(consumer).find(is_late) }

@@ -43,16 +43,16 @@ pub struct HaltingInstance<'a> {
     /// Empty if the consumer does not name its instances.
     pub name: &'a str,
     pub since: Time,
-    /// What it reported; `None` if it took its turn and was not heard from again.
+    /// The reported failure; `None` if the instance took its turn and never reported back.
     pub failure: Option<&'a str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MayMove {
     Now,
-    /// Once it has taken the turn that is free.
+    /// The instance may switch after it takes a free turn.
     WithTurn,
-    /// Others have the turns.
+    /// Other instances hold all turns, or the rollout is halted or withdrawn.
     Later,
 }
 
@@ -106,8 +106,8 @@ impl Consumer {
         self.instance_failures.values().any(|failure| failure.revision == revision)
     }
 
-    /// An instance that switches without a turn has just started, in place of one that has failed or died. Only
-    /// the turns that `may_be_dead` selects are given up.
+    /// Clears one failed or stuck instance. An instance that switches without a turn has just started, so it replaces
+    /// one that failed or died. Only turns for which `may_be_dead` returns true are released.
     fn replace_stuck_instance(&mut self, revision: u64, may_be_dead: impl Fn(&Turn) -> bool) {
         let failed = self.instance_failures.iter().filter(|(_, it)| it.revision == revision);
         let switching = self.turns.iter().filter(|(_, turn)| turn.revision == revision && may_be_dead(turn));
@@ -120,24 +120,24 @@ impl Consumer {
 }
 
 impl State {
-    /// Whether an instance of a consumer may move now to the event's version.
+    /// Whether an instance of a consumer may switch to the event's version now.
     #[must_use]
     pub fn may_move(&self, consumer: &Consumer, instance: &str, revision: u64) -> MayMove {
         if self.is_withdrawn(revision) {
             return MayMove::Later;
         }
-        let is_known = |turn: &Turn| turn.revision == revision;
-        if !self.leaves_time(revision) || consumer.turns.get(instance).is_some_and(is_known) {
+        let is_for_event = |turn: &Turn| turn.revision == revision;
+        if !self.leaves_time(revision) || consumer.turns.get(instance).is_some_and(is_for_event) {
             return MayMove::Now;
         }
         let is_halted =
             consumer.instance_failures.iter().any(|(name, it)| name != instance && it.revision == revision)
                 || self.level() >= Level::FOURTH
-                    && consumer.turns.values().any(|turn| is_known(turn) && turn.is_overdue(self.now()));
+                    && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()));
         let is_other = |(name, turn): &(&String, &Turn)| *name != instance && self.is_turn_held(turn);
         let others = consumer.turns.iter().filter(is_other).count();
-        let at_once = self.instance_count(consumer) / caps::INSTANCES_TO_ONE_TURN;
-        let is_free = others < usize::try_from(at_once.max(1)).unwrap_or(usize::MAX);
+        let max_turns = self.instance_count(consumer) / caps::INSTANCES_TO_ONE_TURN;
+        let is_free = others < usize::try_from(max_turns.max(1)).unwrap_or(usize::MAX);
         if is_free && !is_halted { MayMove::WithTurn } else { MayMove::Later }
     }
 
@@ -220,7 +220,7 @@ impl State {
         }
     }
 
-    /// Whether the event announces a version that an abort is taking back. A later event says which one to use.
+    /// Whether the event announces a version that an abort is rolling back. A later event names the version to use.
     fn is_withdrawn(&self, revision: u64) -> bool {
         let event = self.events.get(&revision).filter(|event| event.kind == EventKind::CredentialRotated);
         let Some(EventSubject::Version { credential, version }) = event.map(|event| &event.about) else {
@@ -235,7 +235,7 @@ impl State {
         self.level() >= Level::FOURTH && (is_rolling_back || row.current.is_some_and(|it| it < *version))
     }
 
-    /// Whether the version before the one that the event announces still works.
+    /// Whether the previous version still works while the event's version is rolled out.
     fn leaves_time(&self, revision: u64) -> bool {
         let mut announced = self.announced.iter().filter_map(|id| self.rotations.get(id));
         let Some(rotation) = announced.find(|rotation| rotation.published_revision == Some(revision)) else {

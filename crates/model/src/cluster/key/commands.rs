@@ -1,5 +1,5 @@
-//! Data keys and root keys: replaced while everything they protect stays readable, and destroyed only when nothing
-//! needs them.
+//! Commands that rotate data keys and root keys. Sealed values stay readable throughout, and a key is destroyed only
+//! when nothing needs it.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +20,11 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddDataKey {
-    /// Its number: the one after the last, else it is refused.
+    /// The key number. It must be the next one in sequence.
     pub id: u32,
     /// The key, wrapped by the root key.
     pub wrapped: Vec<u8>,
-    /// The root key that wraps it: the active one, else it is refused.
+    /// The wrapping root key. It must be the active one.
     pub root: RootKeyId,
     pub reason: String,
 }
@@ -33,16 +33,16 @@ pub struct AddDataKey {
 pub struct Reseal {
     /// The retiring key that the values are sealed under.
     pub from: u32,
-    /// The values; one whose place no longer holds what was read is left as it is.
+    /// The resealed values. A value is skipped if the stored ciphertext has changed since it was read.
     pub values: Vec<ResealedValue>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealedValue {
     pub place: Place,
-    /// The digest of the blob that was read there.
+    /// The digest of the ciphertext that was read.
     pub was: [u8; 32],
-    /// The same value, sealed under the active key for the same place.
+    /// The same value, sealed under the active key for the same location.
     pub sealed: Ciphertext,
 }
 
@@ -53,9 +53,9 @@ pub struct DestroyDataKey {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewrapDataKeys {
-    /// The root key that wraps them so far.
+    /// The root key that currently wraps the data keys.
     pub from: RootKeyId,
-    /// The root key that wraps them from now on.
+    /// The new root key.
     pub to: RootKeyId,
     /// Every data key that is not destroyed, by number, wrapped by the new root key.
     pub keys: Vec<(u32, Vec<u8>)>,
@@ -146,8 +146,8 @@ impl Apply for Reseal {
             return refuse(Code::Conflict, format!("data key {} is not being replaced", self.from));
         }
         let active = state.data_key().map(|key| key.id);
-        if let Some(stray) = self.values.iter().find(|value| value.sealed.key() != active) {
-            let message = format!("{} is not sealed under the active data key", stray.place);
+        if let Some(mismatched) = self.values.iter().find(|value| value.sealed.key() != active) {
+            let message = format!("{} is not sealed under the active data key", mismatched.place);
             return refuse(Code::StaleKey, message);
         }
         let mut replaced = 0;
@@ -215,10 +215,10 @@ impl Apply for RewrapDataKeys {
             return refuse(Code::Conflict, format!("{} is the root key already", self.to));
         }
         state.check_not_retired(self.to)?;
-        let living = state.data_keys.values().filter(|key| key.state != DataKeyState::Destroyed);
-        let living: BTreeSet<u32> = living.map(|key| key.id).collect();
+        let live_ids = state.data_keys.values().filter(|key| key.state != DataKeyState::Destroyed);
+        let live_ids: BTreeSet<u32> = live_ids.map(|key| key.id).collect();
         let given: BTreeSet<u32> = self.keys.iter().map(|(id, _)| *id).collect();
-        if living.is_empty() || given != living || given.len() != self.keys.len() {
+        if live_ids.is_empty() || given != live_ids || given.len() != self.keys.len() {
             return refuse(Code::Conflict, "the data keys are not those that were wrapped anew");
         }
         state.check_held(self.to, &self.nodes)?;
@@ -245,15 +245,15 @@ impl Apply for AnnounceKeys {
 
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         check::count("held", self.held.len(), caps::ROOT_KEYS)?;
-        let known = state.root_keys.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>();
-        let mut applied = CommandEffect::Unchanged;
-        for id in known.union(&self.held) {
+        let stored = state.root_keys.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>();
+        let mut effect = CommandEffect::Unchanged;
+        for id in stored.union(&self.held) {
             let holds = self.held.contains(id);
             let row = state.root_key(*id);
             if row.holders.contains(&self.node) == holds {
                 continue;
             }
-            applied = CommandEffect::Changed;
+            effect = CommandEffect::Changed;
             let mut row = row;
             if holds {
                 row.holders.insert(self.node);
@@ -267,7 +267,7 @@ impl Apply for AnnounceKeys {
                 state.root_keys.put(*id, row);
             }
         }
-        Ok(applied)
+        Ok(effect)
     }
 }
 
@@ -296,7 +296,7 @@ impl Apply for FinishRootKey {
 }
 
 impl State {
-    /// Refuses a secret that nobody could open any more.
+    /// Refuses a secret that is sealed under a destroyed data key, because it could never be decrypted.
     pub(crate) fn check_key(&self, sealed: Option<&Ciphertext>) -> Result<(), Refusal> {
         let key = sealed.and_then(Ciphertext::key).and_then(|id| self.data_keys.get(&id));
         match key.filter(|key| key.state == DataKeyState::Destroyed) {
@@ -305,23 +305,23 @@ impl State {
         }
     }
 
-    /// Whether an attempt under way was begun before `key` was retired, and may end with something sealed under it.
+    /// Whether a running attempt began before `key` was retired, and so may still return a value sealed under it.
     fn may_seal_under(&self, key: &DataKey) -> bool {
         let attempts = self.begun.iter().filter_map(|job| self.process(*job)?.progress().attempt.as_ref());
         // A target may issue a value while it is installed.
-        let issues = self.level() >= Level::SECOND;
-        let seals = |step: Step| step == Step::Prepare || issues && step == Step::Install;
+        let install_may_seal = self.level() >= Level::SECOND;
+        let seals = |step: Step| step == Step::Prepare || install_may_seal && step == Step::Install;
         attempts.filter(|attempt| seals(attempt.step)).any(|attempt| attempt.fence <= key.fence)
     }
 
-    /// Replaces the value that was read with its resealed form; `false` if it has changed since.
+    /// Replaces a stored ciphertext with its resealed form. Returns `false` if it has changed since it was read.
     fn replace_sealed(&mut self, from: u32, value: &ResealedValue) -> bool {
-        let held = self.sealed_at(&value.place);
-        if !held.is_some_and(|held| held.key() == Some(from) && held.digest() == value.was) {
+        let stored = self.sealed_at(&value.place);
+        if !stored.is_some_and(|stored| stored.key() == Some(from) && stored.digest() == value.was) {
             return false;
         }
-        let anew = &value.sealed;
-        let sealed = Some(anew.clone());
+        let resealed = &value.sealed;
+        let sealed = Some(resealed.clone());
         match &value.place {
             Place::Target(name) => self.targets.update(name, |row| row.admin = sealed),
             Place::Store(name) => self.stores.update(name, |row| row.access = sealed),
@@ -331,15 +331,15 @@ impl State {
             Place::Grant(id) => self.grants.update(id, |row| row.sealed = sealed),
             Place::Notification(name) => self.notifications.update(name, |row| row.access = sealed),
             Place::Stream(consumer) => {
-                self.consumers.update(consumer, |row| row.channel.replace_sealed(anew))
+                self.consumers.update(consumer, |row| row.channel.replace_sealed(resealed))
             }
             Place::SignIn(name) => self.sign_ins.update(name, |row| row.client_secret = sealed),
-            Place::SigningKey(id) => self.signing_keys.update(id, |row| row.sealed = anew.clone()),
+            Place::SigningKey(id) => self.signing_keys.update(id, |row| row.sealed = resealed.clone()),
         }
         .is_some()
     }
 
-    /// The root key must be the one that wraps the data keys, as far as that is known.
+    /// Checks that `id` is not retired and is the active root key, if one is recorded.
     fn check_root(&self, id: RootKeyId) -> Result<(), Refusal> {
         self.check_not_retired(id)?;
         match self.active_root_key().filter(|active| active.id != id) {
@@ -357,7 +357,7 @@ impl State {
         }
     }
 
-    /// Every one of `nodes` must have said that it holds the root key.
+    /// Checks that all `nodes` have reported holding the root key.
     fn check_held(&self, id: RootKeyId, nodes: &BTreeSet<NodeId>) -> Result<(), Refusal> {
         let holders = self.root_key(id).holders;
         let missing: Vec<_> = nodes.difference(&holders).map(ToString::to_string).collect();

@@ -51,21 +51,21 @@ impl FromStr for RootKeyId {
     }
 }
 
-/// A data key, by its number. The rows stay when a key is destroyed, so that no number is used twice.
+/// A data key. The row stays when the key is destroyed, so that its number is never reused.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataKey {
-    /// Its number, as it stands in the header of what it seals.
+    /// The key number, which appears in the header of each ciphertext.
     pub id: u32,
     /// The key, wrapped by a root key; empty once destroyed.
     pub wrapped: Vec<u8>,
     /// The wrapping root key; `None` if the data key predates root key ids.
     pub root: Option<RootKeyId>,
-    /// When it was made; zero where that is not known.
+    /// When the key was created; zero if unknown.
     pub created: Time,
     pub state: DataKeyState,
     /// When it entered this state.
     pub since: Time,
-    /// The last fencing number handed out before it was retired: what those attempts seal may be under this key.
+    /// The last fencing number issued before the key was retired. Attempts up to that number may still seal with it.
     pub fence: u64,
 }
 
@@ -80,7 +80,7 @@ impl fmt::Debug for DataKey {
     }
 }
 
-/// The life of a data key; it only moves forward.
+/// The lifecycle state of a data key. It only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DataKeyState {
     /// Seals new values.
@@ -108,7 +108,7 @@ pub struct RootKey {
     pub state: RootKeyState,
     /// When it entered this state.
     pub since: Time,
-    /// The nodes that have said that they hold it.
+    /// The nodes that have reported holding the key.
     pub holders: BTreeSet<NodeId>,
 }
 
@@ -117,16 +117,16 @@ impl Row for RootKey {
     const TAG: u8 = 28;
 }
 
-/// The life of a root key; it only moves forward.
+/// The lifecycle state of a root key. It only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RootKeyState {
-    /// Nodes hold it, and nothing is wrapped under it.
+    /// Nodes hold the key, but it wraps nothing yet.
     Held,
-    /// It wraps the data keys.
+    /// Wraps the data keys.
     Active,
     /// Replaced, but nodes may still authenticate each other with it.
     Leaving,
-    /// It is not accepted any more.
+    /// No longer accepted.
     Retired,
 }
 
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_of_root_keys_are_read_back_as_displayed() {
+    fn root_key_ids_round_trip_through_display() {
         let id = RootKeyId([0, 1, 0x7f, 0x80, 0xff, 0x10, 9, 0xa0]);
         assert_eq!(id.to_string(), "00017f80ff1009a0");
         assert_eq!("00017f80ff1009a0".parse(), Ok(id));

@@ -19,11 +19,11 @@ pub struct AdmitNode {
     pub invitation: Option<Invitation>,
     /// The UUID of its storage.
     pub storage: [u8; 16],
-    /// Where the other nodes reach it.
+    /// The address for other nodes.
     pub peer_address: String,
     /// Whether it stays a learner until it is promoted.
     pub learner: bool,
-    /// The highest id that Raft's membership holds: nodes of the first configuration have no row.
+    /// The highest node id in Raft's membership. It is needed because founding nodes have no row.
     pub highest: NodeId,
 }
 
@@ -45,7 +45,7 @@ impl std::fmt::Debug for Invitation {
 pub struct RemoveNode {
     pub node: NodeId,
     pub reason: String,
-    /// The highest id that Raft's membership holds.
+    /// The highest node id in Raft's membership.
     pub highest: NodeId,
 }
 
@@ -74,15 +74,16 @@ impl Apply for AdmitNode {
         format!("peer address {}", self.peer_address)
     }
 
-    /// A node that asks again, because it has not heard the answer, is given the same id.
+    /// A node that retries because it missed the response gets the same id.
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         check::text("peerAddress", &self.peer_address, Code::InvalidRequest)?;
-        let same = |row: &&Membership| {
+        let has_same_storage = |row: &&Membership| {
             row.admission.as_ref().is_some_and(|admission| admission.storage == self.storage)
         };
-        let known = state.memberships.values().find(same).map(|row| (row.id, row.removal.is_some()));
-        if let Some(known) = known {
-            return state.admit_again(known, self);
+        let existing =
+            state.memberships.values().find(has_same_storage).map(|row| (row.id, row.removal.is_some()));
+        if let Some(existing) = existing {
+            return state.admit_again(existing, self);
         }
         if let Some(invitation) = &self.invitation {
             state.check_invitation(invitation)?;
@@ -193,7 +194,7 @@ impl Apply for RevokeJoinToken {
 }
 
 impl State {
-    /// At the limit, drops the oldest dead token.
+    /// At the limit, drops the oldest used, revoked or expired token.
     fn make_room_for_join_token(&mut self) -> Result<(), Refusal> {
         if self.join_tokens.len() < caps::JOIN_TOKENS {
             return Ok(());
@@ -213,12 +214,12 @@ impl State {
             return refuse(Code::NodeRemoved, message);
         }
         if let Some(Invitation { token, hash }) = &command.invitation {
-            let mine = |row: &JoinToken| row.hash == *hash && row.used_by == Some(id);
-            if !self.join_tokens.get(token).is_some_and(mine) {
+            let is_used_by_node = |row: &JoinToken| row.hash == *hash && row.used_by == Some(id);
+            if !self.join_tokens.get(token).is_some_and(is_used_by_node) {
                 self.check_invitation(&Invitation { token: token.clone(), hash: *hash })?;
             }
         }
-        if self.admission_of(id).is_some_and(|known| known.peer_address != command.peer_address) {
+        if self.admission_of(id).is_some_and(|admission| admission.peer_address != command.peer_address) {
             self.memberships.update(&id, |row| {
                 if let Some(admission) = row.admission.as_mut() {
                     admission.peer_address.clone_from(&command.peer_address);
@@ -229,27 +230,28 @@ impl State {
     }
 
     fn check_invitation(&self, invitation: &Invitation) -> Result<(), Refusal> {
-        let dead = |why: String| refuse(Code::JoinToken, format!("join token `{}` {why}", invitation.token));
+        let reject =
+            |reason: String| refuse(Code::JoinToken, format!("join token `{}` {reason}", invitation.token));
         let Some(token) = self.join_tokens.get(&invitation.token).filter(|row| row.hash == invitation.hash)
         else {
             return refuse(Code::JoinToken, unknown_join_token(&invitation.token));
         };
         match (token.used_by, token.revoked) {
-            (Some(node), _) => dead(format!("has let `{node}` in already, and works once")),
-            (None, Some(_)) => dead("was revoked".into()),
-            (None, None) if !token.is_live(self.now()) => dead("has expired".into()),
+            (Some(node), _) => reject(format!("has let `{node}` in already, and works once")),
+            (None, Some(_)) => reject("was revoked".into()),
+            (None, None) if !token.is_live(self.now()) => reject("has expired".into()),
             (None, None) => Ok(()),
         }
     }
 
-    /// The highest id that was ever known: also those of removed nodes, and what Raft's membership holds.
+    /// The highest node id ever used, including removed nodes and `member`, the highest id in Raft's membership.
     fn highest_node(&self, member: NodeId) -> NodeId {
         let announced = self.nodes.iter().next_back().map(|(id, _)| *id);
         let decided = self.memberships.iter().next_back().map(|(id, _)| *id);
         member.max(announced.unwrap_or_default()).max(decided.unwrap_or_default())
     }
 
-    /// An operator wants the node to vote: it does not stay a learner any more.
+    /// Clears the learner flag, because an operator has promoted the node.
     pub(crate) fn mark_promoted(&mut self, node: NodeId) -> CommandEffect {
         if !self.admission_of(node).is_some_and(|admission| admission.learner) {
             return CommandEffect::Unchanged;

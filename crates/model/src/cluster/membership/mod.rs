@@ -13,8 +13,8 @@ use crate::{
 
 pub use commands::{AdmitNode, CreateJoinToken, Invitation, RemoveNode, RevokeJoinToken};
 
-/// What the cluster has decided about a node. A node of the first configuration has no row until it is removed; the
-/// row of a removed one stays forever, so that its id is never given to another.
+/// The admission and removal of a node. A founding node has no row until it is removed. The row of a removed node is
+/// kept forever, so that its id is never reused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     pub id: NodeId,
@@ -31,9 +31,9 @@ impl Row for Membership {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
     pub at: Time,
-    /// The UUID of the storage it came with.
+    /// The UUID of the storage that the node joined with.
     pub storage: [u8; 16],
-    /// Where the other nodes reach it, `host:port`.
+    /// The address for other nodes, `host:port`.
     pub peer_address: String,
     /// Whether it stays a learner until an operator promotes it.
     pub learner: bool,
