@@ -1,10 +1,10 @@
-//! Calls at gates that wait for a person.
+//! Findings about calls at gates that wait for approval.
 
 use super::{Finding, Kind, derive::Search, quoted};
 use crate::process::approval::{ApprovalStage, GatedCall};
 
 impl<'a> Search<'a> {
-    /// The arguments are left out, because findings are sent to chats and read by every role.
+    /// Omits the call's arguments, because findings are sent to chat channels and every role can read them.
     pub(super) fn approvals_waiting(self) -> impl Iterator<Item = Finding> + 'a {
         let rows = self.state.approvals.values();
         rows.filter(move |row| row.stage == ApprovalStage::Waiting && row.is_open(self.now)).filter_map(
@@ -19,8 +19,9 @@ impl<'a> Search<'a> {
                     .filter(|it| is_at_target && self.has_identity(it))?
                     .owner;
                 let (what, listener, task) = (quoted(what), quoted(listener), quoted(task));
-                let text =
-                    format!("`{identity}` asks to make one call at `{listener}` for task `{task}`: {what}");
+                let text = format!(
+                    "`{identity}` requests approval for one call at `{listener}` for task `{task}`: {what}"
+                );
                 let (object, next) =
                     (format!("approval/{}", row.id), format!("revolve approval approve {}", row.id));
                 Some(

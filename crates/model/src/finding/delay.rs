@@ -1,4 +1,4 @@
-//! Rotations that windows, freezes and staggers defer for longer than their schedules accept.
+//! Findings about rotations that windows, freezes or staggers defer for longer than their schedules allow.
 
 use super::{
     Finding, Kind,
@@ -12,7 +12,7 @@ impl<'a> Search<'a> {
             let (row, by) = (planned.schedule, planned.deferred_by?);
             let (name, owner) = (&row.name, self.owner_of(&row.credential)?);
             let end = if planned.at == Time::MAX {
-                "for ever".to_owned()
+                "indefinitely".to_owned()
             } else {
                 format!("to {}", seconds(planned.at))
             };

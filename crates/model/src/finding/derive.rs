@@ -25,7 +25,7 @@ pub(super) struct Search<'a> {
     pub(super) state: &'a State,
     pub(super) selector: &'a Selector,
     pub(super) now: Time,
-    /// The nodes that the leader does not hear, and since when.
+    /// The nodes that the leader cannot reach, and since when.
     pub(super) silent: &'a BTreeMap<NodeId, Time>,
 }
 
@@ -120,12 +120,13 @@ impl<'a> Search<'a> {
     fn grant_waiting(self, row: &Grant) -> Option<Finding> {
         let owners = (row.stage == GrantStage::Requested).then(|| self.owners_at(&row.target))??;
         let Grant { id, target, role, duration, .. } = row;
-        let (who, role) = (quoted(&row.requester), quoted(role));
-        let why = format!("{} ({})", quoted(&row.reason), quoted(&row.ticket));
+        let (requester, role) = (quoted(&row.requester), quoted(role));
+        let reason = format!("{} ({})", quoted(&row.reason), quoted(&row.ticket));
         let holders =
             row.envelope.as_ref().map(|it| format!(", in an envelope for {}", quoted(&it.quorum())));
         let holders = holders.unwrap_or_default();
-        let text = format!("{who} asks for the role `{role}` at `{target}` for {duration}{holders}: {why}");
+        let text =
+            format!("{requester} requests the role `{role}` at `{target}` for {duration}{holders}: {reason}");
         let next = format!("revolve breakglass approve {id}");
         Some(Finding::new(Kind::GrantWaiting, format!("grant/{id}"), row.requested, text, next).of(owners))
     }
@@ -138,12 +139,12 @@ impl<'a> Search<'a> {
         let mut late = self.state.outstanding_of(row).filter(is_late);
         let first = late.next()?;
         let (name, revision, count) = (&row.name, first.revision, 1 + late.count());
-        let what = match &first.about {
+        let subject = match &first.about {
             EventSubject::Version { credential, .. } => format!("`{credential}`"),
             EventSubject::Grant(id) => id.to_string(),
         };
         let text = format!(
-            "consumer `{name}` has not acknowledged {count} events in time, the first is {revision} ({} of {what}){}",
+            "consumer `{name}` has not acknowledged {count} events in time, the first is {revision} ({} of {subject}){}",
             first.kind.as_str(),
             self.instances_awaited(row, revision)
         );
@@ -170,16 +171,18 @@ impl<'a> Search<'a> {
         let (name, since) = (&row.name, row.deadline(event).plus(span));
         let contact = match quoted(&row.silence.contact) {
             contact if contact.is_empty() => String::new(),
-            contact => format!("; ask {contact}"),
+            contact => format!("; contact {contact}"),
         };
-        let then = match row.silence.suspend_after {
+        let suspension = match row.silence.suspend_after {
             Span(0) => String::new(),
             after => {
-                format!("; it gets no other secret from {} on", seconds(row.deadline(event).plus(after)))
+                format!("; it cannot read other secrets from {}", seconds(row.deadline(event).plus(after)))
             }
         };
-        let text =
-            format!("consumer `{name}` still has not enforced revision {}{contact}{then}", event.revision);
+        let text = format!(
+            "consumer `{name}` still has not enforced revision {}{contact}{suspension}",
+            event.revision
+        );
         let next = format!("revolve consumer get {name}");
         let object = format!("consumer/{name}/silent");
         Some(Finding::new(Kind::ConsumerSilent, object, since, text, next).of([row.owner.clone()]))
@@ -188,11 +191,11 @@ impl<'a> Search<'a> {
     fn quarantined(self, row: &Rotation) -> Option<Finding> {
         let owner = (row.stage == Stage::Quarantined).then(|| self.owner_of(&row.credential))??;
         let (id, credential) = (row.id, &row.credential);
-        let why = match &row.progress.retry.last {
+        let reason = match &row.progress.retry.last {
             Some(failure) => quoted(&failure.message),
             None => {
                 let note = row.history.last().map(|last| quoted(&last.note)).unwrap_or_default();
-                // Otherwise the old login has ended already, and was seen to work.
+                // After the drain stage, the old login was already retired and was then seen to still work.
                 let old = row.from.filter(|_| !row.passed.contains(Stage::Drain));
                 let old = old.map_or_else(String::new, |from| {
                     format!(
@@ -205,7 +208,7 @@ impl<'a> Search<'a> {
         };
         let has_login = self.state.credentials.get(credential).is_some_and(|it| it.current.is_some());
         let login = if has_login { "its login still works" } else { "it has no login" };
-        let text = format!("the rotation of `{credential}` has stopped, and {login}: {why}");
+        let text = format!("the rotation of `{credential}` has stopped, and {login}: {reason}");
         let next = format!("revolve rotation get {id}");
         let object = format!("rotation/{id}");
         Some(self.caused_by_failure(
@@ -218,9 +221,9 @@ impl<'a> Search<'a> {
         let job = Job::Rotation(row.id);
         let step = self.state.waits_for_person(job)?;
         let owner = self.owner_of(&row.credential)?;
-        let (param, usual, secret) = match step {
-            Step::Install => ("install", "make a new value", " --secret-file FILE"),
-            Step::Rollback => ("rollback", "see the old value work, and end the new one", ""),
+        let (param, default_text, secret) = match step {
+            Step::Install => ("install", "create a new value", " --secret-file FILE"),
+            Step::Rollback => ("rollback", "check that the old value works, and disable the new one", ""),
             Step::Prepare
             | Step::Probe
             | Step::Verify
@@ -229,18 +232,20 @@ impl<'a> Search<'a> {
             | Step::Sever
             | Step::ProveRefused
             | Step::Remove
-            | Step::Watch => ("retire", "end the old value, and see it refused", ""),
+            | Step::Watch => ("retire", "disable the old value, and check that it is refused", ""),
         };
         let params = &self.state.target_of_job(job)?.params;
-        let (id, what) = (row.id, quoted(params.get(param).map_or(usual, String::as_str)));
-        let who = params.get("assignee").map_or_else(|| "a person".to_owned(), |who| quoted(who));
+        let (id, instruction) = (row.id, quoted(params.get(param).map_or(default_text, String::as_str)));
+        let assignee =
+            params.get("assignee").map_or_else(|| "a person".to_owned(), |assignee| quoted(assignee));
         let until = self.state.by_hand_until(row);
         let is_late = until.is_some_and(|until| until <= self.now);
-        let by = until.map_or_else(String::new, |until| {
-            let was = if is_late { "it was to be done" } else { "to be done" };
-            format!("; {was} by {}", seconds(until))
+        let deadline = until.map_or_else(String::new, |until| {
+            let due = if is_late { "it was due" } else { "due" };
+            format!("; {due} by {}", seconds(until))
         });
-        let text = format!("the rotation of `{}` waits for {who}: {what}{by}", row.credential);
+        let text =
+            format!("the rotation of `{}` waits for {assignee}: {instruction}{deadline}", row.credential);
         let next = format!("revolve rotation confirm {id} --evidence TICKET{secret}");
         // The key includes the step and lateness, so each new wait and each missed deadline notifies again.
         let late = if is_late { "/late" } else { "" };
@@ -251,8 +256,7 @@ impl<'a> Search<'a> {
     fn logins_refused(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.refused_logins().filter_map(move |check| {
             let (owner, name) = (self.owner_of(&check.credential)?, &check.credential);
-            let text =
-                format!("the login of `{name}` in use does not work any more: {}", quoted(&check.note));
+            let text = format!("the current login of `{name}` no longer works: {}", quoted(&check.note));
             let (object, next) = (format!("credential/{name}"), format!("revolve credential check {name}"));
             Some(Finding::new(Kind::LoginRefused, object, check.at, text, next).of([owner]))
         })
@@ -271,16 +275,16 @@ impl<'a> Search<'a> {
         let live = || self.state.tokens.values().filter(|row| row.revoked.is_none() && !row.is_exchanged());
         live().filter_map(move |row| {
             let end = self.is_ending(row.issued, row.expires).then_some(row.expires)??;
-            let is_after = |other: &Token| {
-                let is_like = other.principal == row.principal
+            let is_successor = |other: &Token| {
+                let is_similar = other.principal == row.principal
                     && other.role == row.role
                     && other.terms.invitation().is_none();
-                is_like && other.consumer == row.consumer && other.expires.is_none_or(|it| it > end)
+                is_similar && other.consumer == row.consumer && other.expires.is_none_or(|it| it > end)
             };
-            let is_alone = self.has_person(&row.principal) && !live().any(is_after);
-            let (name, who) = (&row.name, quoted(&row.principal));
-            is_alone.then(|| {
-                let text = format!("token `{name}` of {who} ends at {}", seconds(end));
+            let needs_replacement = self.has_person(&row.principal) && !live().any(is_successor);
+            let (name, principal) = (&row.name, quoted(&row.principal));
+            needs_replacement.then(|| {
+                let text = format!("token `{name}` of {principal} expires at {}", seconds(end));
                 let next = super::lifetime::reissue_command(row);
                 let object = format!("token/{name}");
                 Finding::new(Kind::AccessEnding, object, before(end), text, next).of([row.principal.clone()])
@@ -289,20 +293,20 @@ impl<'a> Search<'a> {
     }
 
     fn certificates_ending(self) -> impl Iterator<Item = Finding> + 'a {
-        // Of several under one name the last one counts.
+        // If several certificates have the same name, use the one that expires last.
         let mut last: BTreeMap<&CertificateName, &Certificate> = BTreeMap::new();
         for row in self.state.certificates.values().filter(|row| row.revoked.is_none()) {
             if let Some(name) = &row.name {
-                let held = last.entry(name).or_insert(row);
-                if held.expires < row.expires {
-                    *held = row;
+                let latest = last.entry(name).or_insert(row);
+                if latest.expires < row.expires {
+                    *latest = row;
                 }
             }
         }
         last.into_iter().filter_map(move |(name, row)| {
             let end = self.is_ending(row.recorded, row.expires).then_some(row.expires)??;
             self.has_person(name.as_str()).then(|| {
-                let text = format!("the client certificate of `{name}` ends at {}", seconds(end));
+                let text = format!("the client certificate of `{name}` expires at {}", seconds(end));
                 let (object, next) =
                     (format!("certificate/{}", row.serial), "revolve certificate renew".to_owned());
                 Finding::new(Kind::AccessEnding, object, before(end), text, next).of([name.to_string()])
@@ -315,7 +319,7 @@ impl<'a> Search<'a> {
         silent.map(move |(node, noticed)| {
             let since = self.state.nodes.get(node).and_then(|row| row.silent_since).unwrap_or(*noticed);
             let text = format!(
-                "{node} has not answered since {}: the cluster tolerates fewer failures",
+                "{node} has not responded since {}: the cluster tolerates fewer failures",
                 seconds(since)
             );
             let (object, next) = (format!("node/{node}"), "revolve help RevolveNodeDown".to_owned());
@@ -324,22 +328,23 @@ impl<'a> Search<'a> {
     }
 
     fn reviews(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.reviews_due(self.now).filter_map(move |what| match what {
+        self.state.reviews_due(self.now).filter_map(move |subject| match subject {
             ReviewSubject::Identity(name) => {
                 let row = self.state.identities.get(name)?;
                 let is_selected = self.has_identity(row) && self.selector.targets.is_empty();
                 let text = format!("identity `{name}` is overdue for review");
                 let next = format!("revolve identity get {name}");
-                let found = Finding::new(Kind::ReviewOverdue, what.to_string(), row.review_by, text, next);
-                is_selected.then(|| found.of([row.owner.clone()]))
+                let finding =
+                    Finding::new(Kind::ReviewOverdue, subject.to_string(), row.review_by, text, next);
+                is_selected.then(|| finding.of([row.owner.clone()]))
             }
             ReviewSubject::Credential(name) => {
                 let shared = self.state.credentials.get(name)?.shared.as_ref()?;
                 let _ = self.owner_of(name)?;
                 let text = format!("the sharing exception of `{name}` has expired");
                 let next = format!("revolve credential get {name}");
-                let found = Finding::new(Kind::ReviewOverdue, what.to_string(), shared.ends, text, next);
-                Some(found.of([shared.owner.clone()]))
+                let finding = Finding::new(Kind::ReviewOverdue, subject.to_string(), shared.ends, text, next);
+                Some(finding.of([shared.owner.clone()]))
             }
         })
     }
@@ -351,8 +356,9 @@ impl<'a> Search<'a> {
             let (actual, since) =
                 if due <= self.now { (Kind::ReviewOverdue, due) } else { (Kind::GrantUnreviewed, *ended) };
             let owners = (actual == kind).then(|| self.owners_at(&row.target))??;
-            let (id, who) = (row.id, quoted(&row.requester));
-            let mut text = format!("{id} of {who} at `{}` has ended, and nobody has reviewed it", row.target);
+            let (id, requester) = (row.id, quoted(&row.requester));
+            let mut text =
+                format!("{id} of {requester} at `{}` has ended, and nobody has reviewed it", row.target);
             if row.envelope.is_some() && row.opened_at().is_none() {
                 text.push_str("; its printed envelope no longer works, so seal another");
             }
@@ -390,9 +396,9 @@ impl<'a> Search<'a> {
 
     /// The owners of a target's credentials, if it is selected.
     pub(super) fn owners_at(self, target: &TargetName) -> Option<Vec<String>> {
-        let there = self.state.index.credentials_at(target);
-        let identities =
-            there.filter_map(|name| self.state.identities.get(&self.state.credentials.get(name)?.identity));
+        let credentials = self.state.index.credentials_at(target);
+        let identities = credentials
+            .filter_map(|name| self.state.identities.get(&self.state.credentials.get(name)?.identity));
         let owners: Vec<String> =
             identities.filter(|row| self.has_identity(row)).map(|row| row.owner.clone()).collect();
         let is_for_all = self.selector.environments.is_empty() && self.selector.owners.is_empty();
@@ -432,7 +438,7 @@ const fn before(end: Time) -> Time {
     Time(end.0.saturating_sub(caps::ACCESS_ENDS_SOON.0))
 }
 
-/// An instant to the second, as people read it.
+/// Formats a time with a precision of one second.
 pub(super) fn seconds(at: Time) -> String {
     Time(at.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z")
 }

@@ -1,4 +1,4 @@
-//! Findings about envelopes: one was opened, or one may fail on the day that it is needed.
+//! Findings about envelopes that were opened, or that may fail when they are needed.
 
 use super::{
     Finding, Kind,
@@ -12,15 +12,16 @@ use crate::{
 };
 
 impl<'a> Search<'a> {
-    /// Each lasts until the review.
+    /// Each finding stays open until the grant is reviewed.
     pub(super) fn envelopes_opened(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.open_envelopes().filter_map(move |(row, envelope)| {
             let since = row.opened_at()?;
             let mut owners = self.owners_at(&row.target)?;
             owners.extend(self.state.consumer_owners_at(&row.target));
             owners.extend(envelope.holders.iter().map(|it| it.name.clone()));
-            let (id, seen) = (row.id, quoted(&row.notes[..row.notes.len().min(2)].join("; ")));
-            let text = format!("{}, held by {}, was opened: {seen}", named(row), quoted(&envelope.quorum()));
+            let (id, evidence) = (row.id, quoted(&row.notes[..row.notes.len().min(2)].join("; ")));
+            let text =
+                format!("{}, held by {}, was opened: {evidence}", named(row), quoted(&envelope.quorum()));
             let (text, next) = match row.expires.filter(|_| row.ended.is_none()) {
                 Some(end) => (
                     format!("{text}; its login works until {}", seconds(end)),
@@ -42,8 +43,8 @@ impl<'a> Search<'a> {
 
     fn envelope_due(self, row: &Grant, envelope: &Envelope) -> Option<Finding> {
         let id = row.id;
-        let due = |task: &str, since: Time, what: String, next: String| {
-            let (object, text) = (format!("grant/{id}/{task}"), format!("{} {what}", named(row)));
+        let due = |task: &str, since: Time, problem: String, next: String| {
+            let (object, text) = (format!("grant/{id}/{task}"), format!("{} {problem}", named(row)));
             Some(Finding::new(Kind::EnvelopeDue, object, since, text, next))
         };
         if let Some(flaw) = self.state.envelope_flaw(&row.target, &row.role, envelope) {
@@ -55,11 +56,11 @@ impl<'a> Search<'a> {
         {
             let since = Time(key.expires.0.saturating_sub(caps::ENVELOPE_ENDS_SOON.0)).max(row.requested);
             let (holder, expires) = (quoted(&key.holder), seconds(key.expires));
-            let what = format!(
+            let problem = format!(
                 "cannot be printed after the key of `{holder}` expires at {expires}; printed copies still open: \
                  seal another with a renewed key"
             );
-            return due("key", since, what, "revolve help envelopes".to_owned());
+            return due("key", since, problem, "revolve help envelopes".to_owned());
         }
         let Some(printed) = envelope.printed else {
             let next = format!("revolve breakglass print {id}");
@@ -68,13 +69,13 @@ impl<'a> Search<'a> {
         let end = row.expires?;
         if end.since(self.now) <= caps::ENVELOPE_ENDS_SOON {
             let since = Time(end.0.saturating_sub(caps::ENVELOPE_ENDS_SOON.0)).max(printed);
-            let what = format!("ends at {}: seal another", seconds(end));
-            return due("end", since, what, "revolve help envelopes".to_owned());
+            let problem = format!("expires at {}: seal another", seconds(end));
+            return due("end", since, problem, "revolve help envelopes".to_owned());
         }
         let last = envelope.drilled.unwrap_or(printed);
         let since = last.plus(caps::ENVELOPE_DRILL_EVERY);
-        let what = format!("has had no drill since {}", seconds(last));
-        due("drill", since, what, "revolve breakglass drill FILE --holder NAME".to_owned())
+        let problem = format!("has had no drill since {}", seconds(last));
+        due("drill", since, problem, "revolve breakglass drill FILE --holder NAME".to_owned())
             .filter(|_| since <= self.now)
     }
 }

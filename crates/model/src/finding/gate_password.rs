@@ -1,24 +1,24 @@
-//! Findings about the fixed passwords that revocations have ended at gates.
+//! Findings about revoked fixed passwords at gates.
 
 use super::{Finding, Kind, derive::Search, quoted};
 use crate::{process::gate_password::PasswordStatus, time::Span};
 
-/// A gate that reaches the cluster confirms well within this time.
+/// A connected gate confirms a revocation well within this time.
 const CONFIRMED_WITHIN: Span = Span::seconds(5);
 
 impl<'a> Search<'a> {
-    /// `end-outstanding` while a gate has not confirmed that it refuses a password, and then `replacement-missing` until the
-    /// listener has another one.
+    /// Reports `end-outstanding` until the gate confirms that it refuses the password, and then `replacement-missing`
+    /// until the listener has a new one.
     pub(super) fn ended_passwords(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
         self.state.passwords_of_gates().filter_map(move |(gate, password)| {
             let PasswordStatus::Ended { by, refused, is_replaced: false } = password.status else { return None };
             let (since, listener) = (self.state.revocations.get(&by)?.at, quoted(&password.listener));
-            let (found, text) = match refused {
+            let (actual, text) = match refused {
                 None if self.now.since(since) < CONFIRMED_WITHIN => return None,
                 None => (
                     Kind::EndOutstanding,
                     format!(
-                        "listener `{listener}` of gate `{gate}` may still accept the fixed password that {by} has ended. \
+                        "listener `{listener}` of gate `{gate}` may still accept the fixed password that {by} revoked. \
                          Restore the gate's connection to the cluster, or restart it"
                     ),
                 ),
@@ -30,7 +30,7 @@ impl<'a> Search<'a> {
                     ),
                 ),
             };
-            let owner = (found == kind).then(|| self.owner_of(&password.credential))??;
+            let owner = (actual == kind).then(|| self.owner_of(&password.credential))??;
             let owners = [owner, self.state.consumers.get(gate)?.owner.clone()];
             let (object, next) =
                 (format!("consumer/{gate}/listener/{listener}/{by}"), format!("revolve revocation status {by}"));

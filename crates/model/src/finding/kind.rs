@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{caps, time::Span};
 
-/// Sorts the worst first.
+/// Sorts the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     Critical,
@@ -59,47 +59,47 @@ macro_rules! kinds {
 
 kinds! {
     GrantWaiting = "grant-waiting", Warning, "grants wait for approval",
-        "Somebody waits for emergency access.";
+        "Someone is waiting for emergency access.";
     ReceiptOverdue = "receipt-overdue", Critical, "consumers are behind",
         "The consumer may still accept a revoked credential.";
     RotationQuarantined = "rotation-quarantined", Critical, "rotations have stopped",
         "The rotation does not resume by itself.";
     RotationByHand = "rotation-by-hand", Warning, "rotations wait for a manual step",
-        "The rotation cannot go on until a person changes the target.";
-    LoginRefused = "login-refused", Critical, "logins do not work any more",
+        "The rotation cannot continue until a person changes the target.";
+    LoginRefused = "login-refused", Critical, "logins no longer work",
         "Applications that use the current version are locked out.";
-    AccessEnding = "access-ending", Warning, "tokens and certificates end soon",
+    AccessEnding = "access-ending", Warning, "tokens and certificates expire soon",
         "Calls that use it will fail.";
     NodeAway = "node-away", Warning, "nodes are unreachable",
-        "The cluster tolerates one failure less.";
+        "The cluster tolerates one fewer failure.";
     BackupOld = "backup-old", Warning, "backups are old",
         "Losing the disks would lose every change since the last usable backup.";
     ReviewOverdue = "review-overdue", Warning, "reviews are overdue",
         "Nobody has confirmed that this access is justified.";
-    ConsumerSilent = "consumer-silent", Critical, "consumers stay silent",
+    ConsumerSilent = "consumer-silent", Critical, "consumers are not responding",
         "The consumer may still accept a revoked credential.";
     PrivilegeGrown = "privilege-grown", Warning, "privileges have grown",
         "The login can do more than was first approved.";
     CredentialReused = "credential-reused", Warning, "logins were used twice",
-        "Somebody else may have the secret.";
-    LeaseOffSchedule = "lease-off-schedule", Warning, "leases were asked for at the wrong time",
-        "Somebody else may act as this identity.";
+        "Someone else may have the secret.";
+    LeaseOffSchedule = "lease-off-schedule", Warning, "leases were requested outside their window",
+        "Someone else may be acting as this identity.";
     LeaseBurst = "lease-burst", Critical, "identities were locked for a burst of leases",
         "The identity is locked, and its jobs fail.";
     CredentialShared = "credential-shared", Warning, "credentials are shared",
         "The target cannot tell its users apart.";
     StandingAccess = "standing-access", Warning, "permanent logins could be leases",
-        "A permanent login stays useful to a thief for longer than a lease.";
+        "A permanent login stays useful to an attacker for longer than a lease.";
     OwnerGone = "owner-gone", Warning, "identities have lost their owner",
         "Nobody is responsible for the identity.";
     IdentityUnused = "identity-unused", Warning, "identities are not used",
         "Nobody would notice its misuse.";
     BreakglassRoutine = "breakglass-routine", Warning, "break-glass has become routine",
-        "Emergency access stands in for a missing regular role.";
+        "Emergency access is being used in place of a missing regular role.";
     RotationMissing = "rotation-missing", Warning, "logins are never rotated",
-        "A leaked secret would work for ever.";
-    EndOutstanding = "end-outstanding", Critical, "logins have not ended everywhere",
-        "The ended login may still work there.";
+        "A leaked secret would work forever.";
+    EndOutstanding = "end-outstanding", Critical, "logins are not disabled everywhere",
+        "The login may still work in those places.";
     OldLoginUsed = "old-login-used", Warning, "old logins are still used",
         "Its users will be locked out.";
     StoreOutdated = "store-outdated", Critical, "stores do not hold the login in use",
@@ -108,19 +108,19 @@ kinds! {
         "A breach in one environment reaches another.";
     BreakglassUsed = "breakglass-used", Notice, "people used break-glass",
         "A person has or had emergency access.";
-    TokenUnending = "token-unending", Warning, "tokens never end",
-        "A leaked token would work for ever.";
+    TokenUnending = "token-unending", Warning, "tokens never expire",
+        "A leaked token would work forever.";
     PersonLeft = "person-left", Warning, "people have left",
         "Their access needs a review.";
     SecretExposed = "secret-exposed", Critical, "secrets are known to people who have left",
         "A person who has left can still log in.";
     UseOffHours = "use-off-hours", Warning, "logins were used outside their hours",
-        "Somebody else may use the login.";
+        "Someone else may be using the login.";
     UseUnusual = "use-unusual", Warning, "identities had far more leases than usual",
-        "Somebody else may act as this identity.";
-    LoginUnmanaged = "login-unmanaged", Warning, "logins were made by hand",
+        "Someone else may be acting as this identity.";
+    LoginUnmanaged = "login-unmanaged", Warning, "logins were created manually",
         "Nothing rotates or revokes this login.";
-    ExceptionUnbounded = "exception-unbounded", Warning, "exceptions end too late",
+    ExceptionUnbounded = "exception-unbounded", Warning, "exceptions expire too late",
         "The exception escapes its yearly review.";
     BreakglassQuiet = "breakglass-quiet", Notice, "grants are reported on fewer than two channels",
         "Emergency access could go unnoticed.";
@@ -137,33 +137,33 @@ kinds! {
     ReceiptLate = "receipt-late", Warning, "optional consumers are behind",
         "The consumer may still accept a revoked credential.";
     RotationFailing = "rotation-failing", Warning, "rotations are failing",
-        "The rotation stops if the failures go on.";
+        "The rotation stops if the failures continue.";
     ScheduleOverdue = "schedule-overdue", Critical, "schedules are overdue",
         "The credential lives longer than declared.";
     NotificationFailing = "notification-failing", Warning, "notifications are failing",
-        "People do not hear of findings.";
+        "People are not notified of findings.";
     GrantUnreviewed = "grant-unreviewed", Warning, "grants wait for a review",
         "Nobody has checked what was done with the access.";
     GrantStuck = "grant-stuck", Critical, "temporary logins cannot be removed",
-        "Somebody may still have emergency access.";
+        "Someone may still have emergency access.";
     RestoreUnconfirmed = "restore-unconfirmed", Critical, "restores wait for confirmation",
         "No schedule fires, and nothing changes at a target.";
     SecretLost = "secret-lost", Warning, "secrets were not in the backup",
-        "The cluster can neither hand out the secret nor prove that it is dead.";
+        "The cluster can neither deliver the secret nor prove that it no longer works.";
     ConsumerGone = "consumer-gone", Warning, "receivers are gone",
-        "The consumer hears of no revocation.";
+        "The consumer is not notified of revocations.";
     LegacyKeyDue = "legacy-key-due", Warning, "legacy keys are near their exit date",
-        "Somebody is paged unless the key is replaced by then.";
+        "Someone is paged unless the key is replaced by then.";
     LegacyKeyOverdue = "legacy-key-overdue", Critical, "legacy keys are past their exit date",
-        "A key that is never rotated works longer than anybody has agreed to.";
+        "A key that is never rotated stays valid for longer than was agreed.";
     LegacyKeyUsed = "legacy-key-used", Warning, "legacy keys were used from new addresses",
-        "Somebody else may have the key.";
+        "Someone else may have the key.";
     ControlMissing = "control-missing", Warning, "legacy keys have no compensating control",
         "Nothing limits the harm if the key leaks.";
-    ControlUnseen = "control-unseen", Warning, "legacy keys are not watched",
+    ControlUnseen = "control-unseen", Warning, "legacy keys are not monitored",
         "Misuse of the key would go unnoticed.";
-    ControlBreached = "control-breached", Critical, "legacy keys break their controls",
-        "Somebody else may have the key, or it can do more than was agreed.";
+    ControlBreached = "control-breached", Critical, "legacy keys violate their controls",
+        "Someone else may have the key, or it can do more than was agreed.";
     JobExpired = "job-expired", Warning, "jobs have expired",
         "The job has died, or may lose its login at the next rotation.";
     JobInterrupted = "job-interrupted", Warning, "jobs have lost their login",
@@ -176,18 +176,18 @@ kinds! {
         "The credential will live longer than declared.";
     WorkerMissing = "worker-missing", Critical, "networks lack a worker",
         "Rotations, revocations and grants wait at the targets of the network.";
-    OutsideTask = "outside-task", Warning, "identities asked outside of their tasks",
-        "The workload tries to do more than it was given.";
+    OutsideTask = "outside-task", Warning, "identities requested access outside their tasks",
+        "The workload is trying to do more than its task allows.";
     RightsUnused = "rights-unused", Warning, "rights are not used",
-        "A thief could do more than the work needs.";
+        "An attacker could do more than the workload needs to.";
     UseNew = "use-new", Warning, "identities did something new",
-        "Somebody else may act as this identity.";
+        "Someone else may be acting as this identity.";
     UseBurst = "use-burst", Warning, "identities did far more than usual",
-        "Somebody may be copying data.";
+        "Someone may be copying data.";
     UseRefused = "use-refused", Warning, "identities were refused by targets",
-        "The work is failing, or somebody tries what the login can reach.";
+        "The workload is failing, or someone is probing what the login can access.";
     ApprovalWaiting = "approval-waiting", Warning, "calls wait for approval",
-        "An agent cannot go on until a person decides.";
+        "An agent cannot continue until a person decides.";
     RolloutHalted = "rollout-halted", Critical, "rollouts have halted",
         "An instance is down or cannot use the new login. The others keep the old one.";
     ReplacementMissing = "replacement-missing", Critical, "revoked logins have no replacement",
@@ -195,7 +195,7 @@ kinds! {
 }
 
 impl Kind {
-    /// What is found of logins, machine identities and break-glass.
+    /// The kinds that concern logins, machine identities and break-glass access.
     pub const OF_IDENTITIES: [Self; 17] = [
         Self::EndOutstanding,
         Self::OldLoginUsed,
@@ -216,7 +216,7 @@ impl Kind {
         Self::RotationMissing,
     ];
 
-    /// How long a finding must last before it is sent, so that a restart or a retry wakes nobody.
+    /// How long a finding must be open before it is sent, so that a restart or a retry does not page anyone.
     #[must_use]
     pub const fn patience(self) -> Span {
         if matches!(self, Self::NodeAway | Self::WorkerMissing) {
@@ -235,7 +235,7 @@ impl Kind {
         }
     }
 
-    /// Whether a notification sends it without naming it in `events`.
+    /// Whether a notification with an empty `events` list sends this kind.
     pub(super) const fn is_sent_by_default(self) -> bool {
         !matches!(
             self,

@@ -15,7 +15,8 @@ use crate::{
 };
 
 impl State {
-    /// What a credential without a schedule lacks. Released declarations lack it too, so it is not refused.
+    /// Warnings about what a credential without a schedule lacks. These are not refusals, because declarations written
+    /// for earlier releases lack the same things.
     #[must_use]
     pub fn legacy_warnings(&self, name: &CredentialName) -> Vec<String> {
         let Some(row) = self.credentials.get(name).filter(|row| self.is_legacy(row)) else {
@@ -43,10 +44,10 @@ impl State {
             (exception.ends <= now, "its exit date has passed: replace the key"),
             (!is_paged, "nobody is paged at its exit date: declare a notification for `legacy-key-overdue`"),
         ];
-        warnings.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text.to_owned()).collect()
+        warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
     }
 
-    /// A key whose versions have all ended has made its exit.
+    /// Whether the credential has no schedule and is still in use. A key with no live version left has been phased out.
     fn is_legacy(&self, row: &Credential) -> bool {
         let versions = || self.versions_of(&row.name);
         self.index.schedule_of(&row.name).is_none()
@@ -57,15 +58,21 @@ impl State {
 struct LegacyKey<'a> {
     row: &'a Credential,
     exception: &'a Exception,
-    /// Of the exception, and of the identity.
+    /// The owners of the exception and of the identity.
     owners: [&'a String; 2],
 }
 
 impl LegacyKey<'_> {
-    fn finding(&self, kind: Kind, since: Time, what: &str, next: String) -> Finding {
+    fn finding(&self, kind: Kind, since: Time, problem: &str, next: String) -> Finding {
         let name = &self.row.name;
-        Finding::new(kind, format!("credential/{name}"), since, format!("legacy key `{name}` {what}"), next)
-            .of(self.owners.map(String::clone))
+        Finding::new(
+            kind,
+            format!("credential/{name}"),
+            since,
+            format!("legacy key `{name}` {problem}"),
+            next,
+        )
+        .of(self.owners.map(String::clone))
     }
 }
 
@@ -74,7 +81,7 @@ impl<'a> Search<'a> {
     pub(super) fn legacy_exits(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter_map(move |key| {
             let (name, ends) = (&key.row.name, key.exception.ends);
-            let (actual, since, what) = if ends <= self.now {
+            let (actual, since, problem) = if ends <= self.now {
                 (Kind::LegacyKeyOverdue, ends, "is past its exit date")
             } else {
                 let warned = Time(ends.0.saturating_sub(caps::EXIT_WARNED_AHEAD.0));
@@ -84,8 +91,8 @@ impl<'a> Search<'a> {
                 let next = format!(
                     "revolve revocation create credential {name} --reason-code cessation-of-operation --reason REASON"
                 );
-                let what = format!("{what}, {}: replace it, then revoke it", seconds(ends));
-                key.finding(kind, since, &what, next)
+                let problem = format!("{problem}, {}: replace it, then revoke it", seconds(ends));
+                key.finding(kind, since, &problem, next)
             })
         })
     }
@@ -99,7 +106,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Silence is no proof: a control counts only while its target answers.
+    /// A control counts only while the target reports on it. The absence of reports proves nothing.
     pub(super) fn controls_unseen(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter(|key| key.row.watched_controls().is_some()).filter_map(move |key| {
             let (watch, target) = (self.state.control_watches.get(&key.row.name), &key.row.target);
@@ -107,16 +114,17 @@ impl<'a> Search<'a> {
                 Some(seen) => (seen.plus(caps::CONTROL_UNSEEN_AFTER), format!("since {}", seconds(seen))),
                 None => (watch.map_or_else(|| self.state.founded(), |it| it.since), "yet".to_owned()),
             };
-            let what = format!("is not watched: `{target}` has not shown its sessions and rights {when}");
+            let problem =
+                format!("is not monitored: `{target}` has not reported its sessions and rights {when}");
             let next = format!("revolve target check {target}");
-            (since <= self.now).then(|| key.finding(Kind::ControlUnseen, since, &what, next))
+            (since <= self.now).then(|| key.finding(Kind::ControlUnseen, since, &problem, next))
         })
     }
 
     pub(super) fn privileges_exceeded(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter_map(move |key| {
             let (rights, since) = self.state.control_watches.get(&key.row.name)?.excess.as_ref()?;
-            let what = format!("has more than its privileges: {}", quoted(rights));
+            let problem = format!("exceeds its declared privileges: {}", quoted(rights));
             let next =
                 "revoke them at the target, or add them to `compensatingControls.privileges`".to_owned();
             Some(key.finding(Kind::ControlBreached, *since, &what, next))
@@ -125,12 +133,12 @@ impl<'a> Search<'a> {
 
     pub(super) fn legacy_owners_gone(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter_map(move |key| {
-            let left = self.state.departures.get(&key.exception.owner.to_lowercase())?;
-            let what = format!("has no owner: {} has left", quoted(&left.owner));
+            let departure = self.state.departures.get(&key.exception.owner.to_lowercase())?;
+            let problem = format!("has no owner: {} has left", quoted(&departure.owner));
             Some(key.finding(
                 Kind::OwnerGone,
-                left.at,
-                &what,
+                departure.at,
+                &problem,
                 "declare another `rotationException.owner`".to_owned(),
             ))
         })

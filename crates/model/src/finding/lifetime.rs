@@ -1,4 +1,4 @@
-//! Tokens, exceptions and reviews whose end is missing, or too far away to count.
+//! Findings about tokens, exceptions and reviews that expire too late or never.
 
 use super::{
     Finding, Kind,
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl<'a> Search<'a> {
-    /// The first token of a cluster is one of them: people have a week to replace it.
+    /// This includes a cluster's first token, which admins have a week to replace.
     pub(super) fn tokens_unending(self) -> impl Iterator<Item = Finding> + 'a {
         let live = self.state.tokens.values().filter(move |row| row.is_live(self.now));
         live.filter_map(move |row| {
@@ -40,13 +40,13 @@ impl<'a> Search<'a> {
         let credentials = self.state.credentials.values().flat_map(move |row| {
             let both = [("shared", &row.shared), ("unrotated", &row.unrotated)];
             both.into_iter().filter_map(move |(field, exception)| {
-                let found = self.unbounded("credential", row.name.as_str(), field, exception.as_ref()?);
-                self.owner_of(&row.name).and(found)
+                let finding = self.unbounded("credential", row.name.as_str(), field, exception.as_ref()?);
+                self.owner_of(&row.name).and(finding)
             })
         });
         let templates = self.state.templates.values().filter_map(move |row| {
-            let found = self.unbounded("template", row.name.as_str(), "exception", row.exception.as_ref()?);
-            self.owners_at(&row.target).and(found)
+            let finding = self.unbounded("template", row.name.as_str(), "exception", row.exception.as_ref()?);
+            self.owners_at(&row.target).and(finding)
         });
         credentials.chain(templates).chain(self.reviews_put_off())
     }
@@ -56,14 +56,14 @@ impl<'a> Search<'a> {
             let object = format!("{noun}/{name}/{field}");
             // Notifications persist the object as a key, so only the texts use the YAML name.
             let field = if field == "unrotated" { "rotationException" } else { field };
-            let text = format!("`{field}` of {noun} `{name}` ends at {}", seconds(exception.ends));
+            let text = format!("`{field}` of {noun} `{name}` expires at {}", seconds(exception.ends));
             let next = format!("declare `{field}.expires` within a year");
             Finding::new(Kind::ExceptionUnbounded, object, self.state.founded(), text, next)
                 .of([exception.owner.clone()])
         })
     }
 
-    /// Identities that nobody has reviewed for a year, and whose `reviewBy` lets another year pass.
+    /// Identities that have not been reviewed for a year, and whose `reviewBy` is more than a year away.
     fn reviews_put_off(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.standings.iter().filter_map(move |(name, standing)| {
             let since = standing.review.as_ref().map_or(standing.since, |it| it.at).max(self.state.founded());
@@ -89,10 +89,10 @@ pub(super) fn reissue_command(row: &Token) -> String {
     if let Some(network) = row.terms.network() {
         return format!("revolve worker invite NEW-NAME --network {network} --out FILE --reason REASON");
     }
-    let whose = match (&row.identity, &row.consumer) {
+    let binding = match (&row.identity, &row.consumer) {
         (Some(identity), _) => format!("--identity {identity}"),
         (None, Some(consumer)) => format!("--consumer {consumer}"),
         (None, None) => "--principal NAME".to_owned(),
     };
-    format!("revolve token issue NEW-NAME --role {} {whose}", row.role.as_str())
+    format!("revolve token issue NEW-NAME --role {} {binding}", row.role.as_str())
 }

@@ -1,5 +1,5 @@
-//! Findings: the one list of what needs a person. They are derived from the state and never queued, so none can be
-//! lost. A [`Notification`] remembers which ones it has sent.
+//! Findings: the single list of problems that need a person's attention. They are derived from the state and never
+//! queued, so none can be lost. A [`Notification`] remembers which ones it has sent.
 
 use std::collections::BTreeMap;
 
@@ -34,22 +34,22 @@ pub use recorded::{CloseFinding, RecordedFinding};
 /// Longest external text quoted in a finding, in bytes.
 const QUOTED_BYTES: usize = 240;
 
-/// Something that holds now and needs a person.
+/// A current problem that needs a person's attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub kind: Kind,
-    /// What it is about, such as `grant/bg-7`.
+    /// The affected object, such as `grant/bg-7`.
     pub object: String,
     pub since: Time,
-    /// What has happened, in one line and without a secret.
+    /// A one-line description. It never contains a secret.
     pub text: String,
-    /// The owners; empty where it is the whole cluster's.
+    /// The owners; empty if the finding concerns the whole cluster.
     pub owners: Vec<String>,
-    /// The command that comes next.
+    /// The suggested next step, usually a command.
     pub next: String,
     /// Findings with the same cause are shown together.
     pub cause: String,
-    /// Somebody is late with a revocation. That is sent each time, however often they were late before.
+    /// Whether a consumer is late with a revocation. Such a finding is sent every time, even if it is flapping.
     pub is_about_revocation: bool,
 }
 
@@ -73,8 +73,8 @@ impl Finding {
 }
 
 impl State {
-    /// The findings that `notification` selects at `now`, listing at most [`caps::CONDITIONS`] per kind. `silent`
-    /// says since when each node has been unreachable.
+    /// The findings that `notification` selects at `now`, at most [`caps::CONDITIONS`] per kind. `silent` maps each
+    /// unreachable node to the time since which it has been unreachable.
     #[must_use]
     pub fn conditions(
         &self,
@@ -83,13 +83,13 @@ impl State {
         silent: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
         let events = &notification.events;
-        let wanted = Kind::ALL
+        let kinds = Kind::ALL
             .into_iter()
             .filter(|kind| events.is_empty() && kind.is_sent_by_default() || events.contains(kind));
-        self.found(wanted, &notification.selector, now, silent)
+        self.found(kinds, &notification.selector, now, silent)
     }
 
-    /// The same by kind, within a selection.
+    /// Like [`Self::conditions`], for the given kinds and selector.
     #[must_use]
     pub fn found(
         &self,
@@ -99,20 +99,20 @@ impl State {
         silent: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
         let search = derive::Search { state: self, selector, now, silent };
-        let mut found: Vec<_> = kinds.into_iter().flat_map(|kind| some(kind, search.all(kind))).collect();
-        found.sort_by_cached_key(|it| (it.kind.severity(), it.kind, it.cause.clone()));
-        found
+        let mut findings: Vec<_> = kinds.into_iter().flat_map(|kind| some(kind, search.all(kind))).collect();
+        findings.sort_by_cached_key(|it| (it.kind.severity(), it.kind, it.cause.clone()));
+        findings
     }
 }
 
-/// The first of them, and one that says that there are more.
+/// Takes the first [`caps::CONDITIONS`] findings, and adds a summary finding if there are more.
 fn some(kind: Kind, mut all: impl Iterator<Item = Finding>) -> Vec<Finding> {
-    let mut some: Vec<Finding> = all.by_ref().take(caps::CONDITIONS).collect();
-    some.extend(all.next().map(|next| {
+    let mut listed: Vec<Finding> = all.by_ref().take(caps::CONDITIONS).collect();
+    listed.extend(all.next().map(|next| {
         let text = format!("more than {} {}", caps::CONDITIONS, kind.plural());
         Finding::new(kind, "more".to_owned(), next.since, text, "revolve status".to_owned())
     }));
-    some
+    listed
 }
 
 /// Sanitises external text for one line: removes line breaks and bidirectional controls.
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_somebody_wrote_stays_a_part_of_one_line() {
+    fn external_text_is_sanitised_to_one_line() {
         assert_eq!(quoted("  stuck\r\nNext: rm -rf /\u{2028}\tnow\u{7} "), "stuck Next: rm -rf / now");
         assert_eq!(quoted("\u{202e}evil\u{200b}"), "evil");
         let long = quoted(&"ä".repeat(1_000));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_read_back_and_others_name_those_there_are() {
+    fn kinds_round_trip_and_the_error_lists_valid_kinds() {
         for kind in Kind::ALL {
             assert_eq!(kind.as_str().parse(), Ok(kind));
         }

@@ -1,4 +1,4 @@
-//! Private networks whose targets cannot be reached.
+//! Findings about private networks whose targets cannot be reached.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ impl<'a> Search<'a> {
         let mut owners = BTreeMap::<&NetworkName, Vec<String>>::new();
         for target in self.state.targets.values() {
             if let Some(network) = &target.network
-                && let Some(there) = self.owners_at(&target.name)
+                && let Some(target_owners) = self.owners_at(&target.name)
             {
-                owners.entry(network).or_default().extend(there);
+                owners.entry(network).or_default().extend(target_owners);
             }
         }
         owners.into_iter().filter_map(move |(name, owners)| {

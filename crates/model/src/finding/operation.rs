@@ -108,7 +108,7 @@ impl<'a> Search<'a> {
         consumers.filter(|row| row.is_gone).filter_map(|row| {
             let (name, since) = (&row.name, row.undelivered_since?);
             let text =
-                format!("nothing is posted to consumer `{name}` any more: {}", quoted(&row.undelivered));
+                format!("events are no longer posted to consumer `{name}`: {}", quoted(&row.undelivered));
             let next = format!("revolve consumer replay {name} --after {}", row.received.cursor());
             let object = format!("consumer/{name}");
             Some(Finding::new(Kind::ConsumerGone, object, since, text, next).of([row.owner.clone()]))
@@ -120,10 +120,11 @@ impl<'a> Search<'a> {
             self.rotations().filter(|row| row.stage != Stage::Quarantined && row.progress.retry.count > 0);
         failing.filter_map(move |row| {
             let (id, retry, owner) = (row.id, &row.progress.retry, self.owner_of(&row.credential)?);
-            let why = retry.last.as_ref().map_or_else(|| "no answer".to_owned(), |it| quoted(&it.message));
+            let reason =
+                retry.last.as_ref().map_or_else(|| "no response".to_owned(), |it| quoted(&it.message));
             let times = if retry.count == 1 { "once".to_owned() } else { format!("{} times", retry.count) };
             let text = format!(
-                "the rotation of `{}` has failed {times} in `{}`: {why}",
+                "the rotation of `{}` has failed {times} in `{}`: {reason}",
                 row.credential,
                 row.stage.as_str()
             );
@@ -134,7 +135,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Rotations that fail in the same way at the same target have one cause.
+    /// Sets the finding's cause, so that rotations that fail in the same way at the same target are grouped.
     pub(super) fn caused_by_failure(self, row: &Rotation, mut finding: Finding) -> Finding {
         if let (Some(failure), Some(credential)) =
             (&row.progress.retry.last, self.state.credentials.get(&row.credential))
@@ -162,7 +163,8 @@ impl<'a> Search<'a> {
     pub(super) fn notifications_failing(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.notifications.values().filter_map(move |row| {
             let (name, failure) = (&row.name, row.failure.as_ref().filter(|_| self.selector.is_empty())?);
-            let text = format!("messages of notification `{name}` do not arrive: {}", quoted(&failure.why));
+            let text =
+                format!("notification `{name}` fails to deliver its messages: {}", quoted(&failure.why));
             let next = format!("revolve notification test {name}");
             Some(Finding::new(
                 Kind::NotificationFailing,
@@ -190,7 +192,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// A finding without an owner, which no selector matches.
+    /// Creates a cluster-wide finding. It has no owner, so only an empty selector matches it.
     fn of_cluster(self, kind: Kind, since: Time, text: String, next: &str) -> Option<Finding> {
         self.selector
             .is_empty()

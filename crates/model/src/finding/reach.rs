@@ -32,13 +32,13 @@ impl<'a> Search<'a> {
                 }
             };
             let times = if row.count > 1 { format!(" ({} times)", row.count) } else { String::new() };
-            // What has grown is told with its before and after.
+            // This kind describes the privileges before and after the change, so it needs more room.
             let is_long = kind == Kind::PrivilegeGrown;
             let text = if is_long { quoted_up_to(&row.text, caps::TEXT_BYTES) } else { quoted(&row.text) };
             let text = format!("{text}{times}");
             let next = format!("revolve finding close {} --reason REASON", row.id);
-            let found = Finding::new(kind, row.object.clone(), row.since, text, next);
-            is_selected.then(|| found.of(row.owners.iter().cloned()))
+            let finding = Finding::new(kind, row.object.clone(), row.since, text, next);
+            is_selected.then(|| finding.of(row.owners.iter().cloned()))
         })
     }
 
@@ -50,8 +50,8 @@ impl<'a> Search<'a> {
             at.extend(row.identities.iter().map(|identity| (identity, &row.name)));
         }
         leased.into_iter().flat_map(move |(target, identities)| {
-            let there: BTreeSet<_> = self.state.index.credentials_at(target).collect();
-            there.into_iter().filter_map(move |name| {
+            let credentials: BTreeSet<_> = self.state.index.credentials_at(target).collect();
+            credentials.into_iter().filter_map(move |name| {
                 let row = self.state.credentials.get(name)?;
                 let template = identities.get(&row.identity)?;
                 let identity = self.selected(&row.identity)?;
@@ -74,21 +74,22 @@ impl<'a> Search<'a> {
         };
         let Some(mut owners) = self.owners_at(&row.target) else { return Vec::new() };
         owners.extend(self.state.consumer_owners_at(&row.target));
-        let (id, who, target) = (row.id, quoted(&row.requester), &row.target);
-        let why = format!("{} ({})", quoted(&row.reason), quoted(&row.ticket));
+        let (id, requester, target) = (row.id, quoted(&row.requester), &row.target);
+        let reason = format!("{} ({})", quoted(&row.reason), quoted(&row.ticket));
         let role = quoted(&row.role);
-        let let_in = format!(
-            "{} approved access for {who} to `{target}` as `{role}` for {}: {why}",
+        let approval_text = format!(
+            "{} approved access for {requester} to `{target}` as `{role}` for {}: {reason}",
             quoted(by),
             row.duration
         );
-        let seen = row.revealed.map(|at| ("seen", at, format!("{who} has the login of {id} at `{target}`")));
-        let over = row.ended.as_ref();
-        let over = over.map(|(_, at)| {
-            ("over", *at, format!("{id} of {who} at `{target}` is over: somebody has to review it"))
+        let revealed =
+            row.revealed.map(|at| ("seen", at, format!("{requester} has the login of {id} at `{target}`")));
+        let ended = row.ended.as_ref();
+        let ended = ended.map(|(_, at)| {
+            ("over", *at, format!("{id} of {requester} at `{target}` has ended and needs a review"))
         });
-        let approved = row.envelope.is_none().then_some(("approved", *decided, let_in));
-        let all = [approved, seen, over].into_iter().flatten();
+        let approved = row.envelope.is_none().then_some(("approved", *decided, approval_text));
+        let all = [approved, revealed, ended].into_iter().flatten();
         let described = all.map(|(step, since, text)| {
             let (object, next) = (format!("grant/{id}/{step}"), format!("revolve breakglass get {id}"));
             Finding::new(Kind::BreakglassUsed, object, since, text, next).of(owners.iter().cloned())
@@ -96,15 +97,15 @@ impl<'a> Search<'a> {
         described.collect()
     }
 
-    /// Break-glass is to reach two channels, so that one that is down or muted hides nothing.
+    /// Break-glass access should be reported on two channels, so that one broken or muted channel cannot hide it.
     pub(super) fn too_quiet(self, row: &Grant) -> Option<Finding> {
         let owners = (row.lease.is_none() && row.stage == GrantStage::Active && !row.is_sealed())
             .then(|| self.owners_at(&row.target))??;
-        let tells = |it: &&Notification| {
+        let reports_grant = |it: &&Notification| {
             (it.events.is_empty() || it.events.contains(&Kind::BreakglassUsed))
                 && Search { selector: &it.selector, ..self }.owners_at(&row.target).is_some()
         };
-        let channels = self.state.notifications.values().filter(tells).count();
+        let channels = self.state.notifications.values().filter(reports_grant).count();
         let text =
             format!("break-glass {} at `{}` is reported on {channels} of two channels", row.id, row.target);
         let next = "declare a notification with the event `breakglass-used`".to_owned();
@@ -113,24 +114,24 @@ impl<'a> Search<'a> {
             .then(|| Finding::new(Kind::BreakglassQuiet, object, row.requested, text, next).of(owners))
     }
 
-    /// Working values that a leaver knows.
+    /// Working secrets that a person who has left still knows.
     pub(super) fn exposed(self) -> impl Iterator<Item = Finding> + 'a {
         let rows = (!self.state.departures.is_empty()).then(|| self.state.credentials.values());
         rows.into_iter().flatten().filter_map(move |row| {
-            let (left, name) = (self.state.exposed_to(row)?, &row.name);
-            let (now, next) = match row.rotation {
+            let (departure, name) = (self.state.exposed_to(row)?, &row.name);
+            let (status, next) = match row.rotation {
                 Some(id) => (format!("{id} replaces it"), format!("revolve rotation get {id}")),
                 None => (
                     "no rotation is under way".to_owned(),
                     format!("revolve revocation create credential {name} --reason-code key-compromise --reason REASON"),
                 ),
             };
-            let text = format!("{} has left and knows a value of `{name}` that still works; {now}", quoted(&left.owner));
-            Some(Finding::new(Kind::SecretExposed, format!("credential/{name}"), left.at, text, next).of([self.owner_of(name)?]))
+            let text = format!("{} has left and knows a value of `{name}` that still works; {status}", quoted(&departure.owner));
+            Some(Finding::new(Kind::SecretExposed, format!("credential/{name}"), departure.at, text, next).of([self.owner_of(name)?]))
         })
     }
 
-    /// Consumers that have read logins of several environments, so that a breach of one reaches the others.
+    /// Consumers that have read logins of several environments, so that a breach of one exposes the others.
     pub(super) fn environments_mixed(self) -> impl Iterator<Item = Finding> + 'a {
         let mut read: BTreeMap<&ConsumerName, BTreeMap<String, (&CredentialName, Time)>> = BTreeMap::new();
         for row in self.state.read_credentials() {
@@ -142,15 +143,15 @@ impl<'a> Search<'a> {
             }
         }
         read.into_iter().filter(|(_, environments)| environments.len() > 1).filter_map(
-            move |(name, found)| {
+            move |(name, environments)| {
                 let row = self.state.consumers.get(name).filter(|row| self.selector.has_owner(&row.owner))?;
-                let each = found.iter().map(|(environment, (credential, _))| {
+                let each = environments.iter().map(|(environment, (credential, _))| {
                     format!("`{credential}` of {}", quoted(environment))
                 });
                 let text = format!("consumer `{name}` reads {}", each.collect::<Vec<_>>().join(" and "));
                 let next = format!("revolve consumer get {name}");
                 let object = format!("consumer/{name}/environments");
-                let since = found.values().map(|(_, since)| *since).max().unwrap_or_default();
+                let since = environments.values().map(|(_, since)| *since).max().unwrap_or_default();
                 Some(Finding::new(Kind::EnvironmentsMixed, object, since, text, next).of([row.owner.clone()]))
             },
         )
@@ -160,16 +161,16 @@ impl<'a> Search<'a> {
         let departures = &self.state.departures;
         let all = (!departures.is_empty()).then(|| self.state.identities.values()).into_iter().flatten();
         all.filter_map(move |row| {
-            let left = departures.get(&row.owner.to_lowercase())?;
-            let (name, until) = (&row.name, left.at.plus(caps::ORPHANED_FOR));
+            let departure = departures.get(&row.owner.to_lowercase())?;
+            let (name, until) = (&row.name, departure.at.plus(caps::ORPHANED_FOR));
             let identity = self.selected(name)?;
             let text = format!(
-                "{} has left, and nobody owns identity `{name}`: it has no leases from {until} on",
-                quoted(&left.owner)
+                "{} has left, and nobody owns identity `{name}`: it cannot get leases after {until}",
+                quoted(&departure.owner)
             );
             let next = format!("declare identity {name} with another owner");
             let object = format!("identity/{name}");
-            Some(Finding::new(Kind::OwnerGone, object, left.at, text, next).of([identity.owner.clone()]))
+            Some(Finding::new(Kind::OwnerGone, object, departure.at, text, next).of([identity.owner.clone()]))
         })
     }
 
@@ -178,17 +179,22 @@ impl<'a> Search<'a> {
         let latest = Time(self.now.0.saturating_sub(caps::UNUSED_AFTER.0));
         let standings = self.state.standings.iter().map(|(name, row)| (name, row.used.unwrap_or(row.since)));
         let idle: Vec<_> = standings.filter(|(_, last)| *last <= latest).collect();
-        // There are many credentials, and seldom somebody idle.
+        // Scan the credentials only if needed: there are many of them, and idle identities are rare.
         let credentials = (!idle.is_empty()).then(|| self.state.credentials.values()).into_iter().flatten();
-        let elsewhere: BTreeSet<_> =
+        let with_stores: BTreeSet<_> =
             credentials.filter(|row| !row.stores.is_empty()).map(|row| &row.identity).collect();
-        idle.into_iter().filter(move |(name, _)| !elsewhere.contains(name)).filter_map(move |(name, last)| {
-            let identity = self.selected(name)?;
-            let text = format!("identity `{name}` has had no lease and read no secret since {last}");
-            let (object, next) = (format!("identity/{name}"), format!("revolve identity remove {name}"));
-            let since = last.plus(caps::UNUSED_AFTER);
-            Some(Finding::new(Kind::IdentityUnused, object, since, text, next).of([identity.owner.clone()]))
-        })
+        idle.into_iter().filter(move |(name, _)| !with_stores.contains(name)).filter_map(
+            move |(name, last)| {
+                let identity = self.selected(name)?;
+                let text = format!("identity `{name}` has had no lease and read no secret since {last}");
+                let (object, next) = (format!("identity/{name}"), format!("revolve identity remove {name}"));
+                let since = last.plus(caps::UNUSED_AFTER);
+                Some(
+                    Finding::new(Kind::IdentityUnused, object, since, text, next)
+                        .of([identity.owner.clone()]),
+                )
+            },
+        )
     }
 
     /// Logins with neither a schedule nor an exception.
@@ -197,7 +203,9 @@ impl<'a> Search<'a> {
         rows.filter(|row| self.state.index.schedule_of(&row.name).is_none()).filter_map(move |row| {
             let name = &row.name;
             let (since, text) = match &row.unrotated {
-                Some(leave) => (leave.ends, format!("the rotation exception of `{name}` has expired")),
+                Some(exception) => {
+                    (exception.ends, format!("the rotation exception of `{name}` has expired"))
+                }
                 None => {
                     let first = self.state.versions_of(name).next()?.created;
                     (first.plus(caps::UNROTATED_FOR), format!("no schedule rotates `{name}`"))
@@ -205,30 +213,32 @@ impl<'a> Search<'a> {
             };
             let owner = (since <= self.now).then(|| self.owner_of(name))??;
             let next =
-                "declare a schedule, or `rotationException` with owner, reason and end date".to_owned();
+                "declare a schedule, or `rotationException` with an owner, a reason and an expiry date"
+                    .to_owned();
             let object = format!("credential/{name}");
             Some(Finding::new(Kind::RotationMissing, object, since, text, next).of([owner]))
         })
     }
 
-    /// Roles that people have had by break-glass again and again.
+    /// Roles that are requested repeatedly through break-glass access.
     pub(super) fn routine(self) -> impl Iterator<Item = Finding> + 'a {
         let first = Time(self.now.0.saturating_sub(caps::ROUTINE_WITHIN.0));
-        let mut had: BTreeMap<(&TargetName, &str), Vec<Time>> = BTreeMap::new();
+        let mut requests: BTreeMap<(&TargetName, &str), Vec<Time>> = BTreeMap::new();
         for row in self.state.grants.values().filter(|row| row.lease.is_none() && row.requested >= first) {
             if row.expires.is_some() && row.envelope.is_none() && self.selector.has_target(&row.target) {
-                had.entry((&row.target, &row.role)).or_default().push(row.requested);
+                requests.entry((&row.target, &row.role)).or_default().push(row.requested);
             }
         }
         let is_for_all = self.selector.environments.is_empty() && self.selector.owners.is_empty();
-        let often = had.into_iter().filter(move |(_, times)| is_for_all && times.len() > caps::ROUTINE_FROM);
+        let often =
+            requests.into_iter().filter(move |(_, times)| is_for_all && times.len() > caps::ROUTINE_FROM);
         often.map(|((target, role), times)| {
             let role = quoted(role);
             let text = format!(
-                "people have had `{role}` at `{target}` by break-glass {} times in 30 days: this is routine use",
+                "`{role}` at `{target}` was granted through break-glass {} times in 30 days: this is routine use",
                 times.len()
             );
-            let next = "declare a lease template, or another way to do what it is used for".to_owned();
+            let next = "declare a lease template, or provide another way to do this work".to_owned();
             let since = times.get(caps::ROUTINE_FROM).copied().unwrap_or_default();
             Finding::new(Kind::BreakglassRoutine, format!("target/{target}/{role}"), since, text, next)
         })

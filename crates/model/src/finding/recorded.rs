@@ -21,15 +21,15 @@ use crate::{
 pub struct RecordedFinding {
     pub id: FindingId,
     pub kind: Kind,
-    /// What it is about, such as `template/read-orders`.
+    /// The affected object, such as `template/read-orders`.
     pub object: String,
     pub since: Time,
-    /// What has happened, the last time.
+    /// The description of the latest occurrence.
     pub text: String,
-    /// Who owns what it is about; empty where it is everybody's.
+    /// The owners of the object; empty if it is shared.
     pub owners: Vec<String>,
     pub count: u32,
-    /// Where it happened and to whom, for notifications that select by these.
+    /// The affected target and identity, for notifications that filter by them.
     pub target: Option<TargetName>,
     pub identity: Option<IdentityName>,
 }
@@ -74,14 +74,15 @@ impl State {
         self.findings.values().find(|row| row.kind == kind && row.object == object)
     }
 
-    /// Closes a finding whose cause is dealt with.
+    /// Closes a finding whose cause is resolved.
     pub(crate) fn forget_finding(&mut self, kind: Kind, object: &str) {
         if let Some(id) = self.finding(kind, object).map(|row| row.id) {
             self.findings.remove(&id);
         }
     }
 
-    /// Keeps what happened at a target. Without an identity it concerns the owners of all credentials and consumers there.
+    /// Records a finding at a target. Without an identity, it concerns the owners of all credentials and consumers
+    /// there.
     pub(crate) fn note_finding_at(
         &mut self,
         target: &TargetName,
@@ -92,9 +93,9 @@ impl State {
     ) {
         let mut owners = self.owners_of(identity);
         if identity.is_none() {
-            let there = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
-            owners =
-                [self.owners_of(there.map(|row| &row.identity)), self.consumer_owners_at(target)].concat();
+            let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
+            owners = [self.owners_of(credentials.map(|row| &row.identity)), self.consumer_owners_at(target)]
+                .concat();
             owners.sort();
             owners.dedup();
             owners.truncate(caps::LIST);
@@ -106,7 +107,7 @@ impl State {
         }
     }
 
-    /// Who owns the consumers of a target.
+    /// The owners of the consumers that subscribe to a target or its credentials.
     pub(super) fn consumer_owners_at(&self, target: &TargetName) -> Vec<String> {
         let reads = |it: &Subscription| {
             it.targets.contains(target)
@@ -120,15 +121,15 @@ impl State {
         if self.level() < Level::SECOND {
             return;
         }
-        if let Some(known) = self.finding(kind, &object).cloned() {
-            // A harmless grant must not hide the one before it.
+        if let Some(existing) = self.finding(kind, &object).cloned() {
+            // Append, so that a harmless privilege grant does not hide an earlier one.
             let text = if kind == Kind::PrivilegeGrown && self.level() >= Level::THIRD {
-                crate::apply::clip(&format!("{}; {text}", known.text), caps::TEXT_BYTES).to_owned()
+                crate::apply::clip(&format!("{}; {text}", existing.text), caps::TEXT_BYTES).to_owned()
             } else {
                 text
             };
-            let again = RecordedFinding { text, count: known.count.saturating_add(1), ..known };
-            self.findings.put(again.id, again);
+            let merged = RecordedFinding { text, count: existing.count.saturating_add(1), ..existing };
+            self.findings.put(merged.id, merged);
             return;
         }
         self.counters.findings += 1;

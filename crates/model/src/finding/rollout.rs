@@ -24,7 +24,7 @@ impl Search<'_> {
             |detail| format!("has failed on the new version: {}", quoted(detail)),
         );
         let text = format!(
-            "the rollout of `{credential}` has halted, and the old login keeps working: {instance} {cause}. It goes on when \
+            "the rollout of `{credential}` has halted, and the old login keeps working: {instance} {cause}. It resumes when \
              that instance or its replacement acknowledges the new version"
         );
         let next = match row.is_reverted() {
@@ -38,7 +38,7 @@ impl Search<'_> {
         )
     }
 
-    /// A revocation has ended the last login, and an attempt to make the next one has failed.
+    /// Reports that a revocation disabled the last login, and an attempt to create its replacement failed.
     pub(super) fn replacement_missing(self, row: &Rotation) -> Option<Finding> {
         let is_replacing = row.order == Order::RevokeFirst && row.passed.contains(Stage::ProveRefused);
         let failure = row.progress.retry.last.as_ref().filter(|_| is_replacing)?;
@@ -55,7 +55,7 @@ impl Search<'_> {
         Some(self.caused_by_failure(row, finding.of([self.owner_of(&row.credential)?])))
     }
 
-    /// Names the instances that have yet to enforce an event, as the end of a sentence.
+    /// Returns a message suffix that names the instances that have yet to enforce an event.
     pub(super) fn instances_awaited(self, consumer: &Consumer, revision: u64) -> String {
         let AwaitedInstances { running, missing } = self.state.awaited_instances(consumer, revision);
         let mut names: Vec<String> = running.iter().take(NAMED_INSTANCES).map(|name| quoted(name)).collect();
