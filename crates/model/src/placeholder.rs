@@ -1,37 +1,50 @@
 //! Templates over the fields of a login: `{{field}}`, `{{field|url}}` and `{{field|json}}`.
 
-use std::fmt::Write as _;
+use std::{convert::Infallible, fmt::Write as _};
 
-/// Fills each placeholder from `field`. Errors name the line and never contain a value.
-pub fn fill(template: &str, field: impl Fn(&str) -> Result<String, String>) -> Result<String, String> {
+/// Why a template could not be filled. `E` is the error of the field lookup.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PlaceholderError<E> {
+    #[error("line {line} of the template has `{{{{` without `}}}}`")]
+    Unclosed { line: usize },
+    #[error("line {line} of the template: {error}")]
+    Lookup { line: usize, error: E },
+    #[error("line {line} of the template: `{filter}` is not known; use `url` or `json`")]
+    UnknownFilter { line: usize, filter: String },
+}
+
+/// Replaces each placeholder with the value that `lookup` returns. Errors name the line and never contain a value.
+pub fn fill<E>(
+    template: &str,
+    lookup: impl Fn(&str) -> Result<String, E>,
+) -> Result<String, PlaceholderError<E>> {
     let mut text = String::new();
     let mut rest = template;
     while let Some((before, after)) = rest.split_once("{{") {
         let line = || template[..template.len() - after.len()].lines().count();
-        let Some((inside, behind)) = after.split_once("}}") else {
-            return Err(format!("line {} of the template has `{{{{` without `}}}}`", line()));
+        let Some((placeholder, remainder)) = after.split_once("}}") else {
+            return Err(PlaceholderError::Unclosed { line: line() });
         };
-        let (name, filter) = inside.split_once('|').unwrap_or((inside, ""));
-        let value =
-            field(name.trim()).map_err(|error| format!("line {} of the template: {error}", line()))?;
+        let (name, filter) = placeholder.split_once('|').unwrap_or((placeholder, ""));
+        let value = lookup(name.trim()).map_err(|error| PlaceholderError::Lookup { line: line(), error })?;
         text.push_str(before);
         match filter.trim() {
             "" => text.push_str(&value),
             "url" => text.push_str(&quoted_for_url(&value)),
             "json" => text.push_str(&serde_json::Value::from(value).to_string()),
-            other => {
-                let line = line();
-                return Err(format!(
-                    "line {line} of the template: `{other}` is not known; use `url` or `json`"
-                ));
-            }
+            other => return Err(PlaceholderError::UnknownFilter { line: line(), filter: other.to_owned() }),
         }
-        rest = behind;
+        rest = remainder;
     }
     Ok(text + rest)
 }
 
-/// All but the characters that RFC 3986, section 2.3, leaves alone everywhere.
+/// Checks the braces and filters of a template whose fields are not known yet.
+pub fn check_syntax(template: &str) -> Result<(), PlaceholderError<Infallible>> {
+    fill(template, |_| Ok(String::new())).map(drop)
+}
+
+/// Percent-encodes everything except the unreserved characters of RFC 3986, section 2.3.
 #[must_use]
 pub fn quoted_for_url(text: &str) -> String {
     let mut quoted = String::new();
@@ -39,7 +52,7 @@ pub fn quoted_for_url(text: &str) -> String {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
             quoted.push(char::from(byte));
         } else {
-            // Writing to a text does not fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(quoted, "%{byte:02X}");
         }
     }
