@@ -1,8 +1,8 @@
-//! Declares resources, or says what declaring them would change.
+//! Applies declared resources, or reports what applying them would change.
 //!
-//! The whole request is read, checked, sealed and rehearsed before the first command is proposed, so that a file with an
-//! error changes nothing. Resources that are as declared are left out. Commands are proposed kind by kind, in the order in
-//! which the kinds refer to each other.
+//! The whole request is parsed, validated, sealed and simulated before the first command is proposed, so that a file
+//! with an error changes nothing. Unchanged resources are skipped. Commands are proposed kind by kind, in dependency
+//! order.
 
 mod permissions;
 mod plan;
@@ -28,7 +28,7 @@ use crate::{
 };
 use plan::{PlannedChange, SuppliedSecret, at_place, plan};
 
-/// Most commands of one call under way at the same time.
+/// The maximum number of concurrent proposals of one call.
 const AT_ONCE: usize = 256;
 
 pub(super) async fn apply(call: &Call, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, CallError> {
@@ -36,23 +36,23 @@ pub(super) async fn apply(call: &Call, request: v1::ApplyRequest) -> Result<v1::
     let (before, mut planned) = prepare(call, resources, dry_run).await?;
     secret_redirects::check(call, &before, &planned)?;
     let notes = target_checks::try_adopted_passwords(call, &before, &mut planned).await?;
-    let (before, rehearsed) = rehearse(call, before, &planned, dry_run).await?;
-    permissions::check(call, &before, &planned, &rehearsed)?;
-    let mut notes = target_checks::ask_targets(call, &before, &rehearsed, &planned, notes).await?;
-    store_checks::ask_stores(call, &rehearsed, &planned, &mut notes).await?;
-    let (after, applied) = if dry_run {
-        (Arc::clone(&rehearsed.after), rehearsed.wholes().collect())
+    let (before, simulation) = rehearse(call, before, &planned, dry_run).await?;
+    permissions::check(call, &before, &planned, &simulation)?;
+    let mut notes = target_checks::ask_targets(call, &before, &simulation, &planned, notes).await?;
+    store_checks::ask_stores(call, &simulation, &planned, &mut notes).await?;
+    let (after, effects) = if dry_run {
+        (Arc::clone(&simulation.after), simulation.wholes().collect())
     } else {
-        let applied = commit(call, &planned, &rehearsed).await?;
-        (call.local_state(), applied)
+        let effects = commit(call, &planned, &simulation).await?;
+        (call.local_state(), effects)
     };
-    let applied: Vec<_> = planned.into_iter().map(|(planned, _)| planned).zip(applied).collect();
+    let results: Vec<_> = planned.into_iter().map(|(planned, _)| planned).zip(effects).collect();
     let now = call.now();
-    let changes = applied.into_iter().zip(notes).map(|((planned, applied), notes)| {
+    let changes = results.into_iter().zip(notes).map(|((planned, effect), notes)| {
         let change = if brief {
-            brief_change(planned, &applied)
+            brief_change(planned, &effect)
         } else {
-            full_change(planned, &applied, &before, &after, now)?
+            full_change(planned, &effect, &before, &after, now)?
         };
         Ok::<_, CallError>(v1::ResourceChange { notes, ..change })
     });
@@ -63,15 +63,15 @@ pub(super) async fn apply(call: &Call, request: v1::ApplyRequest) -> Result<v1::
     Ok(v1::ApplyResponse { changes })
 }
 
-/// Reads the request with the local state, because the model checks every command again when it is committed. The current
-/// state is needed only for refusals and dry runs.
+/// Plans against the local state if possible, because the model validates every command again on commit. The current
+/// state is needed only for refusals, dry runs and changed timings.
 async fn prepare(
     call: &Call,
     resources: Vec<v1::Resource>,
     dry_run: bool,
 ) -> Result<(Arc<State>, Vec<(PlannedChange, Command)>), CallError> {
     let local = call.local_state();
-    // A schedule that this node does not know yet is to keep its phase.
+    // A schedule that this node has not seen yet must keep its phase.
     let changes_timing = |(_, command): &(PlannedChange, Command)| {
         let Command::PutSchedule(put) = command else { return false };
         local.schedules().get(&put.name).is_none_or(|old| old.timing != put.timing)
@@ -82,15 +82,15 @@ async fn prepare(
     {
         return Ok((local, planned));
     }
-    let complete = call.current_state().await?;
-    let planned = plan(call, &complete, resources).await?;
-    Ok((complete, planned))
+    let current = call.current_state().await?;
+    let planned = plan(call, &current, resources).await?;
+    Ok((current, planned))
 }
 
 struct DryRun {
     after: Arc<State>,
     outcomes: Vec<CommandEffect>,
-    /// Which of them get other labels.
+    /// Whether each resource's labels change.
     labelled: Vec<bool>,
 }
 
@@ -101,27 +101,27 @@ impl DryRun {
     }
 }
 
-/// Other labels alone are a change too.
+/// A change of labels alone counts as a change.
 fn whole(outcome: CommandEffect, labelled: bool) -> CommandEffect {
     if labelled && outcome == CommandEffect::Unchanged { CommandEffect::Changed } else { outcome }
 }
 
-/// Applies the commands to a copy of the state, with the same code and the same refusals. The local state may be out of
-/// date: before something is refused or left out, the current one is asked.
+/// Applies the commands to a copy of the state, with the same code and refusals as a commit. The local state may be
+/// stale, so a refusal or an unchanged resource is confirmed against the current state.
 async fn rehearse(
     call: &Call,
     local: Arc<State>,
     planned: &[(PlannedChange, Command)],
-    is_complete: bool,
+    is_current: bool,
 ) -> Result<(Arc<State>, DryRun), CallError> {
-    let rehearsed = rehearse_on(call, &local, planned).await;
-    let is_plain = |it: &DryRun| !it.outcomes.contains(&CommandEffect::Unchanged);
-    if is_complete || rehearsed.as_ref().is_ok_and(is_plain) {
-        return Ok((local, rehearsed?));
+    let simulation = rehearse_on(call, &local, planned).await;
+    let changes_all = |it: &DryRun| !it.outcomes.contains(&CommandEffect::Unchanged);
+    if is_current || simulation.as_ref().is_ok_and(changes_all) {
+        return Ok((local, simulation?));
     }
-    let complete = call.current_state().await?;
-    let rehearsed = rehearse_on(call, &complete, planned).await?;
-    Ok((complete, rehearsed))
+    let current = call.current_state().await?;
+    let simulation = rehearse_on(call, &current, planned).await?;
+    Ok((current, simulation))
 }
 
 async fn rehearse_on(
@@ -132,17 +132,17 @@ async fn rehearse_on(
     let (mut state, at) = (before.clone(), call.now());
     let (mut outcomes, mut labelled) = (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
     let mut pace = Pace::new();
-    for (one, command) in planned {
+    for (change, command) in planned {
         let actor = call.actor(before);
         let mut apply = |command| {
             let outcome = state.apply(&StampedCommand { at, actor: actor.clone(), command });
             outcome.map_err(|refusal| {
-                call.note_object(one.kind.as_str(), &one.name);
-                at_place(CallError::Refused(refusal), &one.place)
+                call.note_object(change.kind.as_str(), &change.name);
+                at_place(CallError::Refused(refusal), &change.place)
             })
         };
         outcomes.push(apply(command.clone())?);
-        let labels = one.labels.clone().map(|set| apply(set.into())).transpose()?;
+        let labels = change.labels.clone().map(|set| apply(set.into())).transpose()?;
         labelled.push(labels.is_some_and(|outcome| outcome != CommandEffect::Unchanged));
         pace.part_done().await;
     }
@@ -152,49 +152,51 @@ async fn rehearse_on(
 async fn commit(
     call: &Call,
     planned: &[(PlannedChange, Command)],
-    rehearsed: &DryRun,
+    simulation: &DryRun,
 ) -> Result<Vec<CommandEffect>, CallError> {
-    let expected = rehearsed.outcomes.iter().zip(&rehearsed.labelled);
+    let expected = simulation.outcomes.iter().zip(&simulation.labelled);
     let all: Vec<_> = planned.iter().zip(expected).collect();
-    let mut applied: Vec<CommandEffect> = Vec::with_capacity(all.len());
-    for kind in all.chunk_by(|((one, _), _), ((other, _), _)| one.kind == other.kind) {
-        let first = applied.is_empty();
-        let is_alone = first && kind.len() == 1;
-        let proposed = kind.iter().map(|((one, command), (expected, labelled))| {
+    let mut effects: Vec<CommandEffect> = Vec::with_capacity(all.len());
+    for kind in all.chunk_by(|((change, _), _), ((other, _), _)| change.kind == other.kind) {
+        let first = effects.is_empty();
+        let is_only_command = first && kind.len() == 1;
+        let proposed = kind.iter().map(|((change, command), (expected, labelled))| {
             let command = (**expected != CommandEffect::Unchanged).then_some(command);
-            propose(call, one, command, **labelled, is_alone)
+            propose(call, change, command, **labelled, is_only_command)
         });
         let proposed: Vec<_> = proposed.collect();
         let outcomes: Vec<CommandEffect> = stream::iter(proposed).buffered(AT_ONCE).try_collect().await?;
-        applied.extend(outcomes);
+        effects.extend(outcomes);
     }
-    Ok(applied)
+    Ok(effects)
 }
 
-/// Commits a command, if there is one, and the labels after it. Unless it is the only one, a failure must not read as if nothing was
-/// changed.
+/// Commits the command, if any, and then the labels. Unless this is the request's only command, a failure must not
+/// claim that nothing was changed.
 async fn propose(
     call: &Call,
     planned: &PlannedChange,
     command: Option<&Command>,
     labelled: bool,
-    is_alone: bool,
+    is_only_command: bool,
 ) -> Result<CommandEffect, CallError> {
-    let mut applied = CommandEffect::Unchanged;
+    let mut effect = CommandEffect::Unchanged;
     let labels = planned.labels.clone().filter(|_| labelled).map(Command::from);
-    for (command, is_alone) in [(command.cloned(), is_alone), (labels, is_alone && command.is_none())] {
+    for (command, is_only_command) in
+        [(command.cloned(), is_only_command), (labels, is_only_command && command.is_none())]
+    {
         let Some(command) = command else { continue };
         let outcome = call.propose(command).await.map_err(|error| {
             call.note_object(planned.kind.as_str(), &planned.name);
-            if is_alone { error } else { error.after_partial_commit() }
+            if is_only_command { error } else { error.after_partial_commit() }
         })?;
-        applied = whole(applied, outcome != CommandEffect::Unchanged);
+        effect = whole(effect, outcome != CommandEffect::Unchanged);
     }
-    Ok(applied)
+    Ok(effect)
 }
 
-fn brief_change(planned: PlannedChange, applied: &CommandEffect) -> v1::ResourceChange {
-    let action = if *applied == CommandEffect::Unchanged {
+fn brief_change(planned: PlannedChange, effect: &CommandEffect) -> v1::ResourceChange {
+    let action = if *effect == CommandEffect::Unchanged {
         v1::ChangeAction::Unchanged
     } else if planned.is_new {
         v1::ChangeAction::Created
@@ -212,7 +214,7 @@ fn brief_change(planned: PlannedChange, applied: &CommandEffect) -> v1::Resource
 
 fn full_change(
     planned: PlannedChange,
-    applied: &CommandEffect,
+    effect: &CommandEffect,
     before: &State,
     after: &State,
     now: Time,
@@ -222,15 +224,15 @@ fn full_change(
     let [before, after] = [before, after].map(|state| kind.get(state, name, now));
     let next = planned.timing.as_ref().map(|timing| schedule::next_fire_times(after_state, timing, now));
     let next = next.unwrap_or_default().into_iter().map(|fire| with_jitter(fire, planned.delay)).collect();
-    Ok(v1::ResourceChange { before: before?, after: after?, next, ..brief_change(planned, applied) })
+    Ok(v1::ResourceChange { before: before?, after: after?, next, ..brief_change(planned, effect) })
 }
 
 /// Adds the schedule's jitter.
-fn with_jitter(fire: v1::FireTime, by: Span) -> v1::FireTime {
-    if by == Span(0) {
+fn with_jitter(fire: v1::FireTime, delay: Span) -> v1::FireTime {
+    if delay == Span(0) {
         return fire;
     }
-    let notes = [fire.note, format!("its jitter is {by}")];
+    let notes = [fire.note, format!("its jitter is {delay}")];
     let note = notes.iter().filter(|note| !note.is_empty()).cloned().collect::<Vec<_>>().join("; ");
-    v1::FireTime { at_ms: Time(fire.at_ms).plus(by).0, note, ..fire }
+    v1::FireTime { at_ms: Time(fire.at_ms).plus(delay).0, note, ..fire }
 }

@@ -40,7 +40,7 @@ pub(super) async fn deny(
     Ok(v1::DenyCallResponse {})
 }
 
-/// The scope of a limited token is checked on a current state: a node that lags would not know whose call it is.
+/// Checks a limited token's scope against the current state, because a lagging node may not know the call's identity.
 async fn decide(call: &Call, command: Command) -> Result<(), CallError> {
     let state = call.current_state().await?;
     call.check_token_scope(&state, &command)?;

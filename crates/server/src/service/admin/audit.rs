@@ -1,4 +1,4 @@
-//! The audit log: following and verifying it.
+//! Streams and verifies the audit log.
 
 use std::{future::ready, sync::Arc};
 
@@ -19,7 +19,7 @@ pub(super) async fn watch(
     request: v1::WatchAuditRequest,
     sender: Arc<StreamSender<v1::WatchAuditResponse>>,
 ) -> Result<(), StreamEnd> {
-    // From here on the local state holds everything that was committed before the call.
+    // After this read, the local state includes everything that was committed before the call.
     let head = call.current_state().await?.audit_head().sequence;
     let last = if request.last == 0 { 0 } else { head.saturating_sub(request.last.into()) };
     let records_after = |sent: u64| {
@@ -52,5 +52,5 @@ pub(crate) async fn verify(
             head: head.hash.to_vec(),
         }
     });
-    checked.await.map_err(|error| CallError::Internal(format!("the audit log could not be checked: {error}")))
+    checked.await.map_err(|error| CallError::Internal(format!("failed to verify the audit log: {error}")))
 }

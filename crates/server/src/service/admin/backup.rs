@@ -1,4 +1,4 @@
-//! Backups of the state as a file, and the confirmation of a restore.
+//! Streams backups of the state, and confirms restores.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::{
 
 /// A chunk ends when its records have this many bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// How much of a hash names the cluster.
+/// How many bytes of a hash identify the cluster.
 const NAME_BYTES: usize = 8;
 
 type Responses = StreamSender<v1::SaveSnapshotResponse>;
@@ -36,7 +36,7 @@ pub(super) async fn confirm(
     Ok(v1::ConfirmRestoreResponse {})
 }
 
-/// Sends the state as it is once the request for it stands in the audit log.
+/// Records the request in the audit log, then streams the resulting state.
 pub(super) async fn save(
     call: Arc<Call>,
     request: v1::SaveSnapshotRequest,
@@ -46,7 +46,7 @@ pub(super) async fn save(
     call.propose(RecordBackup { reason: reason.clone() }).await?;
     let applied = call.context.consensus.view().applied;
     let state = call.current_state().await?;
-    let about = BackupInfo {
+    let info = BackupInfo {
         cluster: cluster_name(&state),
         created_at: call.now(),
         applied,
@@ -56,18 +56,18 @@ pub(super) async fn save(
         digest: state.digest().to_bytes(),
         records: state.count_records(),
     };
-    let total = about.records;
+    let total = info.records;
     let taken = BackupTaken {
-        at: about.created_at,
-        applied: about.applied,
-        revision: about.revision,
-        ledger: about.ledger.sequence,
+        at: info.created_at,
+        applied: info.applied,
+        revision: info.revision,
+        ledger: info.ledger.sequence,
         reason,
     };
-    // The root key that wraps the data keys: it opens the secrets in the backup as well.
+    // Use the root key that wraps the data keys, because it also unseals the secrets in the backup.
     let roots = call.context.keys.root_keys(&state);
     let root = roots.first().ok_or(KeyError::NotYet).map_err(CallError::from)?;
-    let (mut writer, head) = Writer::begin(about, root).map_err(backup_error)?;
+    let (mut writer, head) = Writer::begin(info, root).map_err(backup_error)?;
     sender.send(v1::SaveSnapshotResponse { data: head, records: 0, total }).await?;
     let mut records = state.records().peekable();
     loop {
@@ -90,10 +90,10 @@ pub(super) async fn save(
     }
 }
 
-/// The backup is complete even if this fails. Then the one before counts as the last.
+/// The backup is complete even if this fails, but the previous backup is then reported as the latest.
 async fn record_backup(call: &Call, taken: BackupTaken) {
     if let Err(error) = call.propose(taken).await {
-        tracing::warn!(%error, "a backup was handed out, and that cannot be noted");
+        tracing::warn!(%error, "failed to record the completed backup");
     }
 }
 
@@ -104,5 +104,5 @@ fn cluster_name(state: &State) -> String {
 }
 
 fn backup_error(error: BackupError) -> CallError {
-    CallError::Internal(format!("the backup cannot be made: {error}"))
+    CallError::Internal(format!("failed to create the backup: {error}"))
 }

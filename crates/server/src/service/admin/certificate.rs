@@ -29,31 +29,31 @@ pub(crate) async fn issue(
     let name: CertificateName = api::parse("name", &request.name)?;
     let lifetime = if request.ttl_ms == 0 { LIFETIME } else { Span(request.ttl_ms) };
     if lifetime > LIFETIME_MAX || lifetime < Span::seconds(1) {
-        let message = format!("a certificate is good for at least 1s and at most {LIFETIME_MAX}");
+        let message = format!("a certificate's lifetime must be at least 1s and at most {LIFETIME_MAX}");
         return Err(CallError::refused(Code::OutOfRange, message));
     }
     sign(call, name, &request.request_pem, lifetime).await
 }
 
-/// Issues a certificate with the name and lifetime of the one that the caller has shown, which stays valid.
+/// Issues a certificate with the same name and lifetime as the one that the caller presented, which stays valid.
 pub(super) async fn renew(
     call: &Call,
     request: v1::RenewCertificateRequest,
 ) -> Result<v1::IssueCertificateResponse, CallError> {
     let refused = |message: &str| CallError::refused(Code::PermissionDenied, message);
-    let shown = call.certificate.as_ref();
-    let shown = shown.ok_or_else(|| refused("no certificate was shown that could be renewed"))?;
-    let own = call.context.tls.authorities_pem();
-    if !shown.0.is_vouched_by(&own, runtime::duration(Span(call.now().0))) {
-        return Err(refused("the certificate is not of this cluster: who has issued it renews it"));
+    let presented = call.certificate.as_ref();
+    let presented = presented.ok_or_else(|| refused("no client certificate was presented to renew"))?;
+    let cluster_cas = call.context.tls.authorities_pem();
+    if !presented.0.is_vouched_by(&cluster_cas, runtime::duration(Span(call.now().0))) {
+        return Err(refused("the certificate was not issued by this cluster; renew it with its issuer"));
     }
-    let facts = tls::facts(&shown.0.leaf).map_err(|error| refused(&error.to_string()))?;
+    let facts = tls::facts(&presented.0.leaf).map_err(|error| refused(&error.to_string()))?;
     call.note_object("certificate", &facts.name);
     let lifetime = Span(u64::try_from((facts.not_after - facts.not_before).as_millis()).unwrap_or(u64::MAX));
     sign(call, api::parse("name", &facts.name)?, &request.request_pem, lifetime.min(LIFETIME_MAX)).await
 }
 
-#[allow(clippy::unused_async, reason = "all calls have one shape")]
+#[allow(clippy::unused_async, reason = "all handlers have the same signature")]
 pub(super) async fn authorities(
     call: &Call,
     _: v1::GetAuthoritiesRequest,
@@ -86,7 +86,7 @@ async fn sign(
     let signed = port.sign(&root, request_pem, name.as_str(), &bytes, runtime::duration(lifetime));
     let certificate_pem = signed.map_err(|error| FieldError::new("request_pem", error.to_string()))?;
     let expires = call.now().plus(lifetime);
-    // Recorded before it is handed out, so that every node can revoke it.
+    // Record the certificate before returning it, so that every node can revoke it.
     call.propose(RecordCertificate { serial: serial.clone(), name, expires }).await?;
     Ok(v1::IssueCertificateResponse {
         certificate_pem,
@@ -102,7 +102,7 @@ pub(super) async fn list(
 ) -> Result<v1::ListCertificatesResponse, CallError> {
     let state = call.current_state().await?;
     let token = request.page_token.as_str();
-    // Revoked nodes come after the client certificates, so a page that begins with a node has none of the latter.
+    // Revoked nodes are listed after the client certificates, so a page that starts with a node has no certificates.
     let (serial, node) = if token.starts_with("node-") { (None, token) } else { (Some(token), "") };
     let serial = serial.map(page::after::<Serial>).transpose()?;
     let clients = serial.map(|after| state.certificates().range((after, Bound::Unbounded)));
@@ -120,13 +120,13 @@ pub(super) async fn revoke(
     call: &Call,
     request: v1::RevokeCertificateRequest,
 ) -> Result<v1::RevokeCertificateResponse, CallError> {
-    use v1::revoke_certificate_request::Party as Asked;
+    use v1::revoke_certificate_request::Party as WireParty;
     let party = match request.party {
-        Some(Asked::Serial(serial)) => {
+        Some(WireParty::Serial(serial)) => {
             call.note_object("certificate", &serial);
             Party::Certificate(api::parse("serial", &serial)?)
         }
-        Some(Asked::Node(node)) => {
+        Some(WireParty::Node(node)) => {
             call.note_object("node", &NodeId(node).to_string());
             Party::Node(NodeId(node))
         }
@@ -145,7 +145,7 @@ pub(super) async fn revoke(
     Ok(v1::RevokeCertificateResponse { recorded })
 }
 
-/// Refuses to revoke a voter when the other reachable voters form no majority.
+/// Refuses to revoke a voter if the other reachable voters are not a majority.
 fn check_majority(call: &Call, state: &State, node: NodeId) -> Result<(), CallError> {
     let view = call.context.consensus.view();
     let voters: BTreeSet<NodeId> =
@@ -153,15 +153,15 @@ fn check_majority(call: &Call, state: &State, node: NodeId) -> Result<(), CallEr
     if !voters.contains(&node) || state.revoked_nodes().contains(&node) {
         return Ok(());
     }
-    let left = voters
+    let remaining = voters
         .iter()
         .filter(|id| **id != node && !state.revoked_nodes().contains(id) && view.reaches(state, **id))
         .count();
-    if left * 2 > voters.len() {
+    if remaining * 2 > voters.len() {
         return Ok(());
     }
     let message = format!(
-        "without `{node}` {left} of {} voters are heard, which is no majority: the cluster would stop",
+        "without `{node}`, {remaining} of {} voters are reachable, which is no majority: the cluster would stop",
         voters.len()
     );
     Err(CallError::refused(Code::ClusterCannot, message))
@@ -169,25 +169,25 @@ fn check_majority(call: &Call, state: &State, node: NodeId) -> Result<(), CallEr
 
 fn serial(bytes: &[u8]) -> Result<Serial, CallError> {
     let text: String = hex::encode(bytes);
-    text.parse().map_err(|error| CallError::Internal(format!("a serial of our own: {error}")))
+    text.parse().map_err(|error| CallError::Internal(format!("generated an invalid serial: {error}")))
 }
 
 #[cfg(test)]
 mod tests {
-    use api::v1::{admin_service_server::AdminService as _, revoke_certificate_request::Party as Asked};
+    use api::v1::{admin_service_server::AdminService as _, revoke_certificate_request::Party as WireParty};
     use model::command::AnnounceNode;
     use tonic::{Code as Status, Request};
 
     use super::*;
     use crate::testing::Node;
 
-    fn wanted(name: &str) -> v1::IssueCertificateRequest {
+    fn issue_request(name: &str) -> v1::IssueCertificateRequest {
         let key = rcgen::KeyPair::generate().unwrap();
         let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap();
         v1::IssueCertificateRequest { name: name.into(), request_pem: request.pem().unwrap(), ttl_ms: 0 }
     }
 
-    fn order(party: Asked) -> v1::RevokeCertificateRequest {
+    fn revoke_request(party: WireParty) -> v1::RevokeCertificateRequest {
         let (reason_code, reason) = ("key-compromise".to_owned(), "stolen".to_owned());
         v1::RevokeCertificateRequest { party: Some(party), reason_code, reason }
     }
@@ -198,10 +198,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_is_recorded_before_it_is_handed_out_and_can_be_revoked() {
+    async fn a_certificate_is_recorded_before_it_is_returned_and_can_be_revoked() {
         let node = Node::start();
         let admin = node.admin();
-        let issued = admin.issue_certificate(node.request("admin", wanted("ci"))).await.unwrap().into_inner();
+        let issued =
+            admin.issue_certificate(node.request("admin", issue_request("ci"))).await.unwrap().into_inner();
         let row = listed(&node).await.remove(0);
         assert_eq!(
             (row.name.as_str(), &row.serial, row.expires_ms),
@@ -209,24 +210,24 @@ mod tests {
         );
         assert!(issued.ca_pem.contains("BEGIN CERTIFICATE") && row.revoked_ms == 0);
 
-        let known = order(Asked::Serial(issued.serial));
+        let known = revoke_request(WireParty::Serial(issued.serial));
         assert!(admin.revoke_certificate(node.request("admin", known)).await.unwrap().into_inner().recorded);
         assert_eq!(listed(&node).await[0].reason_code, "key-compromise");
-        let foreign = order(Asked::Serial("ab".into()));
+        let foreign = revoke_request(WireParty::Serial("ab".into()));
         assert!(
             !admin.revoke_certificate(node.request("admin", foreign)).await.unwrap().into_inner().recorded
         );
     }
 
     #[tokio::test]
-    async fn what_is_no_request_and_who_may_not_ask_is_refused() {
+    async fn invalid_requests_and_unauthorized_callers_are_refused() {
         let node = Node::start();
         let admin = node.admin();
-        let error = admin.issue_certificate(node.request("operator", wanted("ci"))).await.unwrap_err();
+        let error = admin.issue_certificate(node.request("operator", issue_request("ci"))).await.unwrap_err();
         assert_eq!(error.code(), Status::PermissionDenied);
-        let long = v1::IssueCertificateRequest { ttl_ms: u64::MAX, ..wanted("ci") };
-        let blank = v1::IssueCertificateRequest { request_pem: "no request".into(), ..wanted("ci") };
-        for wrong in [long, blank, wanted("not a name")] {
+        let long = v1::IssueCertificateRequest { ttl_ms: u64::MAX, ..issue_request("ci") };
+        let blank = v1::IssueCertificateRequest { request_pem: "no request".into(), ..issue_request("ci") };
+        for wrong in [long, blank, issue_request("not a name")] {
             let refused = admin.issue_certificate(node.request("admin", wrong)).await.unwrap_err();
             assert_eq!(refused.code(), Status::InvalidArgument, "{refused}");
         }
@@ -238,7 +239,7 @@ mod tests {
         let node = Node::start();
         let announce = AnnounceNode { id: NodeId(1), client_address: "n:1".into(), version: "0".into() };
         node.cluster.apply("node-1", announce.into()).unwrap();
-        let last = node.request("admin", order(Asked::Node(1)));
+        let last = node.request("admin", revoke_request(WireParty::Node(1)));
         let refused = node.admin().revoke_certificate(last).await.unwrap_err();
         assert!(refused.message().contains("no majority"), "{refused}");
         assert!(listed(&node).await.is_empty());

@@ -31,7 +31,7 @@ use crate::{
 
 /// Time limit for one target.
 const TIMEOUT: Duration = Duration::from_secs(9);
-/// Most templates that a target is asked about at the same time.
+/// The maximum number of templates that are checked at a target concurrently.
 const TEMPLATES_AT_ONCE: usize = 4;
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
@@ -40,7 +40,7 @@ pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
     let name = request.name.as_str();
     call.note_object(kind.as_str(), name);
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
-    let asked = match kind {
+    let target_check = match kind {
         Kind::Target => {
             let name = api::parse("name", name)?;
             state.targets().get(&name).ok_or_else(|| resource::unknown(kind, name.as_str()))?;
@@ -56,42 +56,42 @@ pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
             return Err(FieldError::new("kind", "only targets and credentials are checked").into());
         }
     };
-    let asked = asked.map_err(|error| CallError::Keys(error.to_string()))?;
+    let target_check = target_check.map_err(|error| CallError::Keys(error.to_string()))?;
     let tools = || Arc::clone(&call.context.tools);
     let places = async {
-        // A target that does not tell its places is asked for nothing more than before; what is wrong with it is an obstacle.
+        // Ignore errors here: the preflight check reports any problem with the target.
         if kind != Kind::Target {
             return Vec::new();
         }
-        workers::list_places(asked.clone(), tools(), TIMEOUT).await.unwrap_or_default()
+        workers::list_places(target_check.clone(), tools(), TIMEOUT).await.unwrap_or_default()
     };
     let watch = async {
         if kind == Kind::Target {
-            watch::look(&call.context, &asked.target.name, Depth::Everything, TIMEOUT).await
+            watch::look(&call.context, &target_check.target.name, Depth::Everything, TIMEOUT).await
         } else {
             Ok(())
         }
     };
-    let (places, watched, of_templates, checked, in_stores) = tokio::join!(
+    let (places, watched, template_issues, checked, store_report) = tokio::join!(
         places,
         watch,
-        check_templates(call, &state, kind, &asked),
-        workers::check(asked.clone(), tools(), TIMEOUT),
+        check_templates(call, &state, kind, &target_check),
+        workers::check(target_check.clone(), tools(), TIMEOUT),
         look_at_stores(call, &state, kind, name)
     );
-    let in_stores = in_stores?;
+    let store_report = store_report?;
     let mut obstacles: Vec<_> = match checked {
-        Ok(obstacles) => {
-            record_login_check(call, &state, kind, name, &obstacles, in_stores.in_words()).await?;
-            let unseen = watched
-                .err()
-                .map(|why| PreflightIssue::notice(format!("its sessions and rights are not watched: {why}")));
-            let of_templates = of_templates.into_iter().filter(|(_, it)| !obstacles.contains(it));
-            let of_templates = of_templates.map(|(name, it)| v1::Obstacle {
+        Ok(issues) => {
+            record_login_check(call, &state, kind, name, &issues, store_report.in_words()).await?;
+            let watch_notice = watched.err().map(|error| {
+                PreflightIssue::notice(format!("its sessions and rights are not watched: {error}"))
+            });
+            let template_issues = template_issues.into_iter().filter(|(_, it)| !issues.contains(it));
+            let template_issues = template_issues.map(|(name, it)| v1::Obstacle {
                 what: format!("template `{name}`: {}", it.message),
                 ..to_wire(&it)
             });
-            obstacles.iter().chain(&unseen).map(to_wire).chain(of_templates).collect()
+            issues.iter().chain(&watch_notice).map(to_wire).chain(template_issues).collect()
         }
         Err(fault) => vec![unreachable(&fault)],
     };
@@ -99,34 +99,37 @@ pub(super) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::
     if let Some(row) = credential.and_then(|name| state.credentials().get(&name)) {
         obstacles.extend(access::shared_admin_obstacles(&state, keys, row).iter().map(to_wire));
     }
-    obstacles.extend(in_stores.wrong.iter().map(to_wire));
+    obstacles.extend(store_report.wrong.iter().map(to_wire));
     Ok(v1::CheckResponse { obstacles, places: places.iter().map(place).collect() })
 }
 
-/// Finds what keeps a target from giving leases their `may`, and roles that are too wide for autonomous identities.
+/// Finds issues that prevent a target from granting leases their `may`, and roles that are too broad for autonomous
+/// identities.
 async fn check_templates(
     call: &Call,
     state: &State,
     kind: Kind,
-    asked: &Check,
+    target_check: &Check,
 ) -> Vec<(TemplateName, PreflightIssue)> {
     let until = Instant::now() + TIMEOUT;
-    let there =
-        state.templates().values().filter(|row| kind == Kind::Target && row.target == asked.target.name);
-    let all = there.map(|row| (row.name.clone(), task::template_access(state, row)));
-    let questions = all.filter(|(_, it)| it.may.is_some() || it.is_confined).map(|(name, it)| async move {
-        let within = until.saturating_duration_since(Instant::now());
-        let check = Check { template: Some(it), ..asked.clone() };
-        let found = match within.is_zero() {
-            true => Err(Fault::unreachable("the time was over")),
-            false => workers::check(check, Arc::clone(&call.context.tools), within).await,
+    let templates = state
+        .templates()
+        .values()
+        .filter(|row| kind == Kind::Target && row.target == target_check.target.name);
+    let all = templates.map(|row| (row.name.clone(), task::template_access(state, row)));
+    let checks = all.filter(|(_, it)| it.may.is_some() || it.is_confined).map(|(name, it)| async move {
+        let remaining = until.saturating_duration_since(Instant::now());
+        let check = Check { template: Some(it), ..target_check.clone() };
+        let found = match remaining.is_zero() {
+            true => Err(Fault::unreachable("the check timed out")),
+            false => workers::check(check, Arc::clone(&call.context.tools), remaining).await,
         };
         let found =
             found.unwrap_or_else(|it| vec![PreflightIssue::notice(format!("not checked: {}", it.message))]);
         found.into_iter().map(|it| (name.clone(), it)).collect::<Vec<_>>()
     });
-    let questions: Vec<_> = questions.collect();
-    stream::iter(questions).buffered(TEMPLATES_AT_ONCE).concat().await
+    let checks: Vec<_> = checks.collect();
+    stream::iter(checks).buffered(TEMPLATES_AT_ONCE).concat().await
 }
 
 /// Finds problems in a credential's stores.
@@ -141,7 +144,7 @@ async fn look_at_stores(call: &Call, state: &State, kind: Kind, name: &str) -> R
     Ok(workers::look_at_stores(published, tools, TIMEOUT, RepairMode::Never).await)
 }
 
-/// The logins that there are at a target, and which credential has each.
+/// Lists the logins at a target, each with the credential that manages it.
 pub(super) async fn list_logins(
     call: &Call,
     request: v1::ListLoginsRequest,
@@ -150,9 +153,9 @@ pub(super) async fn list_logins(
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
     let target = api::parse("target", &request.target)?;
     state.targets().get(&target).ok_or_else(|| resource::unknown(Kind::Target, &request.target))?;
-    let asked =
+    let target_check =
         task::check(&state, keys, &target, None).map_err(|error| CallError::Keys(error.to_string()))?;
-    let found = workers::list_logins(asked, Arc::clone(&call.context.tools), TIMEOUT).await;
+    let found = workers::list_logins(target_check, Arc::clone(&call.context.tools), TIMEOUT).await;
     let found = found.map_err(|fault| CallError::refused(Code::InvalidRequest, fault.message))?;
     let managed: BTreeMap<&str, &CredentialName> = state
         .credentials()
@@ -167,14 +170,14 @@ pub(super) async fn list_logins(
     Ok(v1::ListLoginsResponse { logins: logins.collect() })
 }
 
-/// Records whether the version in use logs in, and what is wrong in its stores, for `status`.
+/// Records whether the current version logs in, and any problems in its stores, for `revolve status`.
 async fn record_login_check(
     call: &Call,
     state: &State,
     kind: Kind,
     name: &str,
-    obstacles: &[PreflightIssue],
-    in_stores: String,
+    issues: &[PreflightIssue],
+    store_problems: String,
 ) -> Result<(), CallError> {
     let credential = name.parse().ok().and_then(|name| state.credentials().get(&name));
     let Some((credential, version)) = credential.and_then(|row| Some((row.name.clone(), row.current?)))
@@ -184,15 +187,15 @@ async fn record_login_check(
     if kind != Kind::Credential || state.level() < Level::SECOND || state.is_observing() {
         return Ok(());
     }
-    let refused = obstacles.iter().find(|it| it.severity == IssueSeverity::LockedOut);
+    let refused = issues.iter().find(|it| it.severity == IssueSeverity::LockedOut);
     let found = if refused.is_some() { Liveness::Refused } else { Liveness::Live };
-    let was = state.login_checks().get(&(credential.clone(), version));
-    let wrong = if state.level() < Level::THIRD { String::new() } else { in_stores };
-    let is_known = match was {
-        Some(look) => look.found == found && look.stores.is_empty() == wrong.is_empty(),
+    let previous = state.login_checks().get(&(credential.clone(), version));
+    let wrong = if state.level() < Level::THIRD { String::new() } else { store_problems };
+    let is_unchanged = match previous {
+        Some(last) => last.found == found && last.stores.is_empty() == wrong.is_empty(),
         None => found == Liveness::Live && wrong.is_empty(),
     };
-    if !is_known {
+    if !is_unchanged {
         let note = refused.map(|it| it.message.clone()).unwrap_or_default();
         let stores = (!wrong.is_empty()).then(|| CheckedStores {
             credential: credential.clone(),
@@ -206,14 +209,14 @@ async fn record_login_check(
     Ok(())
 }
 
-fn to_wire(obstacle: &PreflightIssue) -> v1::Obstacle {
-    let weight = match obstacle.severity {
+fn to_wire(issue: &PreflightIssue) -> v1::Obstacle {
+    let weight = match issue.severity {
         IssueSeverity::Notice => "notice",
         IssueSeverity::Missing => "missing",
         IssueSeverity::Refused | IssueSeverity::LockedOut => "refused",
     };
-    let mend = obstacle.fix.clone().unwrap_or_default();
-    v1::Obstacle { weight: weight.to_owned(), what: obstacle.message.clone(), mend }
+    let mend = issue.fix.clone().unwrap_or_default();
+    v1::Obstacle { weight: weight.to_owned(), what: issue.message.clone(), mend }
 }
 
 fn place(place: &Place) -> v1::Place {

@@ -1,4 +1,4 @@
-//! The members of the cluster, and changes of them.
+//! Lists and changes the members of the cluster.
 
 use api::v1;
 use model::{
@@ -13,8 +13,8 @@ use crate::{
     service::call::Call,
 };
 
-/// Answers from local knowledge, so that it works without a leader.
-#[allow(clippy::unused_async, reason = "all calls have one shape")]
+/// Uses only local information, so that it works without a leader.
+#[allow(clippy::unused_async, reason = "all handlers have the same signature")]
 pub(super) async fn get(call: &Call, _: v1::GetClusterRequest) -> Result<v1::GetClusterResponse, CallError> {
     let state = call.context.consensus.local();
     let view = call.context.consensus.view();
@@ -23,18 +23,22 @@ pub(super) async fn get(call: &Call, _: v1::GetClusterRequest) -> Result<v1::Get
     let ids = view.members.iter().map(|member| member.id);
     let reached: Vec<NodeId> = ids.filter(|id| view.reaches(&state, *id)).collect();
     let members = view.members.into_iter().map(|member| {
-        let leads = view.leader == Some(member.id);
+        let is_leader = view.leader == Some(member.id);
         let node = state.nodes().get(&member.id);
         v1::Member {
             id: member.id.0,
             peer_address: member.peer_address,
             client_address: node.map(|node| node.client_address.clone()).unwrap_or_default(),
             voter: member.voter,
-            leader: leads,
+            leader: is_leader,
             reachable: reached.contains(&member.id),
             version: node.map(|node| node.version.clone()).unwrap_or_default(),
             storage: member.storage,
-            lag: if leads { Some(0) } else { member.matched.map(|held| last_log.saturating_sub(held)) },
+            lag: if is_leader {
+                Some(0)
+            } else {
+                member.matched.map(|matched| last_log.saturating_sub(matched))
+            },
             silent_ms: member
                 .silent_for
                 .map(|silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX)),
@@ -71,11 +75,11 @@ pub(super) async fn get(call: &Call, _: v1::GetClusterRequest) -> Result<v1::Get
     })
 }
 
-/// Nodes that were admitted and are no members yet.
+/// Returns the nodes that were admitted but are not yet members.
 fn admitted_nodes<'a>(state: &'a State, view: &ClusterView) -> impl Iterator<Item = v1::Member> + use<'a> {
     let members: Vec<NodeId> = view.members.iter().map(|member| member.id).collect();
     let rows = state.memberships().values().filter(move |row| !members.contains(&row.id));
-    // Members of the cluster that was backed up never come to the restored one.
+    // Members of the backed-up cluster never join the restored one.
     let restored = state.restoration().get(&0).map(|row| row.at);
     rows.filter_map(move |row| {
         Some((row.id, state.admission_of(row.id).filter(|it| Some(it.at) > restored)?))
@@ -98,8 +102,8 @@ pub(super) async fn promote(
     Ok(v1::PromoteNodeResponse {})
 }
 
-/// Checks first that the cluster can go on without the node. Once the removal is committed, the leader completes it even if
-/// this call is cut short.
+/// First checks that the cluster can continue without the node. Once the removal is committed, the leader completes it
+/// even if this call is cancelled.
 pub(super) async fn remove(
     call: &Call,
     request: v1::RemoveNodeRequest,
@@ -134,7 +138,7 @@ pub(super) async fn permit_rejoin(
     Ok(v1::PermitRejoinResponse {})
 }
 
-/// Records who asks for what, and why, before it is done.
+/// Records the caller, the change and the reason before the change is made.
 async fn record_change(
     call: &Call,
     node: u64,

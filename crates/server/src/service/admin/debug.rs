@@ -1,5 +1,5 @@
-//! What a node knows of itself, for a debug bundle. It holds no secrets: settings are listed one by one, names are only
-//! counted, and log lines are redacted.
+//! Collects a node's diagnostics for a debug bundle. They contain no secrets: settings are listed explicitly, resources
+//! are only counted, and log lines are redacted.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,9 +18,9 @@ use crate::{
     },
 };
 
-/// Bytes of a file in one message.
+/// The maximum number of file bytes in one message.
 const PIECE_BYTES: usize = 64 << 10;
-/// Time limit for the audit record. A node without a leader still answers.
+/// The timeout for the audit record. A node without a leader still responds.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn collect(
@@ -38,7 +38,7 @@ pub(super) async fn collect(
     Ok(())
 }
 
-/// Records the request, and returns false when no leader could. A refusal ends the call.
+/// Records the request in the audit log. Returns `false` if no leader could commit it, and an error if it is refused.
 async fn record_request(call: &Call, reason: String) -> Result<bool, CallError> {
     let node = call.context.consensus.view().node;
     call.note_object("node", &node.to_string());
@@ -50,7 +50,7 @@ async fn record_request(call: &Call, reason: String) -> Result<bool, CallError> 
             let actor = &call.caller.principal;
             tracing::warn!(
                 actor,
-                "this node's particulars are given without an audit record: no leader takes it"
+                "sending debug information without an audit record, because no leader committed it"
             );
             Ok(false)
         }
@@ -114,10 +114,10 @@ fn summary(state: &State, now: Time) -> Value {
     })
 }
 
-fn count_by<'a>(words: impl Iterator<Item = &'a str>) -> BTreeMap<&'a str, usize> {
+fn count_by<'a>(labels: impl Iterator<Item = &'a str>) -> BTreeMap<&'a str, usize> {
     let mut counts = BTreeMap::new();
-    for word in words {
-        *counts.entry(word).or_default() += 1;
+    for label in labels {
+        *counts.entry(label).or_default() += 1;
     }
     counts
 }
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_collected_is_audited_and_without_a_leader_it_is_given_and_says_so() {
+    async fn collection_is_audited_and_is_marked_unaudited_without_a_leader() {
         let node = node();
         let files = collected(&node, "admin", "a slow disk").await.unwrap();
         assert!(files["about.json"].contains("\"audited\": true"), "{files:?}");
@@ -180,13 +180,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_but_an_admin_with_a_reason_is_given_anything() {
+    async fn collection_requires_an_admin_and_a_reason() {
         let node = node();
         for role in ["operator", "approver", "auditor"] {
             let error = collected(&node, role, "curious").await.unwrap_err();
             assert_eq!(error.code(), Code::PermissionDenied, "{role}");
         }
-        let unsaid = collected(&node, "admin", "").await.unwrap_err();
-        assert_eq!(unsaid.code(), Code::InvalidArgument, "{unsaid:?}");
+        let no_reason = collected(&node, "admin", "").await.unwrap_err();
+        assert_eq!(no_reason.code(), Code::InvalidArgument, "{no_reason:?}");
     }
 }

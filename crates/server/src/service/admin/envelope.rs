@@ -1,4 +1,4 @@
-//! Calls to seal, print and drill envelopes. Approval, end and review are those of any grant.
+//! Seals, prints and drills envelopes. They are approved, ended and reviewed like any other grant.
 
 use std::{sync::Arc, time::Duration};
 
@@ -45,8 +45,8 @@ pub(super) async fn seal(
     };
     let expiring = envelope::expiring_keys(&command.holders, call.now().plus(command.ttl)).await;
     let expiring = expiring.map_err(|error| CallError::refused(Code::InvalidRequest, error.to_string()))?;
-    let applied = call.propose_once(command).await?;
-    let CommandEffect::Requested(id) = applied else { return Err(CallError::unexpected(&applied)) };
+    let effect = call.propose_once(command).await?;
+    let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected(&effect)) };
     Ok(v1::SealEnvelopeResponse {
         id: id.to_string(),
         warnings: expiring.iter().map(expiry_warning).collect(),
@@ -62,16 +62,16 @@ fn expiry_warning(key: &ExpiringKey) -> String {
     )
 }
 
-async fn holder(wanted: &v1::EnvelopeHolder) -> Result<Holder, CallError> {
-    let name: String = wanted.name.chars().take(caps::PLACE_BYTES).collect();
+async fn holder(wire: &v1::EnvelopeHolder) -> Result<Holder, CallError> {
+    let name: String = wire.name.chars().take(caps::PLACE_BYTES).collect();
     let unusable =
         |error: EnvelopeError| CallError::refused(Code::InvalidRequest, error.of(&name).to_string());
-    let key = PublicKey::parse(&wanted.key).map_err(unusable)?;
+    let key = PublicKey::parse(&wire.key).map_err(unusable)?;
     let fingerprint = key.fingerprint().await.map_err(unusable)?;
-    Ok(Holder { name: wanted.name.clone(), key: key.as_str().to_owned(), fingerprint })
+    Ok(Holder { name: wire.name.clone(), key: key.as_str().to_owned(), fingerprint })
 }
 
-/// The node encrypts, so that the password never reaches the caller.
+/// Encrypts on the node, so that the password never reaches the caller.
 pub(super) async fn print(
     call: &Call,
     request: v1::PrintEnvelopeRequest,
@@ -101,14 +101,14 @@ pub(super) async fn drill(
         let message = format!("these are not the shares of {id} in this cluster");
         return Err(CallError::refused(Code::InvalidRequest, message));
     }
-    // The drill's own login would cover the trace of an earlier one.
+    // Check for an opening first, because the drill's login would overwrite the trace of an earlier login.
     envelope_watch::look(&call.context, &state, id).await?;
     call.propose(DrillEnvelope { id, has_passed: false }).await?;
-    let (found, why) = workers::try_login(trial, Arc::clone(&call.context.tools), LOGIN_WITHIN).await;
-    if found != Liveness::Live {
+    let (liveness, reason) = workers::try_login(trial, Arc::clone(&call.context.tools), LOGIN_WITHIN).await;
+    if liveness != Liveness::Live {
         return Err(CallError::refused(
             Code::TargetUnready,
-            format!("the login of {id} does not work: {why}"),
+            format!("the login of {id} does not work: {reason}"),
         ));
     }
     call.propose(DrillEnvelope { id, has_passed: true }).await?;

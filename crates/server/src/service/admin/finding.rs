@@ -39,20 +39,20 @@ pub(super) async fn close(
     Ok(v1::CloseFindingResponse {})
 }
 
-/// The list that every view shows: the worst first, then by cause.
+/// Returns the findings in the order that every view uses: by severity, then by cause.
 pub(crate) fn current(call: &Call, state: &State, kinds: impl IntoIterator<Item = Kind>) -> Vec<v1::Finding> {
     let silent = silent(&call.context.consensus.view(), call.now());
-    // Several kinds read every credential, which in a large cluster takes longer than followers wait for a heartbeat.
+    // Several kinds scan every credential, which in a large cluster takes longer than the heartbeat timeout.
     let found = aside(|| state.found(kinds, &Selector::default(), call.now(), &silent));
     found.into_iter().map(Into::into).collect()
 }
 
-/// The nodes that do not answer the leader, and since when.
+/// Returns the nodes that the leader cannot reach, with the time since when.
 pub(crate) fn silent(view: &ClusterView, now: Time) -> BTreeMap<NodeId, Time> {
-    let away = view.members.iter().filter(|member| member.reachable == Some(false));
+    let unreachable = view.members.iter().filter(|member| member.reachable == Some(false));
     let since = |silent: std::time::Duration| {
         let silent = Span(u64::try_from(silent.as_millis()).unwrap_or(u64::MAX));
         Time(now.0.saturating_sub(silent.0))
     };
-    away.map(|member| (member.id, member.silent_for.map_or(now, since))).collect()
+    unreachable.map(|member| (member.id, member.silent_for.map_or(now, since))).collect()
 }

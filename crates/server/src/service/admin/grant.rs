@@ -20,8 +20,8 @@ pub(super) async fn request(
     request: v1::RequestGrantRequest,
 ) -> Result<v1::RequestGrantResponse, CallError> {
     call.note_object("target", &request.target);
-    let applied = call.propose_once(RequestGrant::try_from(request)?).await?;
-    let CommandEffect::Requested(id) = applied else { return Err(CallError::unexpected(&applied)) };
+    let effect = call.propose_once(RequestGrant::try_from(request)?).await?;
+    let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected(&effect)) };
     Ok(v1::RequestGrantResponse { id: id.to_string() })
 }
 
@@ -57,7 +57,8 @@ pub(super) async fn review(
     Ok(v1::ReviewGrantResponse {})
 }
 
-/// Shows the secret once. It is opened before the model allows it, so that a secret that cannot be opened is not used up.
+/// Returns the secret once. It is unsealed before the command is proposed, so that a failure to unseal does not use up
+/// the single reveal.
 pub(super) async fn reveal(
     call: &Call,
     request: v1::RevealGrantRequest,
@@ -97,8 +98,8 @@ pub(super) async fn list(
     request: v1::ListGrantsRequest,
 ) -> Result<v1::ListGrantsResponse, CallError> {
     let state = call.current_state().await?;
-    let is_wanted = |row: &Grant| row.lease.is_none() && (!request.open_only || !row.stage.is_terminal());
-    let page = page::newest(state.grants(), request.limit, &request.page_token, is_wanted, |row| row.into())?;
+    let is_listed = |row: &Grant| row.lease.is_none() && (!request.open_only || !row.stage.is_terminal());
+    let page = page::newest(state.grants(), request.limit, &request.page_token, is_listed, |row| row.into())?;
     Ok(v1::ListGrantsResponse { grants: page.rows, next_page_token: page.next })
 }
 

@@ -16,9 +16,9 @@ pub(super) async fn lock(
 ) -> Result<v1::LockIdentityResponse, CallError> {
     call.note_object("identity", &request.name);
     let command = LockIdentity { name: api::parse("name", &request.name)?, reason: request.reason };
-    let applied = call.propose_once(command).await?;
-    let CommandEffect::Revoked { id, revisions } = applied else {
-        return Err(CallError::unexpected(&applied));
+    let effect = call.propose_once(command).await?;
+    let CommandEffect::Revoked { id, revisions } = effect else {
+        return Err(CallError::unexpected(&effect));
     };
     Ok(v1::LockIdentityResponse { id: id.to_string(), revisions })
 }

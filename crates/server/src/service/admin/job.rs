@@ -1,4 +1,4 @@
-//! Calls with which a consumer says that a job runs, so that rotations wait for it.
+//! Calls with which a consumer registers a running job, so that rotations wait for it.
 
 use std::ops::Bound;
 
@@ -78,13 +78,14 @@ fn named(call: &Call, credential: &str, name: &str) -> Result<(CredentialName, J
 }
 
 fn own_consumer(call: &Call) -> Result<ConsumerName, CallError> {
-    let of_nobody = || CallError::refused(Code::PermissionDenied, "the token does not belong to a consumer");
-    call.caller.consumer.clone().ok_or_else(of_nobody)
+    let not_a_consumer =
+        || CallError::refused(Code::PermissionDenied, "the token does not belong to a consumer");
+    call.caller.consumer.clone().ok_or_else(not_a_consumer)
 }
 
 fn committed(call: &Call, credential: CredentialName, name: &JobName) -> Result<v1::ConsumerJob, CallError> {
     let state = call.local_state();
     let row = state.consumer_jobs().get(&(credential, name.to_string()));
-    let ended = || CallError::refused(Code::UnknownJob, format!("job `{name}` has ended meanwhile"));
+    let ended = || CallError::refused(Code::UnknownJob, format!("job `{name}` has already ended"));
     row.map(|row| consumer_job::to_wire(&state, row)).ok_or_else(ended)
 }

@@ -1,4 +1,4 @@
-//! The status of data keys and root keys, and their replacement.
+//! Reports the status of the cluster's keys, and rotates them.
 
 use std::collections::BTreeSet;
 
@@ -26,16 +26,16 @@ pub(super) async fn status(
         created_ms: row.created.0,
         since_ms: row.since.0,
     });
-    // The state of an older cluster does not say which root key is active.
+    // The state of an older cluster does not record which root key is active.
     let wrapping = call.context.keys.active_root_key(&state).ok();
-    let standing = |row: &RootKey| {
+    let effective_state = |row: &RootKey| {
         let wraps = row.state == RootKeyState::Held && wrapping == Some(row.id);
         if wraps { RootKeyState::Active } else { row.state }
     };
     let members = members(call);
     let root_keys = state.root_keys().values().map(|row| v1::RootKey {
         id: row.id.to_string(),
-        state: standing(row).as_str().to_owned(),
+        state: effective_state(row).as_str().to_owned(),
         holders: row.holders.intersection(&members).map(|node| node.0).collect(),
         since_ms: row.since.0,
     });
@@ -47,7 +47,7 @@ pub(super) async fn status(
     })
 }
 
-/// The old key still opens what it has sealed. The leader seals that again, and then destroys the key.
+/// The old key still unseals existing secrets. The leader reseals them, and then destroys the old key.
 pub(super) async fn rotate_data(
     call: &Call,
     request: v1::RotateDataKeyRequest,
@@ -61,7 +61,7 @@ pub(super) async fn rotate_data(
     Ok(v1::RotateDataKeyResponse { id, retiring })
 }
 
-/// Wraps the data keys by the root key that all nodes hold beside the active one.
+/// Rewraps the data keys with the new root key, which all nodes must hold in addition to the active one.
 pub(super) async fn rotate_root(
     call: &Call,
     request: v1::RotateRootKeyRequest,
@@ -93,14 +93,14 @@ pub(super) async fn finish_root(
     request: v1::FinishRootKeyRequest,
 ) -> Result<v1::FinishRootKeyResponse, CallError> {
     let state = call.current_state().await?;
-    let none = || CallError::refused(Code::Conflict, "no root key is being replaced");
-    let id = state.leaving_root_key().ok_or_else(none)?.id;
+    let not_rotating = || CallError::refused(Code::Conflict, "no root key is being replaced");
+    let id = state.leaving_root_key().ok_or_else(not_rotating)?.id;
     call.note_object("root-key", &id.to_string());
     call.propose(FinishRootKey { id, nodes: members(call), reason: request.reason }).await?;
     Ok(v1::FinishRootKeyResponse { retired: id.to_string() })
 }
 
-/// The next root key: the one that most nodes hold. The refusal names the nodes that lack it.
+/// Picks the inactive root key that most nodes hold. Fails, naming the nodes, if any node lacks it.
 fn next_root_key<'a>(
     state: &'a State,
     active: RootKeyId,
@@ -115,7 +115,7 @@ fn next_root_key<'a>(
     let Some(next) = next else {
         return Err(CallError::refused(
             Code::KeyNotHeld,
-            "no node holds another root key than the active one",
+            "no node holds a root key other than the active one",
         ));
     };
     let missing: Vec<_> = nodes.difference(&next.holders).map(ToString::to_string).collect();

@@ -1,4 +1,4 @@
-//! Leases: temporary logins of machines.
+//! Issues, renews, ends and lists leases, which are temporary logins for workloads.
 
 use std::{ops::Bound, time::Duration};
 
@@ -23,7 +23,7 @@ use secrecy::ExposeSecret as _;
 use super::{page, secret::connection};
 use crate::{error::CallError, service::call::Call};
 
-/// How long a target may take to make a login, or to hear of its new end: clients wait ten seconds.
+/// How long a target may take to create a login or update its expiry. Clients wait ten seconds.
 const READY_WITHIN: Duration = Duration::from_secs(9);
 
 pub(super) async fn issue(
@@ -37,36 +37,40 @@ pub(super) async fn issue(
         );
     }
     call.note_object("identity", &request.identity);
-    let wanted = IssueLease::try_from(request)?;
-    enter_named_step(call, &wanted).await?;
-    lend(call, wanted).await
+    let command = IssueLease::try_from(request)?;
+    enter_named_step(call, &command).await?;
+    lend(call, command).await
 }
 
-/// A lease that names a step of its declared task enters that step, unless the step lacks the login or a gate has it.
-async fn enter_named_step(call: &Call, wanted: &IssueLease) -> Result<(), CallError> {
-    if wanted.step.is_empty() {
+/// Enters the step that a lease request names in its declared task, unless that step lacks the login or the login is
+/// only available through a gate.
+async fn enter_named_step(call: &Call, command: &IssueLease) -> Result<(), CallError> {
+    if command.step.is_empty() {
         return Ok(());
     }
     let state = call.current_state().await?;
-    let Some((task, _)) = state.declared_task(&wanted.task) else { return Ok(()) };
-    let login = TaskLogin { target: wanted.target.clone(), role: wanted.role.clone() };
-    let has_login = task.steps.iter().any(|step| step.name == wanted.step && step.logins.contains(&login));
-    let is_entered = task.present().is_some_and(|step| step.name == wanted.step);
-    if task.identity == wanted.identity && has_login && !is_entered && !state.is_gated(&task.identity, &login)
+    let Some((task, _)) = state.declared_task(&command.task) else { return Ok(()) };
+    let login = TaskLogin { target: command.target.clone(), role: command.role.clone() };
+    let has_login = task.steps.iter().any(|step| step.name == command.step && step.logins.contains(&login));
+    let is_entered = task.present().is_some_and(|step| step.name == command.step);
+    if task.identity == command.identity
+        && has_login
+        && !is_entered
+        && !state.is_gated(&task.identity, &login)
     {
-        call.propose(EnterStep { task: task.name.clone(), step: wanted.step.clone() }).await?;
+        call.propose(EnterStep { task: task.name.clone(), step: command.step.clone() }).await?;
     }
     Ok(())
 }
 
 /// Creates a login and returns it once it works.
-pub(crate) async fn lend(call: &Call, wanted: IssueLease) -> Result<v1::IssueLeaseResponse, CallError> {
-    let applied = call.propose_once(IssueLease { from: call.address.clone(), ..wanted }).await?;
-    let CommandEffect::Requested(id) = applied else { return Err(CallError::unexpected(&applied)) };
+pub(crate) async fn lend(call: &Call, command: IssueLease) -> Result<v1::IssueLeaseResponse, CallError> {
+    let effect = call.propose_once(IssueLease { from: call.address.clone(), ..command }).await?;
+    let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected(&effect)) };
     let grant = match ready(call, id).await {
         Ok(grant) => grant,
         Err(error) => {
-            // Nobody would ever be shown its secret.
+            // End the lease, because no caller would ever receive its secret.
             let reason = "its login was not ready in time".to_owned();
             let (task, step) = (String::new(), String::new());
             call.propose(EndLeases { id: Some(id), task, step, identity: None, reason }).await?;
@@ -76,7 +80,7 @@ pub(crate) async fn lend(call: &Call, wanted: IssueLease) -> Result<v1::IssueLea
     let sealed = grant.sealed.as_ref().ok_or_else(|| ended(&grant))?;
     let state = call.local_state();
     let password = call.context.keys.open(&state, sealed, &associated::grant(id))?;
-    // If this node dies first, nobody receives the login and the leader ends it.
+    // If this node dies before this commit, no caller receives the login and the leader ends the lease.
     if state.level() >= Level::THIRD {
         call.propose(ShowLease { id }).await?;
     }
@@ -109,14 +113,12 @@ pub(super) async fn end(
     mut request: v1::EndLeasesRequest,
 ) -> Result<v1::EndLeasesResponse, CallError> {
     if request.id.is_empty() && request.task.is_empty() && request.identity.is_empty() {
-        return Err(
-            FieldError::new("task", "say which leases: by their task, by one id, or by an identity").into()
-        );
+        return Err(FieldError::new("task", "select the leases by task, id or identity").into());
     }
     let state = call.current_state().await?;
     let declared = state.declared_task(&request.task);
     if let Some((task, _)) = declared.filter(|(_, it)| it.by.is_some() && it.by == call.caller.identity) {
-        // The author of a task may call it off.
+        // The author of a task may cancel it.
         request.identity = task.identity.to_string();
     } else if call.caller.role == Role::Workload {
         own_identity(call, &mut request.identity)?;
@@ -131,19 +133,19 @@ pub(super) async fn end(
     Ok(v1::EndLeasesResponse {})
 }
 
-/// Refuses a mistyped name, so that the caller does not believe that leases have ended.
+/// Refuses a selection that matches no lease, so that a caller with a typo does not believe that leases have ended.
 fn check_meant(state: &State, command: &EndLeases) -> Result<(), CallError> {
     let EndLeases { id, task, step, identity, .. } = command;
-    let is_meant = |lease: &Lease| {
+    let is_selected = |lease: &Lease| {
         (task.is_empty() || *task == lease.task)
             && (step.is_empty() || *step == lease.step)
             && identity.as_ref().is_none_or(|name| *name == lease.identity)
     };
-    let known = task.parse().ok().and_then(|name| state.tasks().get(&name));
-    let is_task = known.is_some_and(|task| identity.as_ref().is_none_or(|name| *name == task.identity));
+    let stored_task = task.parse().ok().and_then(|name| state.tasks().get(&name));
+    let is_task = stored_task.is_some_and(|task| identity.as_ref().is_none_or(|name| *name == task.identity));
     let is_known = match id {
-        Some(id) => state.grants().get(id).and_then(|row| row.lease.as_ref()).is_some_and(is_meant),
-        None => is_task || state.has_admitted(command) || state.has_leased(is_meant),
+        Some(id) => state.grants().get(id).and_then(|row| row.lease.as_ref()).is_some_and(is_selected),
+        None => is_task || state.has_admitted(command) || state.has_leased(is_selected),
     };
     if is_known {
         return Ok(());
@@ -156,7 +158,7 @@ fn check_meant(state: &State, command: &EndLeases) -> Result<(), CallError> {
         ("identity", identity.as_ref().map_or("", |it| it.as_str())),
     ];
     let given: Vec<String> =
-        given.iter().filter(|(_, it)| !it.is_empty()).map(|(what, it)| format!("{what} `{it}`")).collect();
+        given.iter().filter(|(_, it)| !it.is_empty()).map(|(field, it)| format!("{field} `{it}`")).collect();
     Err(CallError::refused(
         Code::UnknownLease,
         format!("there is and was no lease of {}", given.join(" and ")),
@@ -173,8 +175,8 @@ pub(super) async fn list(
         id => Bound::Excluded(api::parse::<GrantId>("page_token", id)?),
     };
     let leases = state.grants().range((Bound::Included(GrantId::FIRST_LEASE), before)).rev();
-    let wanted = leases.filter(|(_, row)| !request.open_only || !row.stage.is_terminal());
-    let rows = wanted.filter_map(|(id, row)| Some((*id, v1::Lease::of(row)?)));
+    let selected = leases.filter(|(_, row)| !request.open_only || !row.stage.is_terminal());
+    let rows = selected.filter_map(|(id, row)| Some((*id, v1::Lease::of(row)?)));
     let page = page::rows(rows, if request.limit == 0 { page::NEWEST_ROWS } else { request.limit });
     Ok(v1::ListLeasesResponse { leases: page.rows, next_page_token: page.next })
 }
@@ -192,7 +194,7 @@ pub(super) fn own_identity(call: &Call, identity: &mut String) -> Result<(), Cal
     Err(CallError::refused(Code::PermissionDenied, message))
 }
 
-/// Refuses a workload access to another identity's lease.
+/// Refuses a workload's access to another identity's lease.
 async fn check_own(call: &Call, id: GrantId) -> Result<(), CallError> {
     let Some(own) = &call.caller.identity else { return Ok(()) };
     let state = call.current_state().await?;
@@ -203,7 +205,7 @@ async fn check_own(call: &Call, id: GrantId) -> Result<(), CallError> {
     Err(CallError::refused(Code::UnknownLease, format!("identity `{own}` has no lease {id}")))
 }
 
-/// Waits until the target honours the lease as it is now.
+/// Waits until the lease's current terms are in effect at the target.
 pub(crate) async fn ready(call: &Call, id: GrantId) -> Result<Grant, CallError> {
     let consensus = &call.context.consensus;
     let mut progress = consensus.watch();
@@ -219,11 +221,12 @@ pub(crate) async fn ready(call: &Call, id: GrantId) -> Result<Grant, CallError> 
             progress.changed().await.map_err(|_| CallError::ShuttingDown)?;
         }
     };
-    let late = || CallError::refused(Code::TargetUnready, format!("the target has not made {id} in time"));
-    tokio::time::timeout(READY_WITHIN, waiting).await.unwrap_or_else(|_| Err(late()))
+    let timed_out =
+        || CallError::refused(Code::TargetUnready, format!("the target did not activate {id} in time"));
+    tokio::time::timeout(READY_WITHIN, waiting).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
 fn ended(grant: &Grant) -> CallError {
-    let why = grant.notes.first().map_or("it was ended meanwhile", String::as_str);
-    CallError::refused(Code::WrongStage, format!("{} has no login: {why}", grant.id))
+    let reason = grant.notes.first().map_or("it was ended during this request", String::as_str);
+    CallError::refused(Code::WrongStage, format!("{} has no login: {reason}", grant.id))
 }

@@ -1,4 +1,4 @@
-//! The ledger: its head, and following it.
+//! Returns the head of the ledger, and streams its entries.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// Entries read at a time, in bytes.
+/// How many bytes of entries are read at a time.
 const BATCH_BYTES: usize = 256 * 1024;
 
 pub(super) async fn head(call: &Call, _: v1::GetLedgerRequest) -> Result<v1::GetLedgerResponse, CallError> {
@@ -36,7 +36,7 @@ pub(super) async fn watch(
     let operations = &call.context.operations;
     let entries_after = async |sent: u64| {
         let entries = operations.ledger(sent, BATCH_BYTES).await.map_err(|error| {
-            CallError::Internal(format!("the ledger of this node cannot be read, ask another one: {error}"))
+            CallError::Internal(format!("failed to read this node's ledger; try another node: {error}"))
         })?;
         if entries.is_empty() {
             return Ok(Vec::new());
@@ -55,7 +55,7 @@ pub(super) async fn watch(
     if sent >= head {
         return Ok(());
     }
-    // The node has installed a snapshot, and still fetches the ledger.
-    let message = format!("this node holds the ledger up to {sent} of {head} so far, ask another one");
+    // The node has installed a snapshot and is still fetching the ledger.
+    let message = format!("this node has only {sent} of {head} ledger entries so far; try another node");
     Err(CallError::Internal(message).into())
 }

@@ -1,4 +1,4 @@
-//! The admin gRPC service. Each noun has a file, and each call has a row in the table below.
+//! The admin gRPC service. Each resource has a module, and each RPC has a row in the table below.
 
 mod apply;
 mod approval;
@@ -60,11 +60,11 @@ impl Service {
     }
 }
 
-/// A row names the call, its messages, the action that the caller's role must allow, and the function that answers.
+/// Each row names an RPC, its messages, the action that the caller's role must allow, and the handler.
 macro_rules! service {
     (
         unary { $($call:ident($request:ident) -> $response:ident = $action:ident $function:path;)* }
-        streams { $($stream:ident($asked:ident) -> $name:ident<$message:ident> = $needed:ident $fill:path;)* }
+        streams { $($stream:ident($stream_request:ident) -> $name:ident<$message:ident> = $needed:ident $fill:path;)* }
     ) => {
         #[tonic::async_trait]
         impl AdminService for Service {
@@ -75,7 +75,7 @@ macro_rules! service {
 
             $(type $name = Messages<v1::$message>;
 
-            async fn $stream(&self, request: Request<v1::$asked>) -> Result<Response<Self::$name>, Status> {
+            async fn $stream(&self, request: Request<v1::$stream_request>) -> Result<Response<Self::$name>, Status> {
                 let call = self.context.authorize(&request, Action::$needed).await?;
                 stream::open(call, |call, sender| $fill(call, request.into_inner(), sender))
             })*

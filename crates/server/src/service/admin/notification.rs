@@ -23,9 +23,9 @@ pub(super) async fn test(
     let message = Message::test(&row.name, delivery::cluster(&state), call.now());
     let sent = delivery::send(&state, keys, row, &message, TIMEOUT).await;
     if sent.is_ok() && row.failure.is_some() {
-        let arrives = RecordNews::empty(row.name.clone(), row.since);
+        let recovered = RecordNews::empty(row.name.clone(), row.since);
         // Records that the notification works again. If this fails, the next delivery records it.
-        drop(call.context.consensus.propose(call.actor(&state), arrives.into()).await);
+        drop(call.context.consensus.propose(call.actor(&state), recovered.into()).await);
     }
     Ok(match sent {
         Ok(answer) => v1::TestNotificationResponse { delivered: true, answer },

@@ -1,4 +1,4 @@
-//! Pages of lists. A page is limited in rows and in bytes.
+//! Pagination. A page is limited in rows and in bytes.
 
 use std::{fmt::Display, ops::Bound, str::FromStr};
 
@@ -9,13 +9,13 @@ use model::{
 
 use crate::error::CallError;
 
-/// Default and most rows of a page.
+/// The default and maximum number of rows in a page.
 const PAGE_ROWS: u32 = 1_000;
-/// Default rows of a list that begins with the newest.
+/// The default number of rows for a list that is sorted newest first.
 pub(super) const NEWEST_ROWS: u32 = 100;
 /// A page ends once it is larger than this.
 const PAGE_BYTES: usize = 1 << 20;
-/// The same for a list that must be complete: 4 MiB, which every client accepts, less room for the last row.
+/// The size limit of an unpaginated list: 4 MiB, which every client accepts, minus room for the last row.
 const WHOLE_BYTES: usize = (4 << 20) - (64 << 10);
 
 /// `next` is the token of the next page, and empty on the last one.
@@ -24,30 +24,30 @@ pub(super) struct Page<M> {
     pub(super) next: String,
 }
 
-/// The first of `rows`, as far as they fit on a page.
+/// Returns as many of `rows` as fit on one page.
 pub(super) fn rows<K: Display, M: WireMessage>(rows: impl Iterator<Item = (K, M)>, size: u32) -> Page<M> {
     fill(rows, if size == 0 { PAGE_ROWS } else { size.min(PAGE_ROWS) }, PAGE_BYTES)
 }
 
-/// The newest rows first, from before `token` on.
+/// Returns a page of the rows before `token`, newest first.
 pub(super) fn newest<R, M>(
     table: &Table<R>,
     limit: u32,
     token: &str,
-    wanted: impl Fn(&R) -> bool,
-    show: impl Fn(&R) -> M,
+    include: impl Fn(&R) -> bool,
+    to_wire: impl Fn(&R) -> M,
 ) -> Result<Page<M>, CallError>
 where
     R: Row<Key: FromStr<Err: Display> + Display>,
     M: WireMessage,
 {
     let rows = table.range((Bound::Unbounded, after::<R::Key>(token)?)).rev();
-    let rows = rows.filter(|(_, row)| wanted(row)).map(|(key, row)| (key, show(row)));
+    let rows = rows.filter(|(_, row)| include(row)).map(|(key, row)| (key, to_wire(row)));
     Ok(fill(rows, if limit == 0 { NEWEST_ROWS } else { limit.min(PAGE_ROWS) }, PAGE_BYTES))
 }
 
-/// A page, or the whole list when `size` is 0. Programs that do not know pages would take a page for everything, so a list
-/// that does not fit is refused.
+/// Returns a page, or the whole list if `size` is 0. Clients that predate pagination would mistake a page for the whole
+/// list, so a list that does not fit is refused.
 pub(super) fn page_or_all<K: Display, M: WireMessage>(
     rows: impl Iterator<Item = (K, M)>,
     size: u32,
@@ -59,7 +59,7 @@ pub(super) fn page_or_all<K: Display, M: WireMessage>(
     if all.next.is_empty() {
         return Ok(all);
     }
-    let message = "the list does not fit into one answer: ask for pages, with `page_size`";
+    let message = "the list does not fit into one response: set `page_size` to paginate";
     Err(CallError::refused(Code::TooLong, message))
 }
 
@@ -72,13 +72,13 @@ pub(super) fn after<K: FromStr<Err: Display>>(token: &str) -> Result<Bound<K>, C
 
 fn fill<K: Display, M: WireMessage>(
     rows: impl Iterator<Item = (K, M)>,
-    most: u32,
-    most_bytes: usize,
+    max_rows: u32,
+    max_bytes: usize,
 ) -> Page<M> {
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
+    let max_rows = usize::try_from(max_rows).unwrap_or(usize::MAX);
     let (mut page, mut bytes, mut last) = (Page { rows: Vec::new(), next: String::new() }, 0, None);
     for (key, row) in rows {
-        if page.rows.len() >= most || bytes > most_bytes {
+        if page.rows.len() >= max_rows || bytes > max_bytes {
             page.next = last.map_or_else(String::new, |key: K| key.to_string());
             break;
         }

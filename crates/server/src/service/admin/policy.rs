@@ -9,7 +9,7 @@ use crate::{
     service::{
         call::Call,
         pace::aside,
-        policy_evaluator::{ChangedDecision, simulate as judge_again},
+        policy_evaluator::{self, ChangedDecision},
     },
 };
 
@@ -23,23 +23,25 @@ pub(super) async fn simulate(
     if let Some(unknown) = without.iter().find(|name| !is_known(name)) {
         return Err(CallError::refused(Code::UnknownPolicy, format!("there is no policy `{unknown}`")));
     }
-    let others = read(&state, &policies, &without)?;
-    let (judged, changed) = aside(|| judge_again(&state, &others, Span(since_ms), call.now()));
+    let proposed = read(&state, &policies, &without)?;
+    let (judged, changed) =
+        aside(|| policy_evaluator::simulate(&state, &proposed, Span(since_ms), call.now()));
     Ok(v1::SimulatePoliciesResponse { judged, changed: changed.into_iter().map(show).collect() })
 }
 
 /// The current policies with the requested additions, replacements and removals.
 fn read(state: &State, put: &[v1::Policy], without: &[String]) -> Result<Policies, FieldError> {
-    let is_left = |name: &str| !without.iter().any(|it| it == name) && !put.iter().any(|it| it.name == name);
-    let kept = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
+    let is_retained =
+        |name: &str| !without.iter().any(|it| it == name) && !put.iter().any(|it| it.name == name);
+    let current = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
     let put = put.iter().map(|it| (it.name.as_str(), it.policy.as_str()));
     Policies::read_declared(put.clone())
-        .and_then(|_| Policies::read(kept.filter(|(name, _)| is_left(name)).chain(put)))
+        .and_then(|_| Policies::read(current.filter(|(name, _)| is_retained(name)).chain(put)))
         .map_err(|error| FieldError::new("policies", error))
 }
 
 fn show(changed: ChangedDecision) -> v1::ChangedAnswer {
-    let name = |thing: &PolicyEntity| format!("{} {}", thing.kind.as_str().to_lowercase(), thing.name);
+    let name = |entity: &PolicyEntity| format!("{} {}", entity.kind.as_str().to_lowercase(), entity.name);
     let (denied, why) = match changed.verdict {
         Verdict::Allowed { by } if by.is_empty() => (false, "the role allows it".to_owned()),
         Verdict::Allowed { by } => (false, by),

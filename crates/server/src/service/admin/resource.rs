@@ -40,7 +40,8 @@ pub(super) async fn remove(
     let name = request.name.as_str();
     call.note_object(kind.as_str(), name);
     if kind == Kind::Policy && call.caller.role != Role::Admin {
-        let message = format!("without policy `{name}` others may do more: an admin has to remove it");
+        let message =
+            format!("removing policy `{name}` may widen other users' access: an admin has to remove it");
         return Err(CallError::refused(Code::PermissionDenied, message));
     }
     call.propose(kind.removal(name)?).await?;

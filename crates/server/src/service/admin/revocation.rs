@@ -1,4 +1,4 @@
-//! Revocations, and the receipts that consumers owe for them.
+//! Creates, lists and lifts revocations, and waives consumers' receipts.
 
 use api::v1;
 use model::{
@@ -29,9 +29,9 @@ pub(super) async fn create_set(
 }
 
 async fn state(call: &Call, revoke: Revoke) -> Result<v1::CreateRevocationResponse, CallError> {
-    let applied = call.propose_once(revoke).await?;
-    let CommandEffect::Revoked { id, revisions } = applied else {
-        return Err(CallError::unexpected(&applied));
+    let effect = call.propose_once(revoke).await?;
+    let CommandEffect::Revoked { id, revisions } = effect else {
+        return Err(CallError::unexpected(&effect));
     };
     Ok(v1::CreateRevocationResponse { id: id.to_string(), revisions })
 }
@@ -41,8 +41,8 @@ pub(super) async fn list(
     request: v1::ListRevocationsRequest,
 ) -> Result<v1::ListRevocationsResponse, CallError> {
     let state = call.current_state().await?;
-    let show = |row: &Revocation| api::document::revocation::to_wire(&state, row);
-    let page = page::newest(state.revocations(), request.limit, &request.page_token, |_| true, show)?;
+    let to_wire = |row: &Revocation| api::document::revocation::to_wire(&state, row);
+    let page = page::newest(state.revocations(), request.limit, &request.page_token, |_| true, to_wire)?;
     Ok(v1::ListRevocationsResponse { revocations: page.rows, next_page_token: page.next })
 }
 

@@ -25,12 +25,12 @@ pub(super) async fn list(
         name => Some(api::parse("credential", name)?),
     };
     let state = call.current_state().await?;
-    let is_wanted = |row: &Rotation| {
+    let is_listed = |row: &Rotation| {
         credential.as_ref().is_none_or(|name| row.credential == *name)
             && (!request.open_only || !row.stage.is_terminal())
     };
-    let show = |row: &Rotation| api::document::rotation::to_wire(&state, row);
-    let page = page::newest(state.rotations(), request.limit, &request.page_token, is_wanted, show)?;
+    let to_wire = |row: &Rotation| api::document::rotation::to_wire(&state, row);
+    let page = page::newest(state.rotations(), request.limit, &request.page_token, is_listed, to_wire)?;
     Ok(v1::ListRotationsResponse { rotations: page.rows, next_page_token: page.next })
 }
 
@@ -78,17 +78,20 @@ pub(super) async fn confirm(
         let state = call.current_state().await?;
         let candidate = state.rotations().get(&id).and_then(|row| Some((row.credential.clone(), row.to?)));
         let version = candidate.and_then(|candidate| state.versions().get(&candidate));
-        let version = version
-            .ok_or_else(|| CallError::refused(Code::WrongStep, format!("`{id}` waits for no new value")))?;
+        let version = version.ok_or_else(|| {
+            CallError::refused(Code::WrongStep, format!("`{id}` is not waiting for a new value"))
+        })?;
         if principal.is_empty() {
             principal.clone_from(&version.principal);
         }
         refuse_known(call, &state, version, &principal, &secret)?;
         refuse_unfit(&state, version, &secret)?;
-        let place = associated::version(&version.credential, version.number);
+        let associated_data = associated::version(&version.credential, version.number);
         let keys = &call.context.keys;
-        sealed =
-            Some(keys.seal(&state, &secret, &place).map_err(|error| CallError::Keys(error.to_string()))?);
+        sealed = Some(
+            keys.seal(&state, &secret, &associated_data)
+                .map_err(|error| CallError::Keys(error.to_string()))?,
+        );
     }
     call.propose(ConfirmStep { id, evidence, principal, sealed }).await?;
     Ok(v1::ConfirmRotationResponse {})
@@ -98,8 +101,8 @@ pub(super) async fn confirm(
 fn refuse_unfit(state: &State, candidate: &Version, secret: &SecretString) -> Result<(), CallError> {
     let signs = |row: &Consumer| row.channel.signing_credential() == Some(&candidate.credential);
     let Some(consumer) = state.consumers().values().find(|row| signs(row)) else { return Ok(()) };
-    let read = SigningKey::read(secret.expose_secret()).map(drop);
-    read.map_err(|error| {
+    let parsed = SigningKey::read(secret.expose_secret()).map(drop);
+    parsed.map_err(|error| {
         let message = format!("it would sign for the webhook of consumer `{}`, and {error}", consumer.name);
         CallError::refused(Code::InvalidRequest, message)
     })
@@ -114,13 +117,14 @@ fn refuse_known(
     secret: &SecretString,
 ) -> Result<(), CallError> {
     let is_same = |version: &Version| {
-        // Of a value that was erased, the id of its key is left.
+        // For an erased value, only the id of its key is left to compare.
         if version.principal == principal && principal != candidate.principal {
             return true;
         }
-        let place = associated::version(&version.credential, version.number);
-        let opened = version.sealed.as_ref().and_then(|it| call.context.keys.open(state, it, &place).ok());
-        opened.is_some_and(|known| known.expose_secret() == secret.expose_secret())
+        let associated_data = associated::version(&version.credential, version.number);
+        let opened =
+            version.sealed.as_ref().and_then(|it| call.context.keys.open(state, it, &associated_data).ok());
+        opened.is_some_and(|earlier| earlier.expose_secret() == secret.expose_secret())
     };
     let others = state.versions_of(&candidate.credential).filter(|it| it.number != candidate.number);
     match others.into_iter().find(|version| is_same(version)) {

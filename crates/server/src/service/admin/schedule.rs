@@ -46,8 +46,8 @@ pub(super) async fn trigger(
     request: v1::TriggerScheduleRequest,
 ) -> Result<v1::TriggerScheduleResponse, CallError> {
     call.note_object("schedule", &request.name);
-    let applied = call.propose_once(TriggerSchedule { name: api::parse("name", &request.name)? }).await?;
-    let CommandEffect::Started(id) = applied else { return Err(CallError::unexpected(&applied)) };
+    let effect = call.propose_once(TriggerSchedule { name: api::parse("name", &request.name)? }).await?;
+    let CommandEffect::Started(id) = effect else { return Err(CallError::unexpected(&effect)) };
     Ok(v1::TriggerScheduleResponse { rotation: id.to_string() })
 }
 
@@ -56,14 +56,15 @@ pub(super) async fn preview(
     request: v1::PreviewScheduleRequest,
 ) -> Result<v1::PreviewScheduleResponse, CallError> {
     if request.count > PREVIEW_MAX {
-        let error = FieldError::new("count", format!("is over {PREVIEW_MAX}")).with_code(Code::OutOfRange);
+        let error =
+            FieldError::new("count", format!("must be at most {PREVIEW_MAX}")).with_code(Code::OutOfRange);
         return Err(error.into());
     }
     let count = if request.count == 0 { PREVIEW } else { request.count };
     let after = if request.after_ms == 0 { call.now() } else { Time(request.after_ms) };
     if !request.schedule.is_empty() {
         if request.timing.is_some_and(|timing| timing != v1::Timing::default()) {
-            return Err(FieldError::new("schedule", "give it or a timing, not both").into());
+            return Err(FieldError::new("schedule", "cannot be combined with a timing").into());
         }
         call.note_object("schedule", &request.schedule);
         let (name, state) = (api::parse("schedule", &request.schedule)?, call.current_state().await?);

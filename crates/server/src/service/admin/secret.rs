@@ -22,7 +22,7 @@ use secrecy::ExposeSecret as _;
 
 use crate::{auth::authenticator::Caller, error::CallError, reconcile::task, service::call::Call};
 
-/// Answers once the access is in the audit log.
+/// Responds only after the read is recorded in the audit log.
 pub(super) async fn get(
     call: &Call,
     request: v1::GetSecretRequest,
@@ -44,8 +44,8 @@ pub(crate) async fn read(
     let no_secret =
         || CallError::refused(Code::NoSecret, format!("version {} of `{name}` is erased", version.number));
     let sealed = version.sealed.as_ref().ok_or_else(no_secret)?;
-    let place = associated::version(name, version.number);
-    let material = Material::from_text(call.context.keys.open(state, sealed, &place)?);
+    let associated_data = associated::version(name, version.number);
+    let material = Material::from_text(call.context.keys.open(state, sealed, &associated_data)?);
     let reader = call.caller.consumer.clone().filter(|_| state.level() >= Level::SECOND);
     let is_watched = reader.is_some() && state.level() >= Level::THIRD;
     let address = if is_watched { call.address.clone() } else { String::new() };
@@ -98,7 +98,7 @@ fn is_about(event: &Event, name: &CredentialName) -> bool {
     matches!(&event.about, EventSubject::Version { credential, .. } if credential == name)
 }
 
-/// Answers a consumer in the same way for a credential that it may not read and for one that does not exist.
+/// Returns the same error to a consumer for a credential that it may not read as for one that does not exist.
 pub(crate) fn find<'a>(
     state: &'a State,
     caller: &Caller,
@@ -112,7 +112,7 @@ pub(crate) fn find<'a>(
             && !state.outstanding_of(consumer).any(|event| is_about(event, name))
         {
             let message = format!(
-                "consumer `{}` has not enforced revision {} in time, and is given no other secret until it has",
+                "consumer `{}` did not enforce revision {} in time, and gets no other secret until it does",
                 consumer.name, event.revision
             );
             return Err(CallError::refused(Code::ConsumerSuspended, message));
@@ -132,7 +132,7 @@ pub(crate) fn find<'a>(
 
 fn readable<'a>(state: &'a State, credential: &Credential) -> Result<&'a Version, CallError> {
     let name = &credential.name;
-    let refuse = |why: String| Err(CallError::refused(Code::NoSecret, why));
+    let refuse = |message: String| Err(CallError::refused(Code::NoSecret, message));
     let Some(number) = credential.current else {
         return refuse(format!("credential `{name}` has no active version"));
     };

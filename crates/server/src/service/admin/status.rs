@@ -21,9 +21,9 @@ use crate::{
     service::{call::Call, pace::aside},
 };
 
-/// Most entries of each list.
+/// The maximum number of entries in each list.
 const ROWS: usize = 100;
-/// Time limit for the current state. After it the local one is used.
+/// The timeout for reading the current state. After it, the local state is used.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Works without a leader, when the status is needed most.
@@ -52,7 +52,7 @@ pub(super) async fn get(call: &Call, _: v1::GetStatusRequest) -> Result<v1::GetS
 fn summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
     let open: Vec<&Rotation> = state.open_jobs().filter_map(|job| rotation(state, job)).collect();
     let grants: Vec<&Grant> = state.open_jobs().filter_map(|job| grant(state, job)).collect();
-    let shown = |row: &&Rotation| api::document::rotation::to_wire(state, row);
+    let to_wire = |row: &&Rotation| api::document::rotation::to_wire(state, row);
     let quarantined = |row: &&&Rotation| matches!(row.stage, Stage::Quarantined);
     let by_hand = |row: &&&Rotation| state.waits_for_person(Job::Rotation(row.id)).is_some();
     let failing = |row: &&&Rotation| !matches!(row.stage, Stage::Quarantined) && row.progress.retry.count > 0;
@@ -64,9 +64,9 @@ fn summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
     v1::GetStatusResponse {
         revision: state.revision(),
         overdue_schedules: overdue_schedules(state, now),
-        failing: open.iter().filter(failing).map(shown).take(ROWS).collect(),
-        quarantined: open.iter().filter(quarantined).map(shown).take(ROWS).collect(),
-        by_hand: open.iter().filter(by_hand).map(shown).take(ROWS).collect(),
+        failing: open.iter().filter(failing).map(to_wire).take(ROWS).collect(),
+        quarantined: open.iter().filter(quarantined).map(to_wire).take(ROWS).collect(),
+        by_hand: open.iter().filter(by_hand).map(to_wire).take(ROWS).collect(),
         unacknowledged: unacknowledged.take(ROWS).collect(),
         live_grants: grants
             .iter()
@@ -96,12 +96,12 @@ fn summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
         refused_logins: state
             .refused_logins()
             .take(ROWS)
-            .map(|look| format!("{}: {}", look.credential, look.note))
+            .map(|check| format!("{}: {}", check.credential, check.note))
             .collect(),
         outdated_stores: state
             .wrong_stores()
             .take(ROWS)
-            .map(|look| format!("{}: {}", look.credential, look.stores))
+            .map(|check| format!("{}: {}", check.credential, check.stores))
             .collect(),
         failing_notifications: failing_notifications(state),
 
@@ -110,7 +110,7 @@ fn summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
     }
 }
 
-/// None while the cluster is not observing after a restore.
+/// Returns `None` unless the cluster is observing after a restore.
 fn observing(state: &State) -> Option<v1::Restoration> {
     let row = state.restoration().get(&0).filter(|_| state.is_observing())?;
     Some(v1::Restoration {
@@ -124,23 +124,23 @@ fn observing(state: &State) -> Option<v1::Restoration> {
     })
 }
 
-/// What the login checks have found so far.
+/// Summarizes the login checks since the restore.
 fn login_checks(state: &State) -> v1::Restoration {
     let count = |found: &[Liveness]| {
-        to_u32(state.login_checks().values().filter(|look| found.contains(&look.found)).count())
+        to_u32(state.login_checks().values().filter(|check| found.contains(&check.found)).count())
     };
-    let odd = state.login_checks().values().filter_map(|look| {
-        let version = state.versions().get(&(look.credential.clone(), look.version))?;
-        let is_odd = match look.found {
+    let odd = state.login_checks().values().filter_map(|check| {
+        let version = state.versions().get(&(check.credential.clone(), check.version))?;
+        let is_unexpected = match check.found {
             Liveness::Live => version.state == VersionState::Revoked,
             Liveness::Refused | Liveness::Absent => version.state != VersionState::Revoked,
             Liveness::Unknown => true,
         };
-        is_odd.then(|| v1::OddVersion {
-            credential: look.credential.to_string(),
-            version: look.version,
+        is_unexpected.then(|| v1::OddVersion {
+            credential: check.credential.to_string(),
+            version: check.version,
             state: version.state.as_str().to_owned(),
-            look: Some(look.into()),
+            look: Some(check.into()),
         })
     });
     v1::Restoration {

@@ -35,10 +35,10 @@ pub(super) async fn start(
         let state = call.current_state().await?;
         let parent = api::parse("parent", &request.parent)?;
         check_own(call, &state, &parent)?;
-        if let Some(whole) = state.tasks().get(&parent)
-            && whole.on_behalf_of.strip_suffix(UNPROVEN) == Some(&request.on_behalf_of)
+        if let Some(parent_task) = state.tasks().get(&parent)
+            && parent_task.on_behalf_of.strip_suffix(UNPROVEN) == Some(&request.on_behalf_of)
         {
-            request.on_behalf_of.clone_from(&whole.on_behalf_of);
+            request.on_behalf_of.clone_from(&parent_task.on_behalf_of);
         }
     }
     if request.identity.is_empty() {
@@ -70,7 +70,7 @@ fn prove_person(call: &Call, name: &mut String) {
     }
 }
 
-/// Answers with all logins of the step, or with none.
+/// Returns all logins of the step, or none.
 pub(super) async fn enter(
     call: &Call,
     request: v1::EnterStepRequest,
@@ -92,11 +92,11 @@ pub(super) async fn enter(
     let state = call.local_state();
     let task = state.tasks().get(&command.task).ok_or_else(|| unknown(&command.task))?;
     let step = task.steps.iter().find(|step| step.name == command.step);
-    // A gate gets the others when the workload connects to it.
+    // Skip gated logins: the gate gets them when the workload connects to it.
     let logins = step.into_iter().flat_map(|step| &step.logins);
     let logins = logins.filter(|login| !state.is_gated(&task.identity, login));
-    let lent = try_join_all(logins.map(|login| lend(call, wanted(task, &command.step, login)))).await;
-    match lent {
+    let issued = try_join_all(logins.map(|login| lend(call, wanted(task, &command.step, login)))).await;
+    match issued {
         Ok(logins) => Ok(v1::EnterStepResponse { logins }),
         Err(error) => {
             call.propose(end("not all of its logins could be made")).await?;
@@ -128,7 +128,8 @@ pub(super) async fn list(
     Ok(v1::ListTasksResponse { tasks: page.rows, next_page_token: page.next })
 }
 
-/// Refuses a workload the task of another. Where tasks are declared the model refuses, because that is a finding.
+/// Refuses a workload's access to another identity's task. If the identity requires declared tasks, the model refuses
+/// instead, because it also raises a finding.
 fn check_own(call: &Call, state: &State, name: &TaskName) -> Result<(), CallError> {
     let own = call.caller.identity.as_ref();
     let is_own = |task: &Task| own.is_none_or(|own| *own == task.identity);

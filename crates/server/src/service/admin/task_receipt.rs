@@ -1,4 +1,4 @@
-//! Signed receipts of tasks, and their calls at gates. A workload gets only those of its own identity.
+//! Returns signed task receipts, and a task's calls at gates. A workload can read only those of its own identity.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::{
     service::call::Call,
 };
 
-/// Most names and times in a refusal.
+/// The maximum number of names or times listed in a refusal.
 const NAMED: usize = 5;
 
 pub(super) async fn get(
@@ -47,7 +47,7 @@ pub(super) async fn list(
     let identity: IdentityName = api::parse("identity", &request.identity)?;
     let after = match request.page_token.split_once('/') {
         None if request.page_token.is_empty() => None,
-        None => return Err(FieldError::new("page_token", "it is not what the last page returned").into()),
+        None => return Err(FieldError::new("page_token", "is not a token from a previous page").into()),
         Some((started, task)) => Some((Time(api::parse("page_token", started)?), task)),
     };
     let state = call.current_state().await?;
@@ -55,12 +55,12 @@ pub(super) async fn list(
     if all.is_empty() && !state.identities().contains(&identity) {
         return Err(CallError::refused(Code::UnknownIdentity, format!("there is no identity `{identity}`")));
     }
-    let wanted = all.iter().filter(|run| {
+    let selected = all.iter().filter(|run| {
         run.ends >= Time(request.from_ms)
             && after.is_none_or(|after| (run.started, run.task.as_str()) < after)
     });
     let mut failure = None;
-    let rows = wanted.map_while(|run| {
+    let rows = selected.map_while(|run| {
         let receipt = signed(call, &state, run).map_err(|error| failure = Some(error)).ok()?;
         Some((format!("{}/{}", run.started.0, run.task), receipt))
     });
@@ -81,23 +81,23 @@ impl page::WireMessage for v1::TaskReceipt {
     }
 }
 
-/// The run that is asked for, and how many there are of its name.
+/// Returns the requested run, and the number of runs with that task name.
 fn find<'a>(state: &'a State, request: &v1::GetTaskReceiptRequest) -> Result<(Run<'a>, u64), CallError> {
-    let is_meant = |identity: &IdentityName, task: &str| {
+    let is_requested = |identity: &IdentityName, task: &str| {
         task == request.task && (request.identity.is_empty() || identity.as_str() == request.identity)
     };
-    let mut all = runs(state, is_meant);
+    let mut all = runs(state, is_requested);
     let identities: BTreeSet<&str> = all.iter().map(|run| run.identity.as_str()).collect();
     if identities.len() > 1 {
         let names = identities.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
         let message =
-            format!("several identities had a task of this name ({names}): say whose (`--identity`)");
+            format!("several identities had a task with this name ({names}): choose one with `--identity`");
         return Err(FieldError::new("identity", message).into());
     }
     let is_run = |run: &Run<'_>| request.started_ms == 0 || run.has_started_at(Time(request.started_ms));
-    let place = all.iter().position(is_run).ok_or_else(|| unknown(state, request, &all))?;
+    let index = all.iter().position(is_run).ok_or_else(|| unknown(state, request, &all))?;
     let count = all.len() as u64;
-    Ok((all.swap_remove(place), count))
+    Ok((all.swap_remove(index), count))
 }
 
 fn signed(call: &Call, state: &State, run: &Run<'_>) -> Result<v1::TaskReceipt, CallError> {
@@ -107,18 +107,18 @@ fn signed(call: &Call, state: &State, run: &Run<'_>) -> Result<v1::TaskReceipt, 
 fn unknown(state: &State, request: &v1::GetTaskReceiptRequest, others: &[Run<'_>]) -> CallError {
     let v1::GetTaskReceiptRequest { task, identity, .. } = request;
     let forgotten = |name: &IdentityName| state.receipts_forgotten_until(name);
-    let (whose, until) = match identity.parse::<IdentityName>() {
+    let (of_identity, until) = match identity.parse::<IdentityName>() {
         Ok(name) => (format!(" of `{name}`"), forgotten(&name)),
         Err(_) => (String::new(), state.identities().values().filter_map(|row| forgotten(&row.name)).max()),
     };
     let mut message = if others.is_empty() {
-        format!("no task `{task}`{whose} is on record")
+        format!("no task `{task}`{of_identity} is on record")
     } else {
         let starts: Vec<String> = others.iter().take(NAMED).map(|run| run.started.to_string()).collect();
         format!("no run of task `{task}` started then; the newest started at {}", starts.join(", "))
     };
     if let Some(until) = until {
-        message.push_str(&format!("; those that began until {until} may be forgotten"));
+        message.push_str(&format!("; tasks that began up to {until} may have been pruned"));
     }
     let names = if others.is_empty() { newest_with_calls(state, identity) } else { Vec::new() };
     if !names.is_empty() {

@@ -135,7 +135,7 @@ async fn the_resources_of_a_whole_repository_are_declared_at_once() {
 }
 
 #[tokio::test]
-async fn a_brief_answer_says_what_was_done_and_repeats_nothing() {
+async fn a_brief_response_reports_the_actions_without_the_resources() {
     let node = Node::start();
     let brief = |resources| {
         let request = v1::ApplyRequest { resources, brief: true, ..Default::default() };
@@ -172,7 +172,7 @@ async fn a_dry_run_shows_what_would_change_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn one_malformed_resource_keeps_the_whole_file_out() {
+async fn one_malformed_resource_rejects_the_whole_file() {
     let node = Node::start();
     let bad: Vec<(v1::Resource, &str)> = vec![
         (v1::Target { provider: "abacus".into(), ..target() }.into(), "invalid_request"),
@@ -200,7 +200,7 @@ async fn one_malformed_resource_keeps_the_whole_file_out() {
 }
 
 #[tokio::test]
-async fn no_secret_is_in_any_answer_command_or_record() {
+async fn no_secret_is_in_any_response_command_or_record() {
     let node = Node::start();
     let applied = apply(&node, everything(), false).await.unwrap();
     assert_free_of_secrets(&format!("{applied:?}"));
@@ -276,7 +276,7 @@ async fn a_consumer_reads_what_its_subscription_covers_and_the_reading_is_record
 }
 
 #[tokio::test]
-async fn a_revocation_shows_how_every_consumer_stands() {
+async fn a_revocation_shows_the_receipt_status_of_every_consumer() {
     let node = Node::start();
     apply(&node, everything(), false).await.unwrap();
     let subject = v1::revocation_subject::Subject::Version(v1::VersionRef {
@@ -317,7 +317,7 @@ async fn a_revocation_shows_how_every_consumer_stands() {
 }
 
 #[tokio::test]
-async fn nobody_decides_on_their_own_grant() {
+async fn a_requester_cannot_approve_their_own_grant() {
     let node = Node::start();
     apply(&node, everything(), false).await.unwrap();
     let request = v1::RequestGrantRequest {
@@ -378,9 +378,9 @@ async fn calls_without_a_valid_token_are_refused_and_audited() {
     let node = Node::start();
     let refused = node.admin().get_status(Request::new(v1::GetStatusRequest {})).await.unwrap_err();
     assert_eq!((refused.code(), reason(&refused).as_str()), (Code::Unauthenticated, "unauthenticated"));
-    let stranger = crate::auth::bearer_token::BearerToken::generate("admin".parse().unwrap()).to_text();
+    let unknown = crate::auth::bearer_token::BearerToken::generate("admin".parse().unwrap()).to_text();
     let mut request = Request::new(v1::GetStatusRequest {});
-    let text = format!("Bearer {}", secrecy::ExposeSecret::expose_secret(&stranger));
+    let text = format!("Bearer {}", secrecy::ExposeSecret::expose_secret(&unknown));
     request.metadata_mut().insert("authorization", text.parse().unwrap());
     assert_eq!(node.admin().get_status(request).await.unwrap_err().code(), Code::Unauthenticated);
     let actors = || {
@@ -395,7 +395,7 @@ async fn calls_without_a_valid_token_are_refused_and_audited() {
 }
 
 #[tokio::test]
-async fn status_answers_without_a_leader_and_writes_do_not() {
+async fn status_works_without_a_leader_and_writes_do_not() {
     let node = Node::start();
     node.cluster.lose_leader(true);
     let status =
@@ -407,7 +407,7 @@ async fn status_answers_without_a_leader_and_writes_do_not() {
 }
 
 #[tokio::test]
-async fn lists_go_on_where_the_last_page_ended() {
+async fn lists_continue_where_the_last_page_ended() {
     let node = Node::start();
     let named = |n: usize| match identity().kind {
         Some(v1::resource::Kind::Identity(row)) => v1::Identity { name: format!("i{n:03}"), ..row }.into(),
@@ -455,7 +455,7 @@ async fn the_audit_log_is_followed_and_verified() {
 }
 
 #[tokio::test]
-async fn calls_over_the_limit_are_told_to_come_back() {
+async fn calls_over_the_limit_are_refused_as_overloaded() {
     let node = Node::start_with(Limits { calls: 0, ..Limits::default() });
     let refused = apply(&node, vec![identity()], false).await.unwrap_err();
     assert_eq!((refused.code(), reason(&refused).as_str()), (Code::ResourceExhausted, "overloaded"));
@@ -489,10 +489,10 @@ async fn over_the_wire_a_refusal_carries_its_code_and_what_to_do() {
 }
 
 #[tokio::test]
-async fn a_flood_of_unknown_tokens_keeps_nobody_out() {
+async fn a_flood_of_unknown_tokens_does_not_block_valid_callers() {
     let node = Node::start();
-    let stranger = crate::auth::bearer_token::BearerToken::generate("nobody".parse().unwrap()).to_text();
-    let text = format!("Bearer {}", secrecy::ExposeSecret::expose_secret(&stranger));
+    let unknown = crate::auth::bearer_token::BearerToken::generate("nobody".parse().unwrap()).to_text();
+    let text = format!("Bearer {}", secrecy::ExposeSecret::expose_secret(&unknown));
     let flood = (0..2_000).map(|_| {
         let (admin, text) = (node.admin(), text.clone());
         async move {

@@ -37,8 +37,8 @@ pub(super) async fn issue(
         "" => None,
         name => Some(api::parse("identity", name)?),
     };
-    let (lasts, terms) = lifetime(call.local_state().level(), Span(request.ttl_ms), &request.reason);
-    let expires = lasts.map(|lasts| call.now().plus(lasts));
+    let (ttl, terms) = lifetime(call.local_state().level(), Span(request.ttl_ms), &request.reason);
+    let expires = ttl.map(|ttl| call.now().plus(ttl));
     let departure_warning = call.local_state().has_left(&principal).then(|| {
         format!(
             "`{principal}` has left, but this token works; if that is a mistake, run `revolve token revoke {}`",
@@ -64,13 +64,14 @@ pub(super) async fn issue(
     Ok(v1::IssueTokenResponse { token, expires_ms: expires.map_or(0, |at| at.0), warnings })
 }
 
-/// For how long a new token works. A lifetime beyond the longest is shortened, not refused: scripts that ask for it go on working.
-fn lifetime(level: Level, wanted: Span, reason: &str) -> (Option<Span>, Terms) {
+/// Returns a new token's lifetime. One above the maximum is shortened instead of refused, so that scripts that request
+/// it keep working.
+fn lifetime(level: Level, requested: Span, reason: &str) -> (Option<Span>, Terms) {
     let longest = if reason.trim().is_empty() { caps::TOKEN_MAX } else { caps::TOKEN_EXCEPTED_MAX };
-    match wanted {
+    match requested {
         Span(0) if level < Level::THIRD => (None, Terms::Fixed),
         Span(0) => (Some(caps::TOKEN_IDLE), Terms::Sliding),
-        wanted => (Some(wanted.min(longest)), Terms::Fixed),
+        requested => (Some(requested.min(longest)), Terms::Fixed),
     }
 }
 
@@ -81,13 +82,13 @@ pub(super) async fn renew(
 ) -> Result<v1::RenewTokenResponse, CallError> {
     let name = &call.caller.token;
     call.note_object("token", name.as_str());
-    let end = |state: &State| state.tokens().get(name).and_then(|token| token.expires);
+    let expiry = |state: &State| state.tokens().get(name).and_then(|token| token.expires);
     let state = call.current_state().await?;
     if state.tokens().get(name).and_then(|token| token.renewal(call.now())).is_none() {
-        return Ok(v1::RenewTokenResponse { expires_ms: end(&state).map_or(0, |at| at.0) });
+        return Ok(v1::RenewTokenResponse { expires_ms: expiry(&state).map_or(0, |at| at.0) });
     }
     call.propose(RenewToken { name: name.clone() }).await?;
-    Ok(v1::RenewTokenResponse { expires_ms: end(&*call.current_state().await?).map_or(0, |at| at.0) })
+    Ok(v1::RenewTokenResponse { expires_ms: expiry(&*call.current_state().await?).map_or(0, |at| at.0) })
 }
 
 pub(super) async fn list(

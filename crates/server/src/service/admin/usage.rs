@@ -14,7 +14,7 @@ use crate::{
     service::{call::Call, pace::aside},
 };
 
-/// Most templates and credentials in one answer.
+/// The maximum number of templates and credentials in one response.
 const LISTED: usize = 100;
 
 pub(super) async fn reach(
@@ -25,7 +25,9 @@ pub(super) async fn reach(
     let identity: IdentityName = api::parse("name", &request.name)?;
     let window = if request.window_ms == 0 { caps::UNUSED_AFTER } else { Span(request.window_ms) };
     if window > caps::UNUSED_AFTER {
-        return Err(FieldError::new("window", format!("use is remembered for {}", caps::UNUSED_AFTER)).into());
+        return Err(
+            FieldError::new("window", format!("usage is only retained for {}", caps::UNUSED_AFTER)).into()
+        );
     }
     let state = call.current_state().await?;
     if !state.identities().contains(&identity) {
@@ -50,20 +52,20 @@ pub(super) async fn suggest(
 ) -> Result<v1::SuggestTemplateResponse, CallError> {
     call.note_object("template", &request.name);
     let name = api::parse("name", &request.name)?;
-    let usual = Threshold::default();
+    let default = Threshold::default();
     let threshold = Threshold {
-        runs: if request.min_tasks == 0 { usual.runs } else { request.min_tasks.into() },
-        age: request.min_age_ms.map_or(usual.age, Span),
+        runs: if request.min_tasks == 0 { default.runs } else { request.min_tasks.into() },
+        age: request.min_age_ms.map_or(default.age, Span),
     };
     let (state, now) = (call.current_state().await?, call.now());
-    let found = state.suggest(&name, threshold, now)?;
+    let suggestion = state.suggest(&name, threshold, now)?;
     let declared = Kind::LeaseTemplate.get(&state, &request.name, now)?.unwrap_or_default();
-    let narrower = v1::Resource::from(v1::LeaseTemplate::from(&found.template));
+    let narrower = v1::Resource::from(v1::LeaseTemplate::from(&suggestion.template));
     Ok(v1::SuggestTemplateResponse {
         template: Some(v1::Resource { labels: declared.labels, ..narrower }),
-        dropped: found.dropped.iter().map(ToString::to_string).collect(),
-        tasks: found.runs,
-        notes: found.notes,
+        dropped: suggestion.dropped.iter().map(ToString::to_string).collect(),
+        tasks: suggestion.runs,
+        notes: suggestion.notes,
     })
 }
 
@@ -78,7 +80,7 @@ fn describe(access: &Access, target: &TargetName, sum: Option<&UsageSum>, from: 
     let Some(sum) = sum else {
         let gap = match access {
             Access::Template(_) => "no lease has ended yet",
-            Access::Credential(_) => "its target does not tell, or has not answered yet",
+            Access::Credential(_) => "its target does not report usage, or has not responded yet",
         };
         return v1::AccessUsage { gap: gap.to_owned(), ..named };
     };

@@ -30,9 +30,9 @@ use crate::{
 /// The store that holds every credential.
 const BUILTIN: &str = "builtin";
 
-/// What the response says of a command.
+/// A planned command's metadata, from which the response is built.
 pub(super) struct PlannedChange {
-    /// Its position in the request, for refusals.
+    /// The resource's position in the request, for refusals.
     pub(super) place: String,
     pub(super) kind: Kind,
     pub(super) name: String,
@@ -42,7 +42,7 @@ pub(super) struct PlannedChange {
     /// The jitter of a schedule.
     pub(super) delay: Span,
     pub(super) secret: SuppliedSecret,
-    /// The user as whom a password that is taken over has logged in.
+    /// The user that logged in successfully with the adopted password.
     pub(super) logged_in: Option<String>,
 }
 
@@ -58,36 +58,35 @@ pub(super) enum SuppliedSecret {
 struct Parser<'a> {
     call: &'a Call,
     state: &'a State,
-    /// The targets in the request, which its credentials may refer to.
+    /// The targets in the request, which credentials in the same request may refer to.
     targets: BTreeMap<TargetName, Target>,
     store_kinds: BTreeMap<StoreName, String>,
-    /// The credentials in the request, with the values that are new: its webhooks may sign with them.
+    /// The credentials in the request and their newly adopted values, which webhooks in the same request may sign with.
     credentials: BTreeMap<CredentialName, (TargetName, SecretString)>,
 }
 
-/// The commands in the order in which they are to be proposed.
+/// Returns the commands in the order in which they must be proposed.
 pub(super) async fn plan(
     call: &Call,
     state: &State,
     resources: Vec<v1::Resource>,
 ) -> Result<Vec<(PlannedChange, Command)>, CallError> {
     if resources.len() > caps::RESOURCES {
-        let problem = format!("holds {}, at most {} fit into one request", resources.len(), caps::RESOURCES);
+        let problem =
+            format!("has {} entries; the maximum is {} per request", resources.len(), caps::RESOURCES);
         return Err(FieldError::new("resources", problem).into());
     }
     let mut ordered = BTreeMap::new();
-    for (at, resource) in resources.into_iter().enumerate() {
-        let place = format!("resources[{at}]");
+    for (index, resource) in resources.into_iter().enumerate() {
+        let place = format!("resources[{index}]");
         let Some((kind, name)) = resource.key() else {
-            return Err(FieldError::new(place, "is of no kind").into());
+            return Err(FieldError::new(place, "has no kind").into());
         };
         let key = (kind, name.to_owned());
         if ordered.insert(key, (place, resource)).is_some() {
-            return Err(FieldError::new(
-                format!("resources[{at}]"),
-                "was declared in the same request already",
-            )
-            .into());
+            return Err(
+                FieldError::new(format!("resources[{index}]"), "is declared twice in this request").into()
+            );
         }
     }
     let mut parser = Parser {
@@ -103,22 +102,23 @@ pub(super) async fn plan(
         call.note_object(kind.as_str(), &name);
         let place = format!("{place} ({kind} `{name}`)");
         let labels = labels(state, kind, &name, &resource);
-        let read = parser.read(resource).map_err(|error| at_place(error, &place));
-        let (command, timing, secret) = read?;
+        let parsed = parser.read(resource).map_err(|error| at_place(error, &place));
+        let (command, timing, secret) = parsed?;
         let delay = if let Command::PutSchedule(put) = &command {
             jitter(put.name.as_str(), put.jitter)
         } else {
             Span(0)
         };
         let is_new = !kind.contains(state, &name)?;
-        let one = PlannedChange { place, kind, name, labels, is_new, timing, delay, secret, logged_in: None };
-        planned.push((one, command));
+        let change =
+            PlannedChange { place, kind, name, labels, is_new, timing, delay, secret, logged_in: None };
+        planned.push((change, command));
         pace.part_done().await;
     }
     Ok(planned)
 }
 
-/// The command that gives a resource its labels, where there are any or were.
+/// Returns the command that sets a resource's labels, or `None` if it has none before and after.
 fn labels(state: &State, kind: Kind, name: &str, declared: &v1::Resource) -> Option<SetLabels> {
     let resource = format!("{kind}/{name}");
     let has_any = !declared.labels.is_empty() || !state.labels_of(&resource).is_empty();
@@ -126,9 +126,9 @@ fn labels(state: &State, kind: Kind, name: &str, declared: &v1::Resource) -> Opt
 }
 
 /// Adds the position in the request to a refusal.
-pub(super) fn at_place(error: CallError, place: &str) -> CallError {
+pub(super) fn at_place(error: CallError, position: &str) -> CallError {
     if let CallError::Refused(refusal) = error {
-        CallError::refused(refusal.code, format!("{place}: {}", refusal.message))
+        CallError::refused(refusal.code, format!("{position}: {}", refusal.message))
     } else {
         error
     }
@@ -160,7 +160,7 @@ impl Parser<'_> {
         }
     }
 
-    /// An issuer that could never be asked, and keys that could never be read, are refused now.
+    /// Refuses an issuer that could never be queried, and keys that could never be read.
     fn identity(&self, wire: v1::Identity) -> Result<ParsedResource, CallError> {
         let put = PutIdentity::try_from(wire)?;
         declaration::check(&put, &self.call.context.limits.reach)
@@ -176,20 +176,22 @@ impl Parser<'_> {
         let secret = SecretString::from(mem::take(&mut wire.client_secret));
         let mut put = PutSignIn::try_from(wire)?;
         self.check_issuer(&put.issuer, &put.keys)?;
-        let place = Place::SignIn(put.name.clone()).associated();
-        let (sealed, given) = self.seal_if_changed(&secret, put.kept_secret(self.state), &place)?;
+        let associated_data = Place::SignIn(put.name.clone()).associated();
+        let (sealed, supplied) =
+            self.seal_if_changed(&secret, put.kept_secret(self.state), &associated_data)?;
         put.client_secret = sealed;
-        Ok((put.into(), None, given))
+        Ok((put.into(), None, supplied))
     }
 
     /// An unparsable policy would forbid everything.
     fn policy(&self, wire: v1::Policy) -> Result<ParsedResource, CallError> {
         let put = PutPolicy::try_from(wire)?;
         if !put.text.trim().is_empty() && put.text.len() <= caps::POLICY_BYTES {
-            let read = Policies::read_declared([(put.name.as_str(), put.text.as_str())])
+            let policies = Policies::read_declared([(put.name.as_str(), put.text.as_str())])
                 .map_err(|error| FieldError::new("policy", error))?;
-            if read.level() > self.state.level().max(Command::from(put.clone()).level()) {
-                let problem = "groups, addresses and gates are understood when all nodes run the new version";
+            if policies.level() > self.state.level().max(Command::from(put.clone()).level()) {
+                let problem =
+                    "groups, addresses and gates are not supported until all nodes run the new version";
                 return Err(FieldError::new("policy", problem).into());
             }
         }
@@ -204,11 +206,11 @@ impl Parser<'_> {
         let names = access.iter().map(|(name, _)| name);
         kind.description().check_access(names).map_err(|error| FieldError::new("access", error))?;
         self.targets.insert(put.name.clone(), put.clone());
-        let kept = self.state.targets().get(&put.name).and_then(|row| row.admin.as_ref());
+        let stored = self.state.targets().get(&put.name).and_then(|row| row.admin.as_ref());
         let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
-        let (sealed, given) = self.seal_if_changed(&text, kept, &associated::target(&put.name))?;
+        let (sealed, supplied) = self.seal_if_changed(&text, stored, &associated::target(&put.name))?;
         put.admin = sealed;
-        Ok((put.into(), None, given))
+        Ok((put.into(), None, supplied))
     }
 
     fn store(&mut self, mut wire: v1::Store) -> Result<ParsedResource, CallError> {
@@ -220,10 +222,10 @@ impl Parser<'_> {
         if !access.expose_secret().is_empty() {
             kind.check_access(&access).map_err(|error| FieldError::new("access", error))?;
         }
-        let kept = self.state.stores().get(&put.name).and_then(|row| row.access.as_ref());
-        let (sealed, given) = self.seal_if_changed(&access, kept, &associated::store(&put.name))?;
+        let stored = self.state.stores().get(&put.name).and_then(|row| row.access.as_ref());
+        let (sealed, supplied) = self.seal_if_changed(&access, stored, &associated::store(&put.name))?;
         put.access = sealed;
-        Ok((put.into(), None, given))
+        Ok((put.into(), None, supplied))
     }
 
     fn notification(&self, mut wire: v1::Notification) -> Result<ParsedResource, CallError> {
@@ -233,12 +235,12 @@ impl Parser<'_> {
         let kind = notify::kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
         kind.check(&put.params).map_err(|error| FieldError::new("params", error))?;
         let old = self.state.notifications().get(&put.name);
-        let kept = old.and_then(|row| row.access.as_ref());
-        if kept.is_none() || !access.is_empty() {
+        let stored = old.and_then(|row| row.access.as_ref());
+        if stored.is_none() || !access.is_empty() {
             notify::check_access(kind, &access).map_err(|error| FieldError::new("access", error))?;
         }
         let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
-        let (sealed, given) = self.seal_if_changed(&text, kept, &associated::notification(&put.name))?;
+        let (sealed, supplied) = self.seal_if_changed(&text, stored, &associated::notification(&put.name))?;
         put.access = sealed;
         Ok((put.into(), None, given))
     }
@@ -249,8 +251,8 @@ impl Parser<'_> {
         if let Some(target) = self.target_named(&put.target)
             && let Ok(kind) = target::kind(&target.provider)
         {
-            let lending = Target { break_glass_roles: vec![put.role.clone()], ..target.clone() };
-            kind.check(&lending).map_err(|error| FieldError::new("role", error))?;
+            let with_role = Target { break_glass_roles: vec![put.role.clone()], ..target.clone() };
+            kind.check(&with_role).map_err(|error| FieldError::new("role", error))?;
         }
         Ok((put.into(), None, SuppliedSecret::Nothing))
     }
@@ -258,34 +260,35 @@ impl Parser<'_> {
     fn credential(&mut self, mut wire: v1::Credential) -> Result<ParsedResource, CallError> {
         let password = SecretString::from(mem::take(&mut wire.adopt_password));
         // Every credential is in this store, so naming it adds nothing.
-        wire.stores
-            .retain(|place| place.store != BUILTIN || !place.path.is_empty() || self.has_store(BUILTIN));
+        wire.stores.retain(|placement| {
+            placement.store != BUILTIN || !placement.path.is_empty() || self.has_store(BUILTIN)
+        });
         let mut put = PutCredential::try_from(wire)?;
         if let Some(target) = self.target_named(&put.target)
             && let Ok(kind) = target::kind(&target.provider)
         {
             kind.supports(target, &put.strategy).map_err(|error| FieldError::new("strategy", error))?;
             if let Some(address) = &put.address {
-                let own = consumer_address::apply(target, Some(address))?;
+                let consumer_target = consumer_address::apply(target, Some(address))?;
                 let field = if address.host.is_empty() { "database" } else { "consumerHost" };
-                kind.check(&own).map_err(|error| FieldError::new(field, error))?;
+                kind.check(&consumer_target).map_err(|error| FieldError::new(field, error))?;
             }
             if put.controls.as_ref().is_some_and(|it| it.is_watched()) && !kind.shows_sessions() {
                 let problem = format!(
-                    "a `{}` target shows no sessions or rights: describe the control in `unverified`",
+                    "a `{}` target reports no sessions or rights: describe the control in `unverified`",
                     target.provider
                 );
                 return Err(FieldError::new("compensatingControls", problem).into());
             }
         }
-        for place in &put.stores {
-            let row = self.state.stores().get(&place.store);
+        for placement in &put.stores {
+            let row = self.state.stores().get(&placement.store);
             if let Some(kind) = row.and_then(|row| store::kind(&row.kind).ok()) {
-                kind.check_path(place.secret()).map_err(|error| FieldError::new("stores", error))?;
+                kind.check_path(placement.secret()).map_err(|error| FieldError::new("stores", error))?;
             }
         }
         put.adopt = self.adopt(&put, &password)?;
-        self.check_own_login(&put).map_err(|error| FieldError::new("accessFor", error))?;
+        self.check_own_login(&put)?;
         let is_new = put.adopt.is_some();
         let value = if is_new { password } else { SecretString::default() };
         self.credentials.insert(put.name.clone(), (put.target.clone(), value));
@@ -293,7 +296,7 @@ impl Parser<'_> {
     }
 
     /// Refuses an `accessFor` that would lock Revolve out.
-    fn check_own_login(&self, put: &PutCredential) -> Result<(), String> {
+    fn check_own_login(&self, put: &PutCredential) -> Result<(), FieldError> {
         let Some(access) = &put.access_for else { return Ok(()) };
         let description = match &access.system {
             System::Target(name) => {
@@ -307,7 +310,8 @@ impl Parser<'_> {
         let Some(description) = description else { return Ok(()) };
         let fields: Vec<_> = description.access.iter().map(|param| param.name).collect();
         if !description.is_open && !fields.contains(&access.field.as_str()) {
-            return Err(format!("name a field of the access after `#`: {}", fields.join(", ")));
+            let problem = format!("name an access field after `#`, one of: {}", fields.join(", "));
+            return Err(FieldError::new("accessFor", problem));
         }
         let Some(target) = self.target_named(&put.target).filter(|it| access.is_target(&it.name)) else {
             return Ok(());
@@ -315,6 +319,7 @@ impl Parser<'_> {
         let has_value = put.adopt.is_some()
             || self.state.credentials().get(&put.name).is_some_and(|it| it.current.is_some());
         target::check_own_login(target, &put.strategy, has_value)
+            .map_err(|error| FieldError::new("accessFor", error))
     }
 
     fn consumer(&self, wire: v1::Consumer) -> Result<ParsedResource, CallError> {
@@ -324,53 +329,57 @@ impl Parser<'_> {
             reach.check_url(&webhook.url).map_err(|error| FieldError::new("webhook.url", error))?;
         }
         if let Some(name) = put.channel.signing_credential() {
-            self.check_signing(name).map_err(|error| FieldError::new("webhook.signWith", error))?;
+            self.check_signing(name)?;
         }
         Ok((put.into(), None, SuppliedSecret::Nothing))
     }
 
-    /// Refuses a credential whose value, or the next one, cannot sign for a webhook.
-    fn check_signing(&self, name: &CredentialName) -> Result<(), String> {
-        let given = self.credentials.get(name);
+    /// Refuses a credential whose current or next value cannot sign webhooks.
+    fn check_signing(&self, name: &CredentialName) -> Result<(), FieldError> {
+        const FIELD: &str = "webhook.signWith";
+        let in_request = self.credentials.get(name);
         let declared = self.state.credentials().get(name);
-        let Some(target) = given.map(|(target, _)| target).or(declared.map(|row| &row.target)) else {
+        let Some(target) = in_request.map(|(target, _)| target).or(declared.map(|row| &row.target)) else {
             // The model reports a missing credential.
             return Ok(());
         };
-        let cannot = |error| format!("the value of credential `{name}` cannot sign: {error}");
-        if let Some((_, value)) = given.filter(|(_, value)| !value.expose_secret().is_empty()) {
-            SigningKey::read(value.expose_secret()).map_err(cannot)?;
+        let cannot_sign =
+            |error| FieldError::new(FIELD, format!("the value of credential `{name}` cannot sign: {error}"));
+        if let Some((_, value)) = in_request.filter(|(_, value)| !value.expose_secret().is_empty()) {
+            SigningKey::read(value.expose_secret()).map_err(cannot_sign)?;
         }
         let current = declared.and_then(|row| self.state.versions().get(&(name.clone(), row.current?)));
         let sealed = current.and_then(|version| Some((version.sealed.as_ref()?, version.number)));
         if let Some((sealed, number)) = sealed {
-            let place = associated::version(name, number);
-            // What this node cannot open, another one may.
-            if let Ok(opened) = self.call.context.keys.open(self.state, sealed, &place) {
-                SigningKey::of(&Material::from_text(opened)).map_err(cannot)?;
+            let associated_data = associated::version(name, number);
+            // If this node cannot unseal the value, another node may be able to.
+            if let Ok(opened) = self.call.context.keys.open(self.state, sealed, &associated_data) {
+                SigningKey::of(&Material::from_text(opened)).map_err(cannot_sign)?;
             }
         }
         let Some(target) = self.target_named(target) else { return Ok(()) };
         let generates = target::kind(&target.provider)
             .is_ok_and(|it| it.capabilities(target).origin == Origin::Generated);
         if generates && !SigningKey::fits(&target.secrets) {
-            return Err(format!(
-                "target `{}` generates values that cannot sign: 32 to 84 alphanumeric characters can, in fours (`secrets.length`)",
+            let problem = format!(
+                "target `{}` generates values that cannot sign: use 32 to 84 alphanumeric characters, in multiples of four \
+                 (`secrets.length`)",
                 target.name
-            ));
+            );
+            return Err(FieldError::new(FIELD, problem));
         }
         Ok(())
     }
 
-    /// The password in use, for a new credential. It is ignored for an existing one, whose password has changed since, so
-    /// that a file can be applied again.
+    /// Seals the password in use for a new credential. For an existing credential the password may have been rotated
+    /// since, so it is ignored and the same file can be applied again.
     fn adopt(&self, put: &PutCredential, password: &SecretString) -> Result<Option<Adopt>, CallError> {
         if password.expose_secret().is_empty() || self.state.credentials().contains(&put.name) {
             return Ok(None);
         }
         let version = self.state.next_version(&put.name);
-        let place = associated::version(&put.name, version);
-        let sealed = self.call.context.keys.seal(self.state, password, &place)?;
+        let associated_data = associated::version(&put.name, version);
+        let sealed = self.call.context.keys.seal(self.state, password, &associated_data)?;
         Ok(Some(Adopt { username: put.strategy.successor_of(None).to_owned(), version, sealed }))
     }
 
@@ -382,31 +391,33 @@ impl Parser<'_> {
         self.targets.get(name).or_else(|| self.state.targets().get(name))
     }
 
-    /// None when there is no secret or it is the stored one: sealed again it would look like a change.
+    /// Returns no ciphertext if the secret is empty or equals the stored one, because resealing it would look like a
+    /// change.
     fn seal_if_changed(
         &self,
-        given: &SecretString,
-        kept: Option<&Ciphertext>,
-        place: &[u8],
+        supplied: &SecretString,
+        stored: Option<&Ciphertext>,
+        associated_data: &[u8],
     ) -> Result<(Option<Ciphertext>, SuppliedSecret), CallError> {
-        if given.expose_secret().is_empty() {
+        if supplied.expose_secret().is_empty() {
             return Ok((None, SuppliedSecret::Nothing));
         }
         let keys = &self.call.context.keys;
-        let same = |kept: &Ciphertext| {
-            keys.open(self.state, kept, place).is_ok_and(|kept| {
-                let (kept, given) = (kept.expose_secret().as_bytes(), given.expose_secret().as_bytes());
-                aws_lc_rs::constant_time::verify_slices_are_equal(kept, given).is_ok()
+        let same = |stored: &Ciphertext| {
+            keys.open(self.state, stored, associated_data).is_ok_and(|stored| {
+                let (stored, supplied) =
+                    (stored.expose_secret().as_bytes(), supplied.expose_secret().as_bytes());
+                aws_lc_rs::constant_time::verify_slices_are_equal(stored, supplied).is_ok()
             })
         };
-        if kept.is_some_and(same) {
+        if stored.is_some_and(same) {
             return Ok((None, SuppliedSecret::Known));
         }
-        Ok((Some(keys.seal(self.state, given, place)?), SuppliedSecret::Another))
+        Ok((Some(keys.seal(self.state, supplied, associated_data)?), SuppliedSecret::Another))
     }
 }
 
-/// The secrets that open a target.
+/// Takes the target's admin secrets out of the request.
 fn opening(wire: &mut v1::Target) -> Result<Material, CallError> {
     let password = SecretString::from(mem::take(&mut wire.admin_password));
     let access = mem::take(&mut wire.access).into_iter().map(|(name, secret)| (name, secret.into()));
@@ -414,16 +425,17 @@ fn opening(wire: &mut v1::Target) -> Result<Material, CallError> {
         (access, password) if password.expose_secret().is_empty() => Ok(access),
         (access, password) if access.is_empty() => Ok(password.into()),
         _ => {
-            let problem = "is short for `access: {password: …}`: put the password there, beside the others";
+            let problem =
+                "is short for `access: {password: …}`: put the password there, with the other secrets";
             Err(FieldError::new("adminPassword", problem).into())
         }
     }
 }
 
-/// Empty when none was given.
+/// Returns an empty string if `access` is empty.
 fn as_json(access: &BTreeMap<String, String>) -> SecretString {
     if access.is_empty() {
         return SecretString::default();
     }
-    serde_json::to_string(access).expect("texts can be written as JSON").into()
+    serde_json::to_string(access).expect("a string map serializes to JSON").into()
 }

@@ -1,5 +1,5 @@
-//! Changing where a secret is sent requires that secret or the admin role. Every parameter counts unless its kind marks it as harmless.
-//! This check runs before the new address is contacted.
+//! Changing where a secret is sent requires that secret or the admin role. Every parameter counts unless its kind marks
+//! it as harmless. This check runs before the new address is contacted.
 
 use api::FieldError;
 use model::{
@@ -13,7 +13,7 @@ use super::{PlannedChange, SuppliedSecret};
 use crate::{auth::permission::Action, error::CallError, service::call::Call};
 
 struct Redirect {
-    /// The field that would prove that the caller knows them.
+    /// The field in which the caller can prove that it knows the secrets.
     proof: &'static str,
     /// The change that causes the redirect.
     by: String,
@@ -27,13 +27,13 @@ pub(super) fn check(
     if Action::ReadSecret.roles().contains(&call.caller.role) {
         return Ok(());
     }
-    for (one, command) in planned {
-        let knows_secret = one.secret == SuppliedSecret::Known;
+    for (change, command) in planned {
+        let knows_secret = change.secret == SuppliedSecret::Known;
         if let Some(error) = needs_admin(before, command) {
-            call.note_object(one.kind.as_str(), &one.name);
-            return Err(error.within(&one.place).into());
+            call.note_object(change.kind.as_str(), &change.name);
+            return Err(error.within(&change.place).into());
         }
-        let detour = if let Command::PutTarget(put) = command {
+        let redirect = if let Command::PutTarget(put) = command {
             of_target(before, put, knows_secret)
         } else if let Command::PutStore(put) = command {
             of_store(before, put, knows_secret)
@@ -42,18 +42,16 @@ pub(super) fn check(
         } else {
             None
         };
-        if let Some(Redirect { proof, by }) = detour {
-            call.note_object(one.kind.as_str(), &one.name);
-            let problem = format!(
-                "{by}: give the secrets that there are again, as they are, or let an admin declare it"
-            );
-            return Err(FieldError::new(proof, problem).within(&one.place).into());
+        if let Some(Redirect { proof, by }) = redirect {
+            call.note_object(change.kind.as_str(), &change.name);
+            let problem = format!("{by}: provide the current secrets unchanged, or let an admin declare it");
+            return Err(FieldError::new(proof, problem).within(&change.place).into());
         }
     }
     Ok(())
 }
 
-/// Redirects secrets that Revolve has generated, so that no declared secret can show a right to them.
+/// Detects a redirect of secrets that Revolve generated. The caller cannot prove access to them with a declared secret.
 fn needs_admin(before: &State, command: &Command) -> Option<FieldError> {
     if let Command::PutCredential(put) = command {
         let server = |address: Option<&ConsumerAddress>| {
@@ -95,52 +93,52 @@ fn of_target(before: &State, put: &PutTarget, knows_secret: bool) -> Option<Redi
     }
     // Applications receive this address, and their logins are tested there.
     let has_logins = before.credentials().values().any(|row| row.target == put.name);
-    let shows_access = old?.admin.is_some() && put.admin.is_none();
-    ((has_logins || shows_access) && !knows_secret).then_some(Redirect { proof, by })
+    let reuses_access = old?.admin.is_some() && put.admin.is_none();
+    ((has_logins || reuses_access) && !knows_secret).then_some(Redirect { proof, by })
 }
 
 fn of_store(before: &State, put: &PutStore, knows_secret: bool) -> Option<Redirect> {
     let kind = store::kind(&put.kind).ok()?;
     let old = before.stores().get(&put.name);
-    let steered = |old: &model::resource::store::Store| {
+    let describe_change = |old: &model::resource::store::Store| {
         changed(old.kind == put.kind, kind.description().steered(&old.params, &put.params))
     };
-    let changed = old.map(steered);
+    let changed = old.map(describe_change);
     let has_access = put.access.is_some() || old.is_some_and(|old| old.access.is_some());
     if kind.is_borrowed(put, has_access) && changed.as_ref().is_none_or(Option::is_some) {
         return Some(borrowed("access"));
     }
     let is_used = before.credentials().values().any(|row| row.stores.iter().any(|at| at.store == put.name));
-    // Another access may open another account, at the same address.
+    // Different access secrets may log in to a different account at the same address.
     if is_used && put.access.is_some() {
         return Some(Redirect {
             proof: "access",
-            by: "it holds secrets, and would be opened otherwise".to_owned(),
+            by: "it holds secrets, and its access would change".to_owned(),
         });
     }
     let by = changed??;
     if before.own_login(&System::Store(put.name.clone())).is_some() {
         return Some(Redirect { proof: "access", by });
     }
-    let shows_access = old?.access.is_some() && put.access.is_none();
-    ((is_used || shows_access) && !knows_secret).then_some(Redirect { proof: "access", by })
+    let reuses_access = old?.access.is_some() && put.access.is_none();
+    ((is_used || reuses_access) && !knows_secret).then_some(Redirect { proof: "access", by })
 }
 
 fn of_notification(before: &State, put: &PutNotification, knows_secret: bool) -> Option<Redirect> {
     let kind = notify::kind(&put.kind).ok()?.description();
     let old = before.notifications().get(&put.name)?;
     let by = changed(old.kind == put.kind, kind.steered(&old.params, &put.params))?;
-    let shows_access = old.access.is_some() && put.access.is_none();
-    (shows_access && !knows_secret).then_some(Redirect { proof: "access", by })
+    let reuses_access = old.access.is_some() && put.access.is_none();
+    (reuses_access && !knows_secret).then_some(Redirect { proof: "access", by })
 }
 
 fn changed(is_same_kind: bool, param: Option<&str>) -> Option<String> {
-    let what = if is_same_kind { format!("`{}`", param?) } else { "its kind".to_owned() };
-    Some(format!("{what} has changed, which decides where secrets go"))
+    let subject = if is_same_kind { format!("`{}`", param?) } else { "its kind".to_owned() };
+    Some(format!("{subject} has changed, which decides where secrets go"))
 }
 
 fn borrowed(proof: &'static str) -> Redirect {
-    Redirect { proof, by: "it would log in with what the node has".to_owned() }
+    Redirect { proof, by: "it would log in with the node's own credentials".to_owned() }
 }
 
 #[cfg(test)]
@@ -161,7 +159,7 @@ mod tests {
         vec![1; 8].try_into().unwrap()
     }
 
-    /// Changes each parameter of a declared resource without its secret. `provider_sdk::params` lists those that may pass.
+    /// Changes each parameter of a declared resource without supplying its secret. Only harmless ones may pass.
     fn try_each(
         kind: &Description,
         declared: Command,

@@ -1,5 +1,5 @@
-//! Checks the stores of declared credentials before a rotation writes to them: another credential may use the same secret, access may
-//! be denied, or the application may read keys that Revolve would not write.
+//! Checks the stores of declared credentials before a rotation writes to them. Another credential may use the same
+//! secret, access may be denied, or the application may read keys that Revolve would not write.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,48 +27,48 @@ use crate::{error::CallError, reconcile::task, service::call::Call};
 const TIMEOUT: Duration = Duration::from_secs(3);
 const AT_ONCE: usize = 8;
 
-/// Asks the stores of credentials that are new or changed, and adds what people should know.
+/// Inspects the stores of new and changed credentials, and adds warnings to `notes`.
 pub(super) async fn ask_stores(
     call: &Call,
-    rehearsed: &DryRun,
+    simulation: &DryRun,
     planned: &[(PlannedChange, Command)],
     notes: &mut [Vec<String>],
 ) -> Result<(), CallError> {
-    let after = &rehearsed.after;
-    let changed = planned.iter().zip(&rehearsed.outcomes).map(|((one, command), outcome)| {
+    let after = &simulation.after;
+    let changed = planned.iter().zip(&simulation.outcomes).map(|((change, command), outcome)| {
         let is_credential =
             matches!(command, Command::PutCredential(_)) && *outcome != CommandEffect::Unchanged;
-        let name = is_credential.then(|| one.name.parse::<CredentialName>().ok()).flatten();
+        let name = is_credential.then(|| change.name.parse::<CredentialName>().ok()).flatten();
         name.and_then(|name| after.credentials().get(&name)).filter(|row| !row.stores.is_empty())
     });
     let changed: Vec<Option<&Credential>> = changed.collect();
-    check_apart(call, after, planned, &rehearsed.outcomes, &changed)?;
+    check_apart(call, after, planned, &simulation.outcomes, &changed)?;
     let until = Instant::now() + TIMEOUT;
-    let looks: Vec<_> = changed.into_iter().map(|row| look(call, after, row, until)).collect();
-    let looks: Vec<_> = stream::iter(looks).buffered(AT_ONCE).collect().await;
-    for (((one, _), look), notes) in planned.iter().zip(looks).zip(notes) {
-        if let Some(refused) = look.wrong.iter().find(|it| it.severity == IssueSeverity::Refused) {
-            call.note_object(one.kind.as_str(), &one.name);
-            let problem = format!("credential `{}`: {}", one.name, refused.message);
+    let inspections: Vec<_> = changed.into_iter().map(|row| look(call, after, row, until)).collect();
+    let inspections: Vec<_> = stream::iter(inspections).buffered(AT_ONCE).collect().await;
+    for (((change, _), inspection), notes) in planned.iter().zip(inspections).zip(notes) {
+        if let Some(refused) = inspection.wrong.iter().find(|it| it.severity == IssueSeverity::Refused) {
+            call.note_object(change.kind.as_str(), &change.name);
+            let problem = format!("credential `{}`: {}", change.name, refused.message);
             return Err(CallError::refused(Code::TakenByAnother, problem));
         }
-        notes.extend(look.wrong.iter().map(describe));
+        notes.extend(inspection.wrong.iter().map(describe));
     }
     Ok(())
 }
 
 async fn look(call: &Call, after: &State, row: Option<&Credential>, until: Instant) -> StoreLook {
     let Some(row) = row else { return StoreLook::default() };
-    // What this node cannot open, the one that rotates may.
+    // If this node cannot unseal the secrets, the node that rotates may be able to.
     let Ok(published) = task::publication(after, &*call.context.keys, row) else {
         return StoreLook::default();
     };
     let tools = Arc::clone(&call.context.tools);
-    let look = workers::look_at_stores(published, tools, TIMEOUT, RepairMode::Never);
-    timeout_at(until, look).await.unwrap_or_default()
+    let inspection = workers::look_at_stores(published, tools, TIMEOUT, RepairMode::Never);
+    timeout_at(until, inspection).await.unwrap_or_default()
 }
 
-/// Two stores may lead to one place, each with an access of its own: no two credentials may have their login in the same secret there.
+/// Refuses two credentials that would share one secret. Two stores with different access can point to the same backend.
 fn check_apart(
     call: &Call,
     after: &State,
@@ -85,22 +85,25 @@ fn check_apart(
     if moved.is_empty() && changed.is_empty() {
         return Ok(());
     }
-    let mut held: BTreeMap<String, (&CredentialName, &StoreName, bool)> = BTreeMap::new();
+    let mut owners: BTreeMap<String, (&CredentialName, &StoreName, bool)> = BTreeMap::new();
     for row in after.credentials().values() {
         for placement in &row.stores {
             let Some(store) = after.stores().get(&placement.store) else { continue };
-            let place = store::kind(&store.kind).ok().and_then(|kind| kind.place(store, placement.secret()));
-            let Some(place) = place else { continue };
+            let location =
+                store::kind(&store.kind).ok().and_then(|kind| kind.place(store, placement.secret()));
+            let Some(location) = location else { continue };
             let is_new = changed.contains(&row.name) || moved.contains(&store.name);
-            let place = format!("{} {place}", store.kind);
-            let Some((other, beside, was_new)) = held.insert(place, (&row.name, &store.name, is_new)) else {
+            let location = format!("{} {location}", store.kind);
+            let Some((other, other_store, was_new)) =
+                owners.insert(location, (&row.name, &store.name, is_new))
+            else {
                 continue;
             };
             if is_new || was_new {
                 let (name, secret) = (&row.name, placement.secret());
                 call.note_object("credential", name.as_str());
                 let problem = format!(
-                    "credential `{name}`: stores `{}` and `{beside}` lead to the same place, where credential `{other}` has the secret `{secret}`",
+                    "credential `{name}`: stores `{}` and `{other_store}` point to the same backend, where credential `{other}` already uses the secret `{secret}`",
                     store.name
                 );
                 return Err(CallError::refused(Code::TakenByAnother, problem));

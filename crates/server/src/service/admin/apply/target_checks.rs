@@ -1,5 +1,5 @@
-//! Asks the targets about declared resources: an adopted password that does not log in is refused, and what is missing for
-//! a rotation is reported before one is due.
+//! Checks declared resources against their targets. An adopted password that fails to log in is refused, and anything
+//! that would block a rotation is reported before one is due.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ use model::{
     sealed::{Ciphertext, associated},
     timing::Timing,
 };
-use provider_sdk::{IssueSeverity, Login, Material, Origin, PreflightIssue, store, target::kind};
+use provider_sdk::{Fault, IssueSeverity, Login, Material, Origin, PreflightIssue, store, target::kind};
 use tokio::time::{Instant, timeout_at};
 use workers::task::{Check, Trial};
 
@@ -38,57 +38,57 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(3);
 const AT_ONCE: usize = 8;
 
-/// For each command, in their order.
+/// The notes of each command, in command order.
 type Notes = Vec<Vec<String>>;
 
-/// Tries the adopted passwords, and corrects the user name where a credential has two users.
+/// Tests the adopted passwords. If a credential has two users, corrects the username to the one that logs in.
 pub(super) async fn try_adopted_passwords(
     call: &Call,
     state: &State,
     planned: &mut [(PlannedChange, Command)],
 ) -> Result<Notes, CallError> {
     let until = Instant::now() + TIMEOUT;
-    let (call, others): (&Call, &[_]) = (call, planned);
-    let attempts = others.iter().map(|(_, command)| -> BoxFuture<'_, Option<LoginResult>> {
+    let (call, all_planned): (&Call, &[_]) = (call, planned);
+    let attempts = all_planned.iter().map(|(_, command)| -> BoxFuture<'_, Option<LoginResult>> {
         if let Command::PutCredential(put) = command
             && put.adopt.is_some()
         {
-            return Box::pin(async move { Some(try_password(call, state, others, put, until).await) });
+            return Box::pin(async move { Some(try_password(call, state, all_planned, put, until).await) });
         }
         Box::pin(ready(None))
     });
     let attempts: Vec<_> = attempts.collect();
     let tried: Vec<_> = stream::iter(attempts).buffered(AT_ONCE).collect().await;
     let mut notes = Notes::with_capacity(planned.len());
-    for ((one, command), tried) in planned.iter_mut().zip(tried) {
+    for ((change, command), tried) in planned.iter_mut().zip(tried) {
         notes.push(match tried {
             None => Vec::new(),
             Some(LoginResult::LogsIn(username)) => {
                 if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = command {
                     adopt.username.clone_from(&username);
                 }
-                one.logged_in = Some(username);
+                change.logged_in = Some(username);
                 Vec::new()
             }
-            Some(LoginResult::Refused(why)) => {
-                call.note_object(one.kind.as_str(), &one.name);
+            Some(LoginResult::Refused(reason)) => {
+                call.note_object(change.kind.as_str(), &change.name);
                 let problem = format!(
-                    "credential `{}`: `adoptPassword` is not the password in use, the target says: {why}",
-                    one.name
+                    "credential `{}`: `adoptPassword` is not the password in use; the target reports: {reason}",
+                    change.name
                 );
                 return Err(CallError::refused(Code::InvalidRequest, problem));
             }
-            Some(LoginResult::Unmatched(why)) => {
-                call.note_object(one.kind.as_str(), &one.name);
+            Some(LoginResult::Unmatched(reason)) => {
+                call.note_object(change.kind.as_str(), &change.name);
                 let problem = format!(
                     "credential `{}`: `adoptPassword` cannot be matched to its id at the target, so it could never be \
-                     revoked: {why}",
-                    one.name
+                     revoked: {reason}",
+                    change.name
                 );
                 return Err(CallError::refused(Code::InvalidRequest, problem));
             }
-            Some(LoginResult::Unknown(why)) => {
-                vec![format!("the password taken over was not tried: {why}")]
+            Some(LoginResult::Unknown(reason)) => {
+                vec![format!("the adopted password was not tested: {reason}")]
             }
         });
     }
@@ -97,11 +97,24 @@ pub(super) async fn try_adopted_passwords(
 
 enum LoginResult {
     LogsIn(String),
-    /// Of none of the credential's users.
+    /// The target refused the password for each of the credential's users.
     Refused(String),
     /// The target issues the values, and the id of this one was not found.
     Unmatched(String),
     Unknown(String),
+}
+
+/// Why an adopted value cannot be matched to its id at a target that issues the values.
+#[derive(Debug, thiserror::Error)]
+enum IssuedIdError {
+    #[error(transparent)]
+    List(#[from] Fault),
+    #[error("matching is not supported until all nodes run the new version")]
+    Unsupported,
+    #[error("the target lists no value for `{accounts}`; put the value's account into `usernames`")]
+    NoValue { accounts: String },
+    #[error("`{accounts}` has the values `{}`; remove all but this one", .ids.join("`, `"))]
+    SeveralValues { accounts: String, ids: Vec<String> },
 }
 
 async fn try_password(
@@ -111,7 +124,8 @@ async fn try_password(
     put: &PutCredential,
     until: Instant,
 ) -> LoginResult {
-    let open = |sealed: &Ciphertext, place: &[u8]| call.context.keys.open(state, sealed, place);
+    let open =
+        |sealed: &Ciphertext, associated_data: &[u8]| call.context.keys.open(state, sealed, associated_data);
     let (Some(target), Some(adopt)) = (target_of(state, planned, put), &put.adopt) else {
         return LoginResult::Unknown("there is no such target".to_owned());
     };
@@ -128,7 +142,7 @@ async fn try_password(
         let trial = Trial { target: target.clone(), access: access.clone(), login };
         match only_issued_id(call, state, &trial, &principals).await {
             Ok(id) => principals = vec![id],
-            Err(why) => return LoginResult::Unmatched(why),
+            Err(error) => return LoginResult::Unmatched(error.to_string()),
         }
     }
     let mut refusals = Vec::new();
@@ -136,42 +150,39 @@ async fn try_password(
         let login = Login::new(username, password.clone());
         let trial = Trial { target: target.clone(), access: access.clone(), login };
         let tools = Arc::clone(&call.context.tools);
-        let seen = timeout_at(until, workers::try_login(trial, tools, TIMEOUT)).await;
-        match seen.unwrap_or_else(|_| (Liveness::Unknown, "there was no answer in time".to_owned())) {
+        let probe = timeout_at(until, workers::try_login(trial, tools, TIMEOUT)).await;
+        match probe.unwrap_or_else(|_| (Liveness::Unknown, "the target did not respond in time".to_owned())) {
             (Liveness::Live, _) => return LoginResult::LogsIn(username.clone()),
-            (Liveness::Refused | Liveness::Absent, why) => refusals.push(why),
-            (Liveness::Unknown, why) if is_issued => return LoginResult::Unmatched(why),
-            (Liveness::Unknown, why) => return LoginResult::Unknown(why),
+            (Liveness::Refused | Liveness::Absent, reason) => refusals.push(reason),
+            (Liveness::Unknown, reason) if is_issued => return LoginResult::Unmatched(reason),
+            (Liveness::Unknown, reason) => return LoginResult::Unknown(reason),
         }
     }
     LoginResult::Refused(refusals.join("; "))
 }
 
-/// The id of the one value that the accounts have at the target. With several, nothing tells which one is adopted.
+/// Returns the id of the only value that the accounts have at the target. With several values, the adopted one cannot
+/// be identified.
 async fn only_issued_id(
     call: &Call,
     state: &State,
     trial: &Trial,
     accounts: &[String],
-) -> Result<String, String> {
+) -> Result<String, IssuedIdError> {
     let mut ids = Vec::new();
     for account in accounts {
         let tools = Arc::clone(&call.context.tools);
         let listed = workers::steps::list_issued(trial.clone(), account.clone(), tools, TIMEOUT).await;
-        ids.extend(listed.map_err(|fault| fault.message)?);
+        ids.extend(listed?);
     }
     let accounts = accounts.join("` or `");
     match &ids[..] {
         [id] if state.level() < Level::FOURTH && *id != trial.login.principal => {
-            Err("that is possible when all nodes run the new version".to_owned())
+            Err(IssuedIdError::Unsupported)
         }
         [id] => Ok(id.clone()),
-        [] => Err(format!(
-            "the target lists no value for `{accounts}`; put the value's account into `usernames`"
-        )),
-        several => {
-            Err(format!("`{accounts}` has the values `{}`; remove all but this one", several.join("`, `")))
-        }
+        [] => Err(IssuedIdError::NoValue { accounts }),
+        several => Err(IssuedIdError::SeveralValues { accounts, ids: several.to_vec() }),
     }
 }
 
@@ -181,46 +192,47 @@ fn target_of(state: &State, planned: &[(PlannedChange, Command)], put: &PutCrede
         if let Command::PutTarget(target) = command { Some(target) } else { None }
             .filter(|target| target.name == put.target)
     });
-    let known = state.targets().get(&put.target);
+    let existing = state.targets().get(&put.target);
     match declared {
-        None => known.cloned(),
+        None => existing.cloned(),
         Some(put) => Some(Target {
-            admin: put.admin.clone().or_else(|| known.and_then(|known| known.admin.clone())),
+            admin: put.admin.clone().or_else(|| existing.and_then(|existing| existing.admin.clone())),
             ..put.clone()
         }),
     }
 }
 
-/// Asks the targets about new resources, and adds what follows from schedules.
+/// Runs preflight checks for new and changed resources, and adds warnings about them to `notes`.
 pub(super) async fn ask_targets(
     call: &Call,
     before: &State,
-    rehearsed: &DryRun,
+    simulation: &DryRun,
     planned: &[(PlannedChange, Command)],
     mut notes: Notes,
 ) -> Result<Notes, CallError> {
     let until = Instant::now() + TIMEOUT;
-    let after = &rehearsed.after;
-    let questions = planned.iter().zip(&rehearsed.outcomes).map(|((_, command), outcome)| {
+    let after = &simulation.after;
+    let checks = planned.iter().zip(&simulation.outcomes).map(|((_, command), outcome)| {
         let is_new = *outcome != CommandEffect::Unchanged;
         is_new.then(|| check_for(call, before, after, command)).flatten()
     });
-    let questions: Vec<_> = questions.map(|check| ask(call, check, until)).collect();
-    let asked: Vec<_> = stream::iter(questions).buffered(AT_ONCE).collect().await;
-    for (((one, command), asked), notes) in planned.iter().zip(asked).zip(&mut notes) {
-        match asked {
-            Err(why) => notes.push(format!("the target was not asked what it lacks: {why}")),
-            Ok(obstacles) => {
-                if let Some(refused) = obstacles.iter().find(|it| it.severity == IssueSeverity::Refused) {
-                    call.note_object(one.kind.as_str(), &one.name);
-                    let problem = format!("{} `{}`: {}", one.kind, one.name, describe(refused));
+    let checks: Vec<_> = checks.map(|check| ask(call, check, until)).collect();
+    let results: Vec<_> = stream::iter(checks).buffered(AT_ONCE).collect().await;
+    for (((change, command), result), notes) in planned.iter().zip(results).zip(&mut notes) {
+        match result {
+            // The CLI matches the start of this note.
+            Err(fault) => notes.push(format!("the target was not asked what it lacks: {fault}")),
+            Ok(issues) => {
+                if let Some(refused) = issues.iter().find(|it| it.severity == IssueSeverity::Refused) {
+                    call.note_object(change.kind.as_str(), &change.name);
+                    let problem = format!("{} `{}`: {}", change.kind, change.name, describe(refused));
                     return Err(CallError::refused(Code::InvalidRequest, problem));
                 }
-                notes.extend(obstacles.iter().map(describe));
+                notes.extend(issues.iter().map(describe));
             }
         }
         if let Command::PutSchedule(put) = command
-            && !is_known(before, one)
+            && !is_known(before, change)
         {
             notes.extend(overlap_without_consumers(after, put));
             notes.extend(too_often(after, put));
@@ -254,24 +266,21 @@ pub(super) async fn ask_targets(
     Ok(notes)
 }
 
-/// Empty when there is nothing to ask.
-async fn ask(call: &Call, check: Option<Check>, until: Instant) -> Result<Vec<PreflightIssue>, String> {
+/// Returns no issues if `check` is `None`.
+async fn ask(call: &Call, check: Option<Check>, until: Instant) -> Result<Vec<PreflightIssue>, Fault> {
     let Some(check) = check else { return Ok(Vec::new()) };
-    match timeout_at(until, workers::check(check, Arc::clone(&call.context.tools), TIMEOUT)).await {
-        Ok(Ok(obstacles)) => Ok(obstacles),
-        Ok(Err(fault)) => Err(fault.message),
-        Err(_) => Err("there was no answer in time".to_owned()),
-    }
+    let result = timeout_at(until, workers::check(check, Arc::clone(&call.context.tools), TIMEOUT)).await;
+    result.unwrap_or_else(|_| Err(Fault::unreachable("the target did not respond in time")))
 }
 
-fn is_known(state: &State, one: &PlannedChange) -> bool {
-    one.kind == Kind::Schedule && one.name.parse().is_ok_and(|name| state.schedules().contains(&name))
+fn is_known(state: &State, change: &PlannedChange) -> bool {
+    change.kind == Kind::Schedule && change.name.parse().is_ok_and(|name| state.schedules().contains(&name))
 }
 
-pub(super) fn describe(obstacle: &PreflightIssue) -> String {
-    match &obstacle.fix {
-        Some(statement) => format!("{}; run: {statement}", obstacle.message),
-        None => obstacle.message.clone(),
+pub(super) fn describe(issue: &PreflightIssue) -> String {
+    match &issue.fix {
+        Some(statement) => format!("{}; run: {statement}", issue.message),
+        None => issue.message.clone(),
     }
 }
 
@@ -306,7 +315,7 @@ fn check_for(call: &Call, before: &State, after: &State, command: &Command) -> O
     if strategy.is_some() {
         target.break_glass_roles.clear();
     }
-    // Some kinds check their settings against the roles that they hand out.
+    // Some kinds validate their settings against the roles that they grant.
     if let Some(template) = template.as_ref().filter(|it| it.may.is_none()) {
         target.break_glass_roles = vec![template.role.clone()];
     }
@@ -319,13 +328,13 @@ fn is_closed(target: &Target) -> bool {
     target.admin.is_none() && kind(&target.provider).is_ok_and(|kind| kind.description().needs_access())
 }
 
-/// Revolve cannot act on a target without its admin secret.
+/// Warns if the target has no admin secret, without which Revolve cannot act on it.
 fn closed(after: &State, put: &PutTarget) -> Option<String> {
     let is_closed = after.targets().get(&put.name).is_some_and(is_closed);
     is_closed.then(|| format!("nothing can be rotated at `{}` before it has its `adminPassword`", put.name))
 }
 
-/// Logins that were made at an address that the target no longer has.
+/// Warns about logins that were created at the target's previous address.
 fn logins_at_old_address(state: &State, after: &State, put: &PutTarget) -> Option<String> {
     let old = state.targets().get(&put.name)?;
     let moved = Target { params: put.params.clone(), ..old.clone() };
@@ -338,29 +347,29 @@ fn logins_at_old_address(state: &State, after: &State, put: &PutTarget) -> Optio
         version.state.is_live() && credential.is_some_and(|credential| credential.target == put.name)
     };
     let versions = state.versions().values().filter(at_target).count();
-    let is_out = |grant: &&Grant| grant.target == put.name && status::may_have_user(grant);
-    let grants = state.grants().values().filter(is_out).count();
+    let has_user = |grant: &&Grant| grant.target == put.name && status::may_have_user(grant);
+    let grants = state.grants().values().filter(has_user).count();
     let consequence = match after.former_servers_of(&put.name, after.now()).next() {
         Some(server) => format!(
             "Revolve ends them at {} too. If that server is gone, run `revolve target forget-old-servers {}`",
             server.address, put.name
         ),
-        None => "what happens there from now on is neither changed nor proven by this cluster".to_owned(),
+        None => "this cluster no longer changes or probes them".to_owned(),
     };
     (versions + grants > 0).then(|| {
         format!(
-            "{versions} logins and {grants} break-glass users were made at the old address: {consequence}"
+            "{versions} logins and {grants} break-glass users were created at the old address: {consequence}"
         )
     })
 }
 
-/// Where the target has no date for a login, only Revolve ends it.
+/// Warns if the target cannot expire logins itself, so that only Revolve ends a lease.
 fn outlives_the_cluster(state: &State, put: &PutLeaseTemplate) -> Option<String> {
     let target = state.targets().get(&put.target)?;
     let ends_by_itself = kind(&target.provider).ok()?.capabilities(target).ends_by_itself;
     (!ends_by_itself).then(|| {
         format!(
-            "`{}` has no date for a login: a lease there works on until Revolve ends it, also past its time while no node runs",
+            "`{}` cannot expire logins: a lease works until Revolve ends it, even past its expiry while no node is running",
             target.name
         )
     })
@@ -369,18 +378,18 @@ fn outlives_the_cluster(state: &State, put: &PutLeaseTemplate) -> Option<String>
 fn too_often(state: &State, put: &PutSchedule) -> Option<String> {
     let Timing::Every { period, .. } = put.timing else { return None };
     let credential = state.credentials().get(&put.credential)?;
-    let mut stores = credential.stores.iter().filter_map(|place| state.stores().get(&place.store));
+    let mut stores = credential.stores.iter().filter_map(|placement| state.stores().get(&placement.store));
     stores.find_map(|row| store::kind(&row.kind).ok()?.too_often(period))
 }
 
-/// How long the old login works after a rotation when no consumer reports that it has moved.
+/// Warns how long the old login keeps working after a rotation if no required consumer acknowledges the switch.
 fn overlap_without_consumers(state: &State, put: &PutSchedule) -> Option<String> {
     let credential = state.credentials().get(&put.credential)?;
-    let asked = |credential: &Credential| {
+    let has_required_consumer = |credential: &Credential| {
         let mut consumers = state.consumers().values().filter(|consumer| consumer.required);
         consumers.any(|it| it.subscription.covers_credential(&credential.name, &credential.target))
     };
-    if asked(credential) || credential.access_for.is_some() {
+    if has_required_consumer(credential) || credential.access_for.is_some() {
         return None;
     }
     Some(match credential.strategy {

@@ -1,4 +1,4 @@
-//! Tells people which rotations windows, freezes and staggers move, and to when.
+//! Reports which rotations are deferred by windows, freezes and staggers, and until when.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use model::{
 use super::PREVIEW;
 use crate::time_zones::ClusterTimeZones;
 
-/// Most rotations that one answer looks at, unless there are more schedules.
+/// The maximum number of rotations forecast for one response, unless there are more schedules than this.
 const LOOKED_AT: usize = 100_000;
-/// Most schedules that are named for one freeze.
+/// The maximum number of schedules listed for one freeze.
 const NAMED: usize = 20;
-/// What is due this long before a freeze may be moved into it by a window.
+/// A window may defer a rotation into a freeze if it is due up to this long before the freeze.
 const BEFORE_FREEZE: Span = Span::days(7);
-/// Later periods of a freeze are left out.
+/// Periods of a freeze that start more than this long after its first one are ignored.
 const AFTER_FREEZE: Span = Span::days(31);
 
 /// The next fire times of a declared schedule.
@@ -32,7 +32,7 @@ pub(super) fn fire_times(state: &State, row: &Schedule, now: Time, horizon: Hori
     state.forecast(clocks.clock, now, horizon, [row]).iter().map(|it| fire_time(it, clocks)).collect()
 }
 
-/// Moves the fire times of declared schedules, and notes what each changed freeze moves.
+/// Adjusts the fire times of declared schedules for deferrals, and notes which rotations each changed freeze defers.
 pub(in crate::service::admin) fn show_deferrals(
     state: &State,
     now: Time,
@@ -67,7 +67,7 @@ pub(in crate::service::admin) fn show_deferrals(
     }
 }
 
-/// The first rotation of each schedule that would start later because of `freeze`; late ones first.
+/// Describes the first rotation of each schedule that `freeze` defers. Rotations that become late are listed first.
 fn moved_by(
     state: &State,
     freeze: &Freeze,
@@ -103,7 +103,7 @@ fn moved_by(
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     planned.iter().for_each(|it| *counts.entry(&it.schedule.name).or_default() += 1);
     if counts.iter().any(|(name, count)| *count == horizon.each && !seen.contains(name)) {
-        notes.push(format!("it may move more: of each schedule only {} rotations are counted", horizon.each));
+        notes.push(format!("it may move more: only {} rotations per schedule were checked", horizon.each));
     }
     notes
 }
@@ -128,7 +128,7 @@ fn lateness(it: &PlannedRotation<'_>) -> String {
     }
 }
 
-/// An interval has no zone of its own, so it is shown in that of its window.
+/// Formats a time in the schedule's time zone. An interval has no zone, so its window's zone is used.
 fn local(row: &Schedule, clocks: &WallClocks<'_>, at: Time) -> String {
     if at == Time::MAX {
         return "never".to_owned();

@@ -46,19 +46,21 @@ async fn list(node: &Node, token: &str) -> Result<Vec<v1::Approval>, String> {
 }
 
 #[tokio::test]
-async fn of_calls_at_two_gates_at_once_exactly_one_passes() {
+async fn exactly_one_of_several_concurrent_calls_consumes_an_approval() {
     let node = with_gates().await;
-    let asked = ask(&node, "one", "{}").await.unwrap();
-    assert_eq!(asked.answer(), ApprovalAnswer::Waiting);
-    approve(&node, "approver", &asked.id).await.unwrap();
+    let first = ask(&node, "one", "{}").await.unwrap();
+    assert_eq!(first.answer(), ApprovalAnswer::Waiting);
+    approve(&node, "approver", &first.id).await.unwrap();
 
     let answers = futures::future::try_join_all(["one", "two", "one", "two"].map(|it| ask(&node, it, "{}")));
     let (granted, others): (Vec<_>, Vec<_>) =
         answers.await.unwrap().into_iter().partition(|it| it.answer() == ApprovalAnswer::Granted);
     let [granted] = &granted[..] else { panic!("{granted:?}") };
-    assert_eq!((&granted.id, granted.decided_by.as_str()), (&asked.id, "approver"));
-    let [again] = &list(&node, "approver").await.unwrap()[..] else { panic!("one is asked for anew") };
-    assert_ne!(again.id, asked.id);
+    assert_eq!((&granted.id, granted.decided_by.as_str()), (&first.id, "approver"));
+    let [again] = &list(&node, "approver").await.unwrap()[..] else {
+        panic!("expected one new approval request")
+    };
+    assert_ne!(again.id, first.id);
     assert!(others.iter().all(|it| it.answer() == ApprovalAnswer::Waiting && it.id == again.id));
 }
 

@@ -27,7 +27,7 @@ fn store(name: &str, params: &[(&str, &str)], token: &str) -> v1::Resource {
 }
 
 #[tokio::test]
-async fn whoever_says_where_a_password_goes_knows_it_or_is_an_admin() {
+async fn redirecting_a_password_requires_that_password_or_an_admin() {
     let node = Node::start();
     apply(&node, everything(), false).await.unwrap();
     for param in [("standbys", "127.0.0.1:1"), ("consumer_host", "127.0.0.2"), ("tls", "disable")] {
@@ -42,7 +42,7 @@ async fn whoever_says_where_a_password_goes_knows_it_or_is_an_admin() {
 }
 
 #[tokio::test]
-async fn whoever_moves_a_target_to_another_network_knows_its_password_or_is_an_admin() {
+async fn moving_a_target_to_another_network_requires_its_password_or_an_admin() {
     let node = Node::start_upgraded();
     apply(&node, everything(), false).await.unwrap();
     let moved = |network: &str, password: &str| {
@@ -63,13 +63,13 @@ async fn whoever_moves_a_target_to_another_network_knows_its_password_or_is_an_a
 }
 
 #[tokio::test]
-async fn a_store_that_logs_in_with_what_the_node_has_is_for_admins() {
+async fn a_store_that_uses_the_nodes_own_credentials_requires_an_admin() {
     let node = Node::start();
     let by_pod =
         [("url", "http://127.0.0.1:1"), ("auth", "kubernetes"), ("role", "x"), ("jwt_file", "/root.key")];
     for token in ["", "s.given"] {
         let refused = apply(&node, vec![store("mine", &by_pod, token)], false).await.unwrap_err();
-        assert!(refused.message().contains("what the node has"), "{refused:?}");
+        assert!(refused.message().contains("the node's own credentials"), "{refused:?}");
     }
     as_admin(&node, store("ours", &by_pod, "")).await.unwrap();
     apply(&node, vec![store("ours", &by_pod, "")], false).await.unwrap();
@@ -83,7 +83,7 @@ async fn a_store_that_logs_in_with_what_the_node_has_is_for_admins() {
 }
 
 #[tokio::test]
-async fn a_limited_token_takes_over_no_login_that_may_be_somebody_elses() {
+async fn a_limited_token_cannot_take_over_an_unowned_login() {
     let node = Node::start();
     apply(&node, everything(), false).await.unwrap();
     node.issue_within("narrow", Role::Operator, None, None, &["staging"]);
@@ -106,6 +106,6 @@ async fn a_limited_token_takes_over_no_login_that_may_be_somebody_elses() {
     };
     let request = v1::ApplyRequest { resources: vec![own.into(), taken.into()], ..Default::default() };
     let refused = node.admin().apply(node.request("narrow", request.clone())).await.unwrap_err();
-    assert!(refused.message().contains("the login of others"), "{refused:?}");
+    assert!(refused.message().contains("may belong to someone else"), "{refused:?}");
     node.admin().apply(node.request("operator", request)).await.unwrap();
 }

@@ -49,9 +49,9 @@ async fn a_root_key_is_replaced_only_when_the_nodes_hold_another() {
     let refused = keys.replace(new().into(), &node.cluster.local()).unwrap_err();
     assert!(refused.to_string().contains("data key 1"), "{refused}");
     // As if another node held it, and this one did not.
-    let [stranger, _] = new();
+    let [other_key, _] = new();
     node.cluster
-        .apply("node-2", AnnounceKeys { node: NodeId(2), held: [stranger.id()].into() }.into())
+        .apply("node-2", AnnounceKeys { node: NodeId(2), held: [other_key.id()].into() }.into())
         .unwrap();
     let lacking = rotate().await.unwrap_err();
     assert_eq!(reason(&lacking), "key_not_held");
@@ -73,6 +73,6 @@ async fn a_secret_is_read_while_its_key_is_replaced() {
     assert_eq!(secret.password, CANARY);
     let state = node.cluster.local();
     let sealed = node.context.keys.seal(&state, &"x".into(), b"place").unwrap();
-    assert_eq!(sealed.key(), Some(2), "what is sealed now is sealed under the new key");
+    assert_eq!(sealed.key(), Some(2), "new secrets are sealed under the new key");
     assert_eq!(node.context.keys.open(&state, &sealed, b"place").unwrap().expose_secret(), "x");
 }

@@ -15,7 +15,7 @@ async fn with_template(node: &Node) {
 }
 
 #[tokio::test]
-async fn the_name_of_a_person_counts_where_that_person_starts_the_task() {
+async fn on_behalf_of_is_verified_only_if_that_person_starts_the_task() {
     let node = Node::start_upgraded();
     with_template(&node).await;
     let start = async |name: &str, on_behalf_of: &str, parent: &str| {
@@ -59,7 +59,7 @@ async fn only_an_admin_lets_more_authors_write_the_tasks_of_an_identity() {
 }
 
 #[tokio::test]
-async fn a_lease_that_there_is_not_does_not_end() {
+async fn ending_an_unknown_lease_is_refused() {
     let node = Node::start();
     with_template(&node).await;
     for (id, identity) in [("lease-7", ""), ("lease-7", "orders")] {

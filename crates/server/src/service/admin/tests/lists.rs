@@ -1,4 +1,4 @@
-//! Lists are whole, in pages or at once.
+//! Lists are complete, with or without pagination.
 
 use model::{
     access::certificate::Party,
@@ -14,7 +14,7 @@ use crate::service::admin::page;
 const TOKENS: usize = 1_100;
 
 #[tokio::test]
-async fn every_token_stands_on_one_page_and_a_program_that_knows_no_pages_is_given_all() {
+async fn paginated_and_unpaginated_lists_return_the_same_tokens() {
     let node = Node::start();
     let known = node.context.consensus.local().tokens().len();
     (known..TOKENS).for_each(|number| node.issue(&format!("t-{number}"), Role::Auditor, None, None));
@@ -34,7 +34,7 @@ async fn every_token_stands_on_one_page_and_a_program_that_knows_no_pages_is_giv
 }
 
 #[tokio::test]
-async fn certificates_go_on_with_the_nodes_that_are_revoked() {
+async fn revoked_nodes_are_listed_after_certificates() {
     let node = Node::start();
     let put = |command: Command| drop(node.cluster.apply("test", command).unwrap());
     for number in 1..=3_u8 {
@@ -64,7 +64,7 @@ async fn certificates_go_on_with_the_nodes_that_are_revoked() {
 }
 
 #[tokio::test]
-async fn a_list_that_begins_with_the_newest_says_that_there_are_older_ones() {
+async fn a_newest_first_list_returns_a_token_for_older_rows() {
     let node = Node::start();
     let state = node.context.consensus.local();
     let newest = |limit, token: &str| {

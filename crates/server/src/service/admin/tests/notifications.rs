@@ -34,7 +34,7 @@ async fn the_password_of_a_mail_server_is_kept_and_never_shown_to_another_server
 }
 
 #[tokio::test]
-async fn a_test_says_why_a_message_does_not_arrive() {
+async fn a_test_notification_reports_why_delivery_failed() {
     let node = Node::start();
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let params = [("host", "127.0.0.1"), ("port", &closed.port().to_string())];

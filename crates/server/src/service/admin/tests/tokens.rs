@@ -10,15 +10,15 @@ async fn issue(node: &Node, name: &str, ttl: Span, reason: &str) -> v1::IssueTok
 }
 
 #[tokio::test]
-async fn no_token_is_issued_without_an_end() {
+async fn every_issued_token_expires() {
     let node = Node::start_upgraded();
     let century = Span::days(36_500);
-    for (name, ttl, reason, lasts) in [
+    for (name, ttl, reason, expected_ttl) in [
         ("plain", Span(0), "", caps::TOKEN_IDLE),
         ("long", century, "", caps::TOKEN_MAX),
         ("excepted", century, "kept in the safe", caps::TOKEN_EXCEPTED_MAX),
     ] {
-        let end = node.context.consensus.now().plus(lasts);
+        let end = node.context.consensus.now().plus(expected_ttl);
         assert_eq!(issue(&node, name, ttl, reason).await.expires_ms, end.0);
     }
 }

@@ -6,14 +6,14 @@ use model::{
 use super::*;
 
 #[tokio::test]
-async fn reach_says_what_was_used_within_the_window_and_what_was_not_measured() {
+async fn reach_reports_usage_within_the_window_and_measurement_gaps() {
     let node = Node::start_upgraded();
     apply(&node, everything(), false).await.unwrap();
     let reach = async |name: &str, window: Span| {
         let request = v1::GetReachRequest { name: name.into(), window_ms: window.0 };
         node.admin().get_reach(node.request("auditor", request)).await.map(|it| it.into_inner().accesses)
     };
-    assert!(reach("orders", Span(0)).await.unwrap()[0].gap.contains("has not answered yet"));
+    assert!(reach("orders", Span(0)).await.unwrap()[0].gap.contains("has not responded yet"));
     let read = |object| Right::new(usage::Action::Read, object);
     let usage = Usage { coverage: Coverage::Whole, used: vec![(read("s.a"), 4)], ..Usage::default() };
     let measured = Measurement { granted: [read("s.a"), read("s.b")].into(), unlisted: 0, usage };
