@@ -1,4 +1,4 @@
-//! The service at which gates ask for approvals, and use them up.
+//! The gRPC service through which gates request approvals and consume them.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::{call::Call, context::ServiceContext, gate::own_gate};
 use crate::{auth::permission::Action, error::CallError};
 
-/// Enough to lose an approval to another call, to ask anew, and to read the request.
+/// Enough attempts to lose an approval to another call, request a new one, and read that request back.
 const ROUNDS: usize = 4;
 
 pub(crate) struct Service {
@@ -44,7 +44,7 @@ impl ApprovalService for Service {
     }
 }
 
-/// A call that is repeated while it waits writes nothing.
+/// Repeating a call that is waiting for approval commits nothing.
 async fn ask(call: &Call, request: v1::AskApprovalRequest) -> Result<v1::AskApprovalResponse, CallError> {
     let v1::AskApprovalRequest { identity, task, listener, target, what, call: text } = request;
     let identity = api::parse("identity", &identity)?;
@@ -52,11 +52,11 @@ async fn ask(call: &Call, request: v1::AskApprovalRequest) -> Result<v1::AskAppr
     call.note_object("identity", gated.identity.as_str());
     for _ in 0..ROUNDS {
         let state = call.current_state().await?;
-        let wanted = RequestApproval { gate: own_gate(call, &state)?, call: gated.clone() };
+        let command = RequestApproval { gate: own_gate(call, &state)?, call: gated.clone() };
         let now = call.now().max(state.now());
-        wanted.check(&state, now).map_err(CallError::Refused)?;
+        command.check(&state, now).map_err(CallError::Refused)?;
         let Some(row) = state.approval_of(&gated, now) else {
-            call.propose(wanted).await?;
+            call.propose(command).await?;
             continue;
         };
         match row.stage {
@@ -64,7 +64,7 @@ async fn ask(call: &Call, request: v1::AskApprovalRequest) -> Result<v1::AskAppr
             ApprovalStage::Denied | ApprovalStage::Closed => return Ok(answer(row, ApprovalAnswer::Denied)),
             ApprovalStage::Approved => match call.propose(UseApproval { id: row.id }).await {
                 Ok(_) => return Ok(answer(row, ApprovalAnswer::Granted)),
-                // Another call was faster, or the approval has just ended.
+                // Another call consumed the approval first, or it has just expired.
                 Err(CallError::RefusedByModel(_)) => {}
                 Err(error) => return Err(error),
             },

@@ -1,4 +1,4 @@
-//! One authorized call: what it may read and commit, and how it is answered.
+//! An authorized API call: its access to the state, its proposals and its response.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -27,36 +27,35 @@ use crate::{
 
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const KEY_BYTES: usize = 255;
-/// The most evaluations of one command while policies keep changing.
+/// How many times a command is evaluated at most if the policies keep changing.
 const JUDGED_AT_MOST: usize = 5;
 
 pub(crate) struct Call {
     pub(crate) context: Arc<ServiceContext>,
     pub(crate) caller: Caller,
-    /// The certificate that the connection came with.
+    /// The client certificate of the connection.
     pub(crate) certificate: Option<ClientCertificate>,
-    /// Where the connection came from; empty where that is unknown.
+    /// The client's IP address; empty if unknown.
     pub(crate) address: String,
     request_id: String,
     /// The idempotency key; empty if there is none.
     key: String,
     action: Action,
-    /// What the call is about, as `kind/name`, once that is known.
+    /// The object of the call as `kind/name`; empty until the handler records it.
     object: Mutex<String>,
     _slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Call {
-    /// `asked` supplies the caller's metadata and address.
     pub(super) fn new(
         context: Arc<ServiceContext>,
         request_id: String,
-        asked: (&MetadataMap, &Extensions),
+        request_parts: (&MetadataMap, &Extensions),
         caller: Caller,
         action: Action,
         slot: OwnedSemaphorePermit,
     ) -> Self {
-        let (metadata, extensions) = asked;
+        let (metadata, extensions) = request_parts;
         let key = metadata.get(IDEMPOTENCY_KEY);
         let address = extensions.get::<ClientAddress>();
         Self {
@@ -72,7 +71,7 @@ impl Call {
         }
     }
 
-    /// The call that a gate makes in the place of `caller`, which has come to it from `address`.
+    /// Creates the call that a gate makes on behalf of `caller`, which connected to the gate from `address`.
     pub(crate) fn in_place_of(&self, caller: Caller, address: String) -> Self {
         Self {
             context: Arc::clone(&self.context),
@@ -87,31 +86,32 @@ impl Call {
         }
     }
 
-    /// Gives the concurrency slot back: streams have a limit of their own.
+    /// Releases the concurrency slot, because streams have their own limit.
     pub(crate) fn without_slot(self) -> Self {
         Self { _slot: None, ..self }
     }
 
-    /// Says what the call is about, for its span, and for the audit log if it is refused.
+    /// Records the object of the call in its span, and for the audit log in case the call is refused.
     pub(crate) fn note_object(&self, kind: &'static str, name: &str) {
         let name = model::token_text::redact_token(name);
         trace::note_object(kind, name);
         *self.object.lock().unwrap_or_else(PoisonError::into_inner) = format!("{kind}/{name}");
     }
 
-    /// The time by which lifetimes are judged.
+    /// The time against which expiries are checked.
     pub(crate) fn now(&self) -> Time {
         self.context.consensus.now()
     }
 
-    /// The state with everything that was committed before the call. Fails when the caller's token is dead in it.
+    /// Returns a state that includes everything committed before the call. Fails if the caller's token is expired or
+    /// revoked in that state.
     pub(crate) async fn current_state(&self) -> Result<Arc<State>, CallError> {
         let CompleteState { state, .. } = self.context.shared_read.read().await?;
         self.caller.check_alive(&state, self.now())?;
         Ok(state)
     }
 
-    /// The state as this node has it. It holds what this call has committed, and may lack what others did.
+    /// Returns this node's state. It includes this call's commits, but may lack those of other calls.
     pub(crate) fn local_state(&self) -> Arc<State> {
         self.context.consensus.local()
     }
@@ -137,8 +137,10 @@ impl Call {
                 state = self.current_state().await?;
             }
             let mut actor = self.actor(&state);
-            let judge = &self.context.judge;
-            if let Some(decision) = judge.decide(&state, &self.caller, &self.address, &command, self.now()) {
+            let evaluator = &self.context.judge;
+            if let Some(decision) =
+                evaluator.decide(&state, &self.caller, &self.address, &command, self.now())
+            {
                 actor = decision.attach(&actor);
             }
             if !key.is_empty() {
@@ -149,22 +151,22 @@ impl Call {
                 outcome => return outcome.map_err(CallError::RefusedByModel),
             }
         }
-        Err(CallError::refused(Code::PoliciesChanged, "the policies change all the time"))
+        Err(CallError::refused(Code::PoliciesChanged, "the policies kept changing during this request"))
     }
 
     fn check_key(&self, state: &State) -> Result<(), CallError> {
-        let is_fit = |key: &str| key.len() <= KEY_BYTES && key.bytes().all(|byte| byte.is_ascii_graphic());
-        let problem = if !is_fit(&self.key) {
-            format!("`{IDEMPOTENCY_KEY}` has at most {KEY_BYTES} printable characters, and no spaces")
+        let is_valid = |key: &str| key.len() <= KEY_BYTES && key.bytes().all(|byte| byte.is_ascii_graphic());
+        let problem = if !is_valid(&self.key) {
+            format!("`{IDEMPOTENCY_KEY}` must have at most {KEY_BYTES} printable characters and no spaces")
         } else if state.level() < Level::SECOND {
-            format!("`{IDEMPOTENCY_KEY}` is understood when all nodes run the new version")
+            format!("`{IDEMPOTENCY_KEY}` is not supported until all nodes run the new version")
         } else {
             return Ok(());
         };
         Err(CallError::refused(Code::InvalidRequest, problem))
     }
 
-    /// The caller as the audit log names it: with the token, once all nodes know that form.
+    /// The caller's name in the audit log. It includes the token once all nodes support that format.
     pub(crate) fn actor(&self, state: &State) -> String {
         if state.level() >= Level::SECOND {
             acting(&self.caller.principal, &self.caller.token)
@@ -176,22 +178,23 @@ impl Call {
     pub(crate) fn stream_permit(&self) -> Result<StreamPermit, CallError> {
         let state = self.context.consensus.local();
         let consumer = self.caller.consumer.as_ref().and_then(|name| state.consumers().get(name));
-        let copies = consumer.map_or(0, |row| row.instances as usize);
-        self.context.streams.acquire(&self.caller.token, copies)
+        let instances = consumer.map_or(0, |row| row.instances as usize);
+        self.context.streams.acquire(&self.caller.token, instances)
     }
 
     /// Refuses a command outside the environments or owners that the caller's token is limited to.
     pub(crate) fn check_token_scope(&self, state: &State, command: &Command) -> Result<(), CallError> {
         let token = state.tokens().get(&self.caller.token);
-        let Some((token, beyond)) = token.and_then(|token| Some((token, state.beyond(token, command)?)))
+        let Some((token, out_of_scope)) =
+            token.and_then(|token| Some((token, state.beyond(token, command)?)))
         else {
             return Ok(());
         };
         let limits = [("environments", &token.environments), ("owners", &token.owners)];
         let limits = limits.into_iter().filter(|(_, list)| !list.is_empty());
-        let limits = limits.map(|(what, list)| format!("{what} {}", list.join(", "))).collect::<Vec<_>>();
+        let limits = limits.map(|(kind, list)| format!("{kind} {}", list.join(", "))).collect::<Vec<_>>();
         let message = format!(
-            "token `{}` is limited to {}, and this changes {beyond}",
+            "token `{}` is limited to {}, and this changes {out_of_scope}",
             token.name,
             limits.join(" and ")
         );

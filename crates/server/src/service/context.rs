@@ -1,4 +1,5 @@
-//! What all services of a node share, and the way that every call takes: authentication, role, a free slot.
+//! State shared by all services of a node, and the checks that precede every call: authentication, role and
+//! concurrency limit.
 
 use std::{ops::Deref, sync::Arc};
 
@@ -34,20 +35,20 @@ use crate::{
     trace,
 };
 
-/// What a node knows of itself beside the replicated state.
+/// Node-local information that is not part of the replicated state.
 pub(crate) struct NodeInfo {
     pub(crate) cluster: Cluster,
-    /// The configuration, without what is secret.
+    /// The configuration with secrets removed.
     pub(crate) settings: serde_json::Value,
     pub(crate) files: NodeFiles,
 }
 
-/// An extension of a request whose action may write, while it does not.
+/// A request extension that counts the call against the read limit, although its action is allowed to write.
 #[derive(Clone, Copy)]
 pub(crate) struct OnlyReads;
 
-/// The parts stand behind a trait object to keep build times down. Without it, the compiler proves for every handler anew that
-/// each type within them is `Send` and `Sync`.
+/// The parts are behind a trait object to keep build times down. Otherwise the compiler proves again for every handler
+/// that each type inside them is `Send` and `Sync`.
 pub(crate) struct ServiceContext(Box<dyn Deref<Target = ServiceParts> + Send + Sync>);
 
 impl Deref for ServiceContext {
@@ -88,7 +89,7 @@ pub(crate) struct ServiceParts {
 }
 
 impl ServiceContext {
-    /// [`ServiceContext::run`] must run beside the services.
+    /// The caller must run [`ServiceContext::run`] alongside the services.
     pub(crate) fn new<C: Consensus + Operations>(
         cluster: Arc<C>,
         keys: Arc<Keyring>,
@@ -134,7 +135,8 @@ impl ServiceContext {
         Arc::new(Self(Box::new(parts)))
     }
 
-    /// Commits what calls leave to be committed together, and posts to webhooks. Ends after `shutdown`, when everything pending was tried.
+    /// Runs the background tasks, such as batched commits and webhook delivery. Returns after `shutdown`, once all
+    /// pending commits have been attempted.
     pub(crate) async fn run(self: &Arc<Self>) {
         tokio::join!(
             self.refusals.run(Arc::clone(&self.consensus), self.shutdown.clone()),
@@ -157,7 +159,8 @@ impl ServiceContext {
         self.authorize_as(request, action, |_| action).await
     }
 
-    /// The same where the action depends on the caller. The audit log names `presumed` when nobody could be authenticated.
+    /// Like [`Self::authorize`], for an action that depends on the caller. If authentication fails, the audit log
+    /// records the action `presumed`.
     pub(crate) async fn authorize_as<M>(
         self: &Arc<Self>,
         request: &Request<M>,
@@ -176,11 +179,11 @@ impl ServiceContext {
         };
         trace::note_actor(&caller.principal);
         let action = action(&caller);
-        let reads = action == Action::Read || request.extensions().get::<OnlyReads>().is_some();
-        let limit = if reads { &self.reads } else { &self.writes };
+        let is_read = action == Action::Read || request.extensions().get::<OnlyReads>().is_some();
+        let limit = if is_read { &self.reads } else { &self.writes };
         let slot = limit.acquire().await.map_err(|error| error.to_status(&request_id))?;
-        let asked = (request.metadata(), request.extensions());
-        let call = Call::new(Arc::clone(self), request_id, asked, caller, action, slot);
+        let request_parts = (request.metadata(), request.extensions());
+        let call = Call::new(Arc::clone(self), request_id, request_parts, caller, action, slot);
         if let Some(scope) = call.caller.scope {
             scope.check(action, request.extensions()).map_err(|error| call.refuse(&error))?;
         }
@@ -199,7 +202,7 @@ impl ServiceContext {
         }
     }
 
-    /// The status for the caller. The error is audited or logged where nobody else does it.
+    /// Converts an error to the caller's status, and audits or logs it unless another layer does.
     pub(crate) fn refuse(
         &self,
         request_id: &str,
@@ -214,7 +217,7 @@ impl ServiceContext {
                 // Only the first of many equal refusals is logged.
                 if self.refusals.record(actor, action, object, code) {
                     let (actor, _) = who(actor);
-                    // The token of a pipeline is gone with its job: only this line can still say what was wrong.
+                    // A pipeline's token is gone once its job ends, so this line is the only record of what was wrong.
                     let why = (refusal.code == Code::InvalidProof).then_some(refusal.message.as_str());
                     tracing::info!(request = request_id, actor, action, object, code, why, "refused");
                 }

@@ -1,5 +1,5 @@
-//! The leader asks the targets whether envelopes were opened: at once when it takes over, then as often as it samples sessions.
-//! It also records when the keys of their holders expire.
+//! Detects opened envelopes. The leader checks their targets as soon as it is elected, and then at the interval at
+//! which it samples sessions. It also records when the holders' keys expire.
 
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
@@ -38,20 +38,20 @@ pub(super) async fn run(context: &ServiceContext) -> Infallible {
         if Instant::now() < due || sealed(&context.consensus.local()).is_empty() {
             continue;
         }
-        // A new leader may not have applied the last drill yet, and an opening that it saw would be refused.
+        // A new leader may not have applied the last drill yet, and its report of an opening would then be refused.
         let Ok(ids) = context.shared_read.read().await.map(|read| sealed(&read.state)) else { continue };
-        let looks = stream::iter(ids).for_each_concurrent(AT_ONCE, |id| async move {
+        let checks = stream::iter(ids).for_each_concurrent(AT_ONCE, |id| async move {
             if let Err(error) = look(context, &context.consensus.local(), id).await {
-                tracing::warn!(grant = %id, %error, "it is not known whether the envelope was opened");
+                tracing::warn!(grant = %id, %error, "failed to check whether the envelope was opened");
             }
         });
-        looks.await;
+        checks.await;
         inspect_new_keys(context, &mut inspected).await;
         due = Instant::now() + context.limits.watch_every;
     }
 }
 
-/// None while a restore is unconfirmed.
+/// Returns no envelopes while a restore is unconfirmed.
 fn sealed(state: &State) -> Vec<GrantId> {
     let sealed = state.open_envelopes().filter(|(row, _)| row.is_sealed() && !state.is_observing());
     sealed.map(|(row, _)| row.id).collect()
@@ -89,7 +89,7 @@ async fn record_expiring_key(context: &ServiceContext, state: &State, id: GrantI
     outcome.map(drop).map_err(CallError::RefusedByModel)
 }
 
-/// Asks the target about one envelope, and commits an opening.
+/// Checks at the target whether an envelope's login was used, and commits the opening if so.
 pub(super) async fn look(context: &ServiceContext, state: &State, id: GrantId) -> Result<(), CallError> {
     let (grant, envelope) = state.sealed_envelope(id).map_err(CallError::Refused)?;
     let (tried, tools) = (envelope.tried, Arc::clone(&context.tools));
@@ -102,7 +102,7 @@ pub(super) async fn look(context: &ServiceContext, state: &State, id: GrantId) -
     outcome.map(drop).map_err(CallError::RefusedByModel)
 }
 
-/// The login of an envelope, and the way to its target.
+/// Returns an envelope's login together with its target and the admin access to that target.
 pub(super) fn trial(context: &ServiceContext, state: &State, grant: &Grant) -> Result<Trial, CallError> {
     let check = task::check(state, &*context.keys, &grant.target, None);
     let check = check.map_err(|error| CallError::Keys(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! Deliveries and receipts of many consumers, gathered for a moment and committed as one log entry each.
+//! Batches the deliveries and receipts of many consumers, and commits each batch as one log entry.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,13 +17,13 @@ use crate::{
     error::CallError,
 };
 
-/// Most deliveries or answers in one log entry.
+/// The maximum number of deliveries or acknowledgements in one log entry.
 const MAX_CONSUMERS: usize = 256;
-/// Most ranges of all answers in one log entry.
+/// The maximum number of acknowledged ranges in one log entry.
 const MAX_RANGES: usize = 4 * model::caps::ACK_RANGES;
-/// Most deliveries or answers that wait for the next entry.
+/// The maximum number of deliveries or acknowledgements that wait for the next entry.
 const QUEUE: usize = 1_024;
-/// Most streams that begin to send at the same moment, so that other calls get their turn in between.
+/// The maximum number of streams that start sending at once, so that other calls can run in between.
 const TURNS: usize = 8;
 
 pub(crate) struct FeedBatches {
@@ -55,7 +55,7 @@ struct PendingDelivery {
 
 struct PendingAnswer {
     answer: Answer,
-    /// The running copy of the consumer that answers; empty unless it says so.
+    /// The consumer instance that acknowledges; empty if the request names none.
     instance: String,
     done: oneshot::Sender<Result<u64, CallError>>,
 }
@@ -73,15 +73,16 @@ impl FeedBatches {
         }
     }
 
-    /// Changes with each new event, and with nothing else that is committed.
+    /// Watches the feed revision, which changes only when a new event is committed.
     pub(crate) fn revisions(&self) -> watch::Receiver<u64> {
         self.revisions.subscribe()
     }
 
-    /// Waits for a turn to send events. The turn ends before anything is sent, so that a slow reader delays nobody.
+    /// Waits until this stream may send events. The permit is released before sending, so that a slow reader does not
+    /// delay other streams.
     pub(crate) async fn take_turn(&self) {
         let _turn = self.turns.acquire().await;
-        // Lets everything else that is ready run first.
+        // Lets other ready tasks run first.
         tokio::task::yield_now().await;
     }
 
@@ -97,7 +98,7 @@ impl FeedBatches {
         result.await.unwrap_or(Err(CallError::ShuttingDown))
     }
 
-    /// Commits an answer, and returns the revision up to which the consumer has enforced everything.
+    /// Commits an acknowledgement. Returns the revision up to which the consumer has enforced every event.
     pub(crate) async fn answer(&self, answer: Answer, instance: String) -> Result<u64, CallError> {
         let (done, result) = oneshot::channel();
         self.answers
@@ -108,7 +109,7 @@ impl FeedBatches {
         result.await.unwrap_or(Err(CallError::ShuttingDown))
     }
 
-    /// Commits batches until `shutdown`. The last batch is still committed; what came after it fails.
+    /// Commits batches until `shutdown`. The batch in progress is still committed; later submissions fail.
     pub(crate) async fn run(&self, shutdown: &CancellationToken) {
         tokio::join!(
             self.commit_deliveries(shutdown),
@@ -118,15 +119,15 @@ impl FeedBatches {
     }
 
     /// Does not wait after a batch of one, so that a few consumers get low latency and many get batching.
-    const fn linger(&self, last: usize) -> Duration {
-        if last <= 1 { Duration::ZERO } else { self.linger }
+    const fn linger(&self, last_batch_len: usize) -> Duration {
+        if last_batch_len <= 1 { Duration::ZERO } else { self.linger }
     }
 
     async fn commit_deliveries(&self, shutdown: &CancellationToken) {
         let mut receiver = self.deliveries.receiver.lock().await;
-        let mut last = 0;
-        while let Some(batch) = gather(&mut receiver, self.linger(last), shutdown).await {
-            last = batch.len();
+        let mut last_batch_len = 0;
+        while let Some(batch) = gather(&mut receiver, self.linger(last_batch_len), shutdown).await {
+            last_batch_len = batch.len();
             let mut upto = BTreeMap::new();
             for delivery in &batch {
                 let highest = upto.entry(delivery.consumer.clone()).or_insert(0);
@@ -134,7 +135,7 @@ impl FeedBatches {
             }
             let result = self.deliver_all(&upto).await;
             for PendingDelivery { consumer, upto, done } in batch {
-                // One of the consumers may be gone. Committed one by one, the others succeed.
+                // One of the consumers may have been removed. Committing each separately lets the others succeed.
                 let result = match &result {
                     Err(CallError::RefusedByModel(_)) => {
                         self.deliver_all(&BTreeMap::from([(consumer, upto)])).await
@@ -153,9 +154,9 @@ impl FeedBatches {
 
     async fn commit_answers(&self, shutdown: &CancellationToken) {
         let mut receiver = self.answers.receiver.lock().await;
-        let mut last = 0;
-        while let Some(batch) = gather(&mut receiver, self.linger(last), shutdown).await {
-            last = batch.len();
+        let mut last_batch_len = 0;
+        while let Some(batch) = gather(&mut receiver, self.linger(last_batch_len), shutdown).await {
+            last_batch_len = batch.len();
             let mut rest = batch.into_iter().peekable();
             while rest.peek().is_some() {
                 let mut ranges = 0;
@@ -172,8 +173,8 @@ impl FeedBatches {
     }
 
     async fn answer_all(&self, batch: Vec<PendingAnswer>) {
-        let answers = batch.iter().map(|answering| answering.answer.clone()).collect();
-        let mut instances: Vec<String> = batch.iter().map(|answering| answering.instance.clone()).collect();
+        let answers = batch.iter().map(|pending| pending.answer.clone()).collect();
+        let mut instances: Vec<String> = batch.iter().map(|pending| pending.instance.clone()).collect();
         if instances.iter().all(String::is_empty) {
             instances.clear();
         }
@@ -186,10 +187,10 @@ impl FeedBatches {
             Ok(Err(refusal)) => return fail_all(batch, &CallError::RefusedByModel(refusal)),
             Err(error) => return fail_all(batch, &error),
         };
-        // A proposal returns when this node has applied it, so the cursors include these answers.
+        // A proposal returns after this node has applied it, so the cursors include these acknowledgements.
         let state = self.consensus.local();
-        for (place, PendingAnswer { answer, done, .. }) in (0..).zip(batch) {
-            let result = match refused.remove(&place) {
+        for (index, PendingAnswer { answer, done, .. }) in (0..).zip(batch) {
+            let result = match refused.remove(&index) {
                 Some(refusal) => Err(CallError::RefusedByModel(refusal)),
                 None => Ok(enforced_up_to(&state, &answer.consumer)),
             };
@@ -215,8 +216,8 @@ impl FeedBatches {
     }
 }
 
-/// Waits for the first item and adds those that follow within `linger`. Returns `None` after `shutdown`; callers of dropped items learn
-/// that nothing was proposed.
+/// Waits for the first item and adds those that arrive within `linger`. Returns `None` after `shutdown`; the
+/// submitters of dropped items then learn that nothing was proposed.
 async fn gather<T>(
     receiver: &mut mpsc::Receiver<T>,
     linger: Duration,

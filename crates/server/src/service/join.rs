@@ -1,5 +1,5 @@
-//! Admits new nodes and locked-out admins. Callers are unauthenticated at first, so requests are rate-limited and cheap, and every
-//! refusal is audited.
+//! Admits new nodes and recovers admin access. Callers are not yet authenticated, so requests are rate-limited and
+//! cheap to handle, and every refusal is audited.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -70,14 +70,14 @@ impl Service {
             learner: request.learner,
             highest: self.context.consensus.view().highest_id(),
         };
-        let applied = self.context.consensus.propose(actor, command.into()).await?;
-        let applied = applied.map_err(CallError::RefusedByModel)?;
-        let CommandEffect::Admitted(node) = applied else { return Err(CallError::unexpected(&applied)) };
-        tracing::info!(%node, address = request.peer_address, "a new node was let in");
+        let effect = self.context.consensus.propose(actor, command.into()).await?;
+        let effect = effect.map_err(CallError::RefusedByModel)?;
+        let CommandEffect::Admitted(node) = effect else { return Err(CallError::unexpected(&effect)) };
+        tracing::info!(%node, address = request.peer_address, "admitted a new node");
         Ok(self.response(request, node, &key))
     }
 
-    /// Only the active root key counts: one that is being replaced may have leaked.
+    /// Accepts only the active root key, because a key that is being replaced may have leaked.
     async fn issue_admin(&self, request: v1::RecoverRequest) -> Result<(), CallError> {
         let state = self.context.shared_read.read().await?.state;
         let key = self.context.keys.root_keys(&state).first().map(|root| root.derive(JOIN_KEY_PURPOSE));
@@ -90,7 +90,7 @@ impl Service {
         let v1::RecoverRequest { token, hash, principal, reason, .. } = request;
         let name = api::parse("token", &token)?;
         let hash = hash.try_into().map_err(|_| FieldError::new("hash", "must have 32 bytes"))?;
-        // Recovery has to work in the middle of an upgrade too, where older nodes know only the plain command.
+        // Recovery must also work during an upgrade, when older nodes support only `IssueToken`.
         let command: Command = if state.level() < Level::THIRD {
             IssueToken::admin(name, principal, hash).into()
         } else {
@@ -98,11 +98,11 @@ impl Service {
         };
         let outcome = self.context.consensus.propose(ROOT_KEY_ACTOR.to_owned(), command).await?;
         outcome.map_err(CallError::RefusedByModel)?;
-        tracing::warn!(token, reason, "the root key has issued an admin token");
+        tracing::warn!(token, reason, "issued an admin token to a holder of the root key");
         Ok(())
     }
 
-    /// The key that proves the root key of the new node. Two are accepted while a root key is replaced.
+    /// Returns the join key that verifies the proof. Two keys are accepted while the root key is being replaced.
     fn proven_key(&self, request: &v1::JoinRequest) -> Option<Zeroizing<[u8; 32]>> {
         let statement = Statement::of_request(request);
         let roots = self.context.keys.root_keys(&self.context.consensus.local());
@@ -110,13 +110,13 @@ impl Service {
         keys.find(|key| statement.is_proven(key, &request.proof))
     }
 
-    /// The join token of the request; none where the root key is enough.
+    /// Verifies the request's join token. Returns `None` if there is no token and the root key is sufficient.
     async fn invitation(&self, request: &v1::JoinRequest) -> Result<Option<Invitation>, CallError> {
         if request.token.is_empty() {
             return match self.admit {
                 Admit::RootKey => Ok(None),
                 Admit::Token => {
-                    let message = "this cluster lets nodes in with a join token alone";
+                    let message = "this cluster requires a join token to admit a node";
                     Err(CallError::refused(Code::JoinToken, message))
                 }
             };
@@ -124,7 +124,7 @@ impl Service {
         let token: JoinTokenName = api::parse("token", &request.token)?;
         let state = self.context.shared_read.read().await?.state;
         let hash = state.join_tokens().get(&token).map(|row| row.hash);
-        // Checked also when there is no such token, which must take as long.
+        // Verify even if the token does not exist, so that both cases take the same time.
         let is_proven =
             Statement::of_token(request).is_proven(&hash.unwrap_or_default(), &request.token_proof);
         match hash {
@@ -147,7 +147,7 @@ impl Service {
         response
     }
 
-    /// Refuses a request without reading it. All of these are one kind of refusal in the audit log, whatever the callers claim.
+    /// Refuses a request without reading it. The audit log groups all such refusals, whatever the callers claim.
     fn refuse_overload(&self, request_id: &str) -> Status {
         let error = CallError::Overloaded("new nodes");
         let (action, code) = (Action::AdmitNode.as_str(), error.reason());
@@ -160,13 +160,13 @@ impl Service {
 
 fn check_shape(request: &v1::JoinRequest) -> Result<[u8; 16], FieldError> {
     if request.nonce.len() != NONCE_BYTES {
-        return Err(FieldError::new("nonce", format!("give {NONCE_BYTES} random bytes")));
+        return Err(FieldError::new("nonce", format!("must be {NONCE_BYTES} random bytes")));
     }
     if request.peer_address.len() > MAX_ADDRESS_BYTES || !is_address(&request.peer_address) {
-        return Err(FieldError::new("peerAddress", "give it as `host:port`".to_owned()));
+        return Err(FieldError::new("peerAddress", "must have the form `host:port`".to_owned()));
     }
     let storage = request.storage.as_slice().try_into();
-    storage.map_err(|_| FieldError::new("storage", "give the 16 bytes of a UUID".to_owned()))
+    storage.map_err(|_| FieldError::new("storage", "must be the 16 bytes of a UUID".to_owned()))
 }
 
 #[tonic::async_trait]
@@ -193,7 +193,7 @@ impl JoinService for Service {
         let request = request.into_inner();
         match self.admit(&request).await {
             Ok(response) => Ok(Response::new(response)),
-            // The token's name and the address are only claimed.
+            // The token name and the address are unverified.
             Err(error) => {
                 let actor = if request.token.is_empty() {
                     ANONYMOUS.to_owned()
@@ -215,10 +215,10 @@ struct RateLimit {
 
 impl RateLimit {
     fn take(&mut self, now: Instant) -> bool {
-        let passed = now.saturating_duration_since(self.since).as_millis() / REFILL.as_millis();
-        let more = u32::try_from(passed).unwrap_or(u32::MAX);
-        if more > 0 {
-            self.left = self.left.saturating_add(more).min(BURST);
+        let intervals = now.saturating_duration_since(self.since).as_millis() / REFILL.as_millis();
+        let refill = u32::try_from(intervals).unwrap_or(u32::MAX);
+        if refill > 0 {
+            self.left = self.left.saturating_add(refill).min(BURST);
             self.since = now;
         }
         let is_taken = self.left > 0;
@@ -260,42 +260,42 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_is_let_in_by_a_token_and_the_root_key_and_by_nothing_less() {
+    async fn joining_requires_both_a_join_token_and_the_root_key() {
         let (node, other) = (Node::start(), RootKey::generate());
         let root = root_of(&node);
         let service = Service::new(Arc::clone(&node.context), Admit::Token);
         let token = token(&node, "rack");
-        let ask = |root: &RootKey, token, storage| {
+        let signed = |root: &RootKey, token, storage| {
             SignedRequest::new(root, token, [storage; 16], "n:1", false).unwrap()
         };
 
-        let wrong = ask(&other, Some(&token), 1).to_wire();
+        let wrong = signed(&other, Some(&token), 1).to_wire();
         assert_eq!(refused(&service, wrong).await, "root_key_differs");
-        assert_eq!(refused(&service, ask(&root, None, 1).to_wire()).await, "join_token");
+        assert_eq!(refused(&service, signed(&root, None, 1).to_wire()).await, "join_token");
         let forged = JoinToken::generate("rack".parse().unwrap(), None);
-        assert_eq!(refused(&service, ask(&root, Some(&forged), 1).to_wire()).await, "join_token");
+        assert_eq!(refused(&service, signed(&root, Some(&forged), 1).to_wire()).await, "join_token");
         let unknown = JoinToken::generate("unknown".parse().unwrap(), None);
-        assert_eq!(refused(&service, ask(&root, Some(&unknown), 1).to_wire()).await, "join_token");
-        let mut elsewhere = ask(&root, Some(&token), 1).to_wire();
+        assert_eq!(refused(&service, signed(&root, Some(&unknown), 1).to_wire()).await, "join_token");
+        let mut elsewhere = signed(&root, Some(&token), 1).to_wire();
         elsewhere.peer_address = "m:1".into();
-        assert_eq!(refused(&service, elsewhere).await, "root_key_differs", "it was changed on its way");
-        let mut odd = ask(&root, Some(&token), 1).to_wire();
+        assert_eq!(refused(&service, elsewhere).await, "root_key_differs", "the request was tampered with");
+        let mut odd = signed(&root, Some(&token), 1).to_wire();
         odd.storage.pop();
         assert_eq!(refused(&service, odd).await, "invalid_request");
 
-        let good = ask(&root, Some(&token), 1);
-        let answer = service.join(Request::new(good.to_wire())).await.unwrap().into_inner();
-        assert_eq!(good.verify(&answer).unwrap().node, NodeId(2));
+        let good = signed(&root, Some(&token), 1);
+        let response = service.join(Request::new(good.to_wire())).await.unwrap().into_inner();
+        assert_eq!(good.verify(&response).unwrap().node, NodeId(2));
         assert_eq!(
-            ask(&root, Some(&token), 1).verify(&answer),
+            signed(&root, Some(&token), 1).verify(&response),
             Err(JoinRequestError::OtherCluster),
-            "not its answer"
+            "the response belongs to another request"
         );
-        assert_eq!(refused(&service, ask(&root, Some(&token), 2).to_wire()).await, "join_token");
+        assert_eq!(refused(&service, signed(&root, Some(&token), 2).to_wire()).await, "join_token");
     }
 
     #[test]
-    fn a_token_names_the_authority_and_another_root_key_is_told_before_anyone_is_asked() {
+    fn a_root_key_that_does_not_match_the_token_is_detected_before_sending() {
         let (root, other) = (RootKey::generate(), RootKey::generate());
         let named = crate::pki::authority(&root).unwrap().fingerprint();
         let token = JoinToken::generate("rack".parse().unwrap(), Some(named));
@@ -305,37 +305,41 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_root_key_alone_lets_in_where_the_configuration_says_so() {
+    async fn the_root_key_is_sufficient_if_configured() {
         let node = Node::start();
         let root = root_of(&node);
         let service = Service::new(Arc::clone(&node.context), Admit::RootKey);
-        let ask = SignedRequest::new(&root, None, [1; 16], "n:1", false).unwrap();
+        let signed = SignedRequest::new(&root, None, [1; 16], "n:1", false).unwrap();
         for _ in 0..2 {
-            let answer = service.join(Request::new(ask.to_wire())).await.unwrap().into_inner();
-            assert_eq!(ask.verify(&answer).unwrap().node, NodeId(2), "the same storage, the same number");
+            let response = service.join(Request::new(signed.to_wire())).await.unwrap().into_inner();
+            assert_eq!(
+                signed.verify(&response).unwrap().node,
+                NodeId(2),
+                "the same storage gets the same id"
+            );
         }
-        let stranger = SignedRequest::new(&RootKey::generate(), None, [2; 16], "n:1", false).unwrap();
-        assert_eq!(refused(&service, stranger.to_wire()).await, "root_key_differs");
+        let foreign = SignedRequest::new(&RootKey::generate(), None, [2; 16], "n:1", false).unwrap();
+        assert_eq!(refused(&service, foreign.to_wire()).await, "root_key_differs");
     }
 
     #[tokio::test]
-    async fn a_crowd_that_is_turned_away_is_counted_in_one_record() {
-        const CROWD: u32 = 200;
+    async fn rate_limited_requests_share_one_audit_record() {
+        const REQUESTS: u32 = 200;
         let node = Node::start();
         let service = Service::new(Arc::clone(&node.context), Admit::Token);
-        let mut turned_away = 0;
-        for stranger in 0..CROWD {
+        let mut rate_limited = 0;
+        for number in 0..REQUESTS {
             let request = v1::JoinRequest {
-                peer_address: format!("n{stranger}:1"),
-                token: format!("t{stranger}"),
+                peer_address: format!("n{number}:1"),
+                token: format!("t{number}"),
                 ..Default::default()
             };
-            turned_away += u32::from(refused(&service, request).await == "overloaded");
+            rate_limited += u32::from(refused(&service, request).await == "overloaded");
         }
-        assert!(turned_away > 0 && turned_away <= CROWD - BURST, "{turned_away}");
+        assert!(rate_limited > 0 && rate_limited <= REQUESTS - BURST, "{rate_limited}");
         let mut changes = node.cluster.watch();
         let mut records = Vec::new();
-        while records.iter().map(|record: &EdgeRefusal| record.count).sum::<u32>() < turned_away {
+        while records.iter().map(|record: &EdgeRefusal| record.count).sum::<u32>() < rate_limited {
             changes.changed().await.unwrap();
             let proposed = node.cluster.proposed().into_iter();
             let refusals = proposed.filter_map(|(_, command)| {
@@ -343,23 +347,23 @@ mod tests {
             });
             records = refusals.flatten().filter(|record| record.code == "overloaded").collect();
         }
-        // A slow run is committed a few times.
+        // A slow run commits several records.
         assert!(records.len() < 10, "{records:?}");
         for record in &records {
-            let to_status = (record.actor.as_str(), record.action.as_str(), record.object.as_str());
-            assert_eq!(to_status, (ANONYMOUS, "node.admit", ""));
+            let fields = (record.actor.as_str(), record.action.as_str(), record.object.as_str());
+            assert_eq!(fields, (ANONYMOUS, "node.admit", ""));
         }
-        assert_eq!(records.iter().map(|record| record.count).sum::<u32>(), turned_away);
+        assert_eq!(records.iter().map(|record| record.count).sum::<u32>(), rate_limited);
     }
 
     #[tokio::test]
-    async fn a_crowd_of_strangers_waits() {
+    async fn the_rate_limit_allows_a_burst_and_then_refills() {
         let start = Instant::now();
         let mut rate = RateLimit { left: BURST, since: start };
         assert_eq!((0..100).filter(|_| rate.take(start)).count(), 20);
         assert!(rate.take(start + REFILL));
         assert!(!rate.take(start + REFILL));
         let later = start + REFILL * 1_000;
-        assert_eq!((0..100).filter(|_| rate.take(later)).count(), 20, "quiet times are not saved up");
+        assert_eq!((0..100).filter(|_| rate.take(later)).count(), 20, "idle time does not raise the burst");
     }
 }

@@ -1,5 +1,5 @@
-//! The leader re-evaluates active leases periodically, and when policies, templates or identities change. It ends leases that would not
-//! be renewed, and those whose login was never delivered.
+//! The leader re-evaluates active leases periodically, and when policies, templates or identities change. It ends
+//! leases that would not be renewed, and leases whose login was never delivered.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use super::{context::ServiceContext, pace::Pace};
 
 /// How often leases are re-evaluated when nothing changes.
 const EVERY: Duration = Duration::from_secs(30);
-/// Least time between two rounds.
+/// The minimum time between two rounds.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How often to check for undelivered leases when nothing changes.
 const LOOK: Duration = Duration::from_secs(5);
@@ -26,16 +26,17 @@ const SYSTEM_ACTOR: &str = "system";
 
 pub(super) async fn run(context: &ServiceContext) {
     let mut changes = context.consensus.watch();
-    let mut judged: Option<(Instant, [Digest; 4])> = None;
+    let mut last_run: Option<(Instant, [Digest; 4])> = None;
     loop {
-        let leads = changes.borrow_and_update().is_leader;
+        let is_leader = changes.borrow_and_update().is_leader;
         let state = context.consensus.local();
-        let is_known = |(at, of): (Instant, [Digest; 4])| at.elapsed() < EVERY && of == grounds(&state);
-        if leads && !judged.is_some_and(is_known) {
+        let is_fresh =
+            |(at, inputs): (Instant, [Digest; 4])| at.elapsed() < EVERY && inputs == grounds(&state);
+        if is_leader && !last_run.is_some_and(is_fresh) {
             judge(context, &state).await;
-            judged = Some((Instant::now(), grounds(&state)));
+            last_run = Some((Instant::now(), grounds(&state)));
         }
-        if leads {
+        if is_leader {
             end_unshown(context, &state).await;
         }
         let changed = async {
@@ -59,15 +60,17 @@ fn grounds(state: &State) -> [Digest; 4] {
     ]
 }
 
-/// Whether its template would still lend it; otherwise why not.
-fn check_lent(state: &State, id: GrantId, now: Time) -> Result<(), String> {
+/// Checks whether the lease's template would still allow it, by simulating a renewal.
+fn check_lent(state: &State, id: GrantId, now: Time) -> Result<(), Refusal> {
     let renewal = RenewLease { id, ttl: Span(0), from: String::new() };
     let stamped = StampedCommand { at: now, actor: SYSTEM_ACTOR.to_owned(), command: renewal.into() };
     match state.clone().apply(&stamped) {
-        Err(Refusal {
-            code: Code::NotLeased | Code::OffSchedule | Code::ReviewOverdue | Code::OutsideTask,
-            message,
-        }) => Err(message),
+        Err(
+            refusal @ Refusal {
+                code: Code::NotLeased | Code::OffSchedule | Code::ReviewOverdue | Code::OutsideTask,
+                ..
+            },
+        ) => Err(refusal),
         _ => Ok(()),
     }
 }
@@ -79,16 +82,18 @@ async fn judge(context: &ServiceContext, state: &State) {
     for id in open {
         pace.part_done().await;
         let Some(lease) = state.grants().get(&id) else { continue };
-        let judged = context.judge.allows(state, lease, now).and_then(|()| check_lent(state, id, now));
-        let Err(reason) = judged else { continue };
-        end(context, id, reason).await;
+        if let Err(error) = context.judge.allows(state, lease, now) {
+            end(context, id, error.to_string()).await;
+        } else if let Err(refusal) = check_lent(state, id, now) {
+            end(context, id, refusal.message).await;
+        }
     }
 }
 
 /// Ends logins that a node created but did not deliver before it died.
 async fn end_unshown(context: &ServiceContext, state: &State) {
-    let then = Time(context.consensus.now().0.saturating_sub(SHOWN_WITHIN.0));
-    for id in state.unshown_leases(then).collect::<Vec<_>>() {
+    let cutoff = Time(context.consensus.now().0.saturating_sub(SHOWN_WITHIN.0));
+    for id in state.unshown_leases(cutoff).collect::<Vec<_>>() {
         end(context, id, "nobody was shown its login".to_owned()).await;
     }
 }
@@ -98,9 +103,9 @@ async fn end(context: &ServiceContext, id: GrantId, reason: String) {
     let command = EndLeases { id: Some(id), task, step, identity: None, reason: reason.clone() };
     match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command.into()).await {
         Ok(Ok(_)) => tracing::info!(lease = %id, reason, "ended"),
-        Ok(Err(refusal)) => tracing::debug!(lease = %id, %refusal, "it has ended already"),
+        Ok(Err(refusal)) => tracing::debug!(lease = %id, %refusal, "the lease has already ended"),
         Err(error) => {
-            tracing::warn!(lease = %id, %error, "it is to end, and lasts on for now")
+            tracing::warn!(lease = %id, %error, "failed to end the lease; it stays active for now")
         }
     }
 }
@@ -114,7 +119,7 @@ mod tests {
     use crate::testing::{Node, declare};
 
     #[tokio::test]
-    async fn a_lease_of_a_self_written_task_ends_once_tasks_have_to_be_declared() {
+    async fn a_lease_of_an_undeclared_task_ends_once_tasks_must_be_declared() {
         let node = Node::start_upgraded();
         declare(&node.cluster, &node.context.keys, []);
         let (target, role) = ("db".to_owned(), "readers".to_owned());
@@ -128,8 +133,8 @@ mod tests {
         });
         node.cluster.apply("test", template.unwrap().into()).unwrap();
         let (identity, task) = ("orders".into(), "mine".into());
-        let wanted = v1::IssueLeaseRequest { identity, target, role, task, ..Default::default() };
-        node.cluster.apply("test", IssueLease::try_from(wanted).unwrap().into()).unwrap();
+        let request = v1::IssueLeaseRequest { identity, target, role, task, ..Default::default() };
+        node.cluster.apply("test", IssueLease::try_from(request).unwrap().into()).unwrap();
         let open = async || {
             judge(&node.context, &node.context.consensus.local()).await;
             node.context.consensus.local().open_leases().count()

@@ -16,22 +16,22 @@ use crate::error::CallError;
 pub(crate) struct Limits {
     /// Shortest interval of a schedule.
     pub(crate) period_floor: Span,
-    /// Calls answered at the same time: so many that read, and as many that write, so that a crowd of readers keeps no writer
-    /// out. Streams are not counted.
+    /// The maximum number of concurrent calls. Reads and writes each get this many slots, so that readers cannot starve
+    /// writers. Streams are not counted.
     pub(crate) calls: usize,
-    /// Calls of either kind that may wait.
+    /// The maximum number of reads, and of writes, that wait for a slot.
     pub(crate) waiting: usize,
-    /// How long they may wait.
+    /// How long a call may wait for a slot.
     pub(crate) wait: Duration,
     pub(crate) streams: usize,
     pub(crate) streams_per_token: usize,
-    /// How long the reader of a stream may take for the next message before the stream is ended.
+    /// How long a reader may take to accept the next message before its stream is closed.
     pub(crate) send_timeout: Duration,
-    /// How long deliveries and receipts of consumers are gathered for one log entry.
+    /// How long deliveries and receipts are batched for one log entry.
     pub(crate) feed_linger: Duration,
-    /// Where webhooks may be.
+    /// The addresses that webhooks may point to.
     pub(crate) reach: Reach,
-    /// How often each target is asked for its sessions and rights.
+    /// How often each target's sessions and rights are sampled.
     pub(crate) watch_every: Duration,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Load {
     pub(crate) streams: usize,
 }
 
-/// Lets so many calls run, and so many more wait for their turn.
+/// Limits the number of running calls, and of calls that wait for a slot.
 pub(crate) struct ConcurrencyLimit {
     running: Arc<Semaphore>,
     waiting: Semaphore,
@@ -88,19 +88,19 @@ impl ConcurrencyLimit {
         self.max_waiting.saturating_sub(self.waiting.available_permits())
     }
 
-    /// The call runs until the permit is dropped.
+    /// The call holds its slot until the permit is dropped.
     pub(crate) async fn acquire(&self) -> Result<OwnedSemaphorePermit, CallError> {
         if let Ok(permit) = Arc::clone(&self.running).try_acquire_owned() {
             return Ok(permit);
         }
         let overloaded = || CallError::Overloaded("calls");
-        let _place = self.waiting.try_acquire().map_err(|_| overloaded())?;
-        let turn = tokio::time::timeout(self.max_wait, Arc::clone(&self.running).acquire_owned()).await;
-        turn.map_err(|_| overloaded())?.map_err(|_| overloaded())
+        let _queue_slot = self.waiting.try_acquire().map_err(|_| overloaded())?;
+        let acquired = tokio::time::timeout(self.max_wait, Arc::clone(&self.running).acquire_owned()).await;
+        acquired.map_err(|_| overloaded())?.map_err(|_| overloaded())
     }
 }
 
-/// Limits the open streams, of all tokens and of each.
+/// Limits the number of open streams, in total and per token.
 pub(crate) struct StreamLimit {
     all: Arc<Semaphore>,
     max: usize,
@@ -124,18 +124,18 @@ impl StreamLimit {
         self.max.saturating_sub(self.all.available_permits())
     }
 
-    /// The stream counts until the permit is dropped. `copies` instances share the token; each needs one stream, and a second while it
-    /// reconnects.
-    pub(crate) fn acquire(&self, token: &TokenName, copies: usize) -> Result<StreamPermit, CallError> {
-        let of_all =
+    /// The stream counts until the permit is dropped. `instances` is the number of consumer instances that share the
+    /// token; each needs one stream, and a second one while it reconnects.
+    pub(crate) fn acquire(&self, token: &TokenName, instances: usize) -> Result<StreamPermit, CallError> {
+        let total_permit =
             Arc::clone(&self.all).try_acquire_owned().map_err(|_| CallError::Overloaded("streams"))?;
         let mut by_token = lock(&self.by_token);
         let open = by_token.entry(token.clone()).or_default();
-        if *open >= self.max_per_token.max(2 * copies) {
+        if *open >= self.max_per_token.max(2 * instances) {
             return Err(CallError::Overloaded("streams with this token"));
         }
         *open += 1;
-        Ok(StreamPermit { token: token.clone(), by_token: Arc::clone(&self.by_token), _of_all: of_all })
+        Ok(StreamPermit { token: token.clone(), by_token: Arc::clone(&self.by_token), _of_all: total_permit })
     }
 }
 
@@ -166,15 +166,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_copies_of_a_consumer_each_have_a_stream_and_one_more_while_they_come_back() {
+    fn each_instance_of_a_consumer_may_open_two_streams() {
         let limit = StreamLimit::new(&Limits { streams: 100, streams_per_token: 2, ..Limits::default() });
         let token = "shop".parse().unwrap();
-        let open = |copies, most: usize| {
-            let permits: Vec<_> = std::iter::from_fn(|| limit.acquire(&token, copies).ok()).collect();
-            assert_eq!(permits.len(), most, "{copies} copies");
+        let open = |instances, expected: usize| {
+            let permits: Vec<_> = std::iter::from_fn(|| limit.acquire(&token, instances).ok()).collect();
+            assert_eq!(permits.len(), expected, "{instances} instances");
         };
         open(0, 2);
         open(5, 10);
-        assert_eq!(limit.open(), 0, "a permit that is dropped counts no more");
+        assert_eq!(limit.open(), 0, "dropped permits are released");
     }
 }

@@ -1,4 +1,4 @@
-//! The metrics of a node, as OpenMetrics. They are computed on request, so that none can be out of date.
+//! A node's metrics in OpenMetrics format. They are computed on each request, so they are never stale.
 
 use std::{collections::BTreeSet, fs, sync::atomic::AtomicU64, time::Duration};
 
@@ -46,19 +46,19 @@ fn render(
 ) -> String {
     let mut registry = Registry::default();
     let resident = resident_bytes().unwrap_or_default();
-    // Dashboards for any process look for this name. It also stands among our own.
-    Metrics(&mut registry).set("process_resident_memory_bytes", "Memory of this process", resident);
+    // Generic process dashboards expect this name without a prefix. It is exported with our prefix too.
+    Metrics(&mut registry).set("process_resident_memory_bytes", "Resident memory of this process", resident);
     let mut metrics = Metrics(registry.sub_registry_with_prefix("revolve"));
-    metrics.set("process_resident_memory_bytes", "Memory of this process", resident);
+    metrics.set("process_resident_memory_bytes", "Resident memory of this process", resident);
     let version = [(crate::version::current().to_owned(), 1)];
-    metrics.set_each("build_info", "The program", "version", version);
+    metrics.set_each("build_info", "The version of this binary", "version", version);
     let ready = readiness::unready(status, is_stopping).is_empty();
-    metrics.set("ready", "Whether this node is ready, as /readyz says", ready.into());
+    metrics.set("ready", "Whether this node is ready, as reported by /readyz", ready.into());
     raft(&mut metrics, status);
     storage(&mut metrics, status);
     service_load(&mut metrics, load);
     certificates(&mut metrics, now, status.certificate_expires, client_certificate_expires);
-    let help = "How long certificates are good that this node issues itself";
+    let help = "Lifetime of the certificates that this node issues to itself";
     metrics.set("certificate_lifetime_seconds", help, certificate_lifetime.0 / 1_000);
     resources(&mut metrics, state, now);
     jobs(&mut metrics, state, now);
@@ -66,7 +66,7 @@ fn render(
     findings(&mut metrics, found);
     keys(&mut metrics, state);
     let mut text = String::new();
-    encode(&mut text, &registry).expect("writing into memory does not fail");
+    encode(&mut text, &registry).expect("writing to a string cannot fail");
     text
 }
 
@@ -92,7 +92,12 @@ impl Metrics<'_> {
         label: &str,
         values: impl IntoIterator<Item = (String, u64)>,
     ) {
-        self.set_floats(name, help, label, values.into_iter().map(|(of, value)| (of, value as f64)));
+        self.set_floats(
+            name,
+            help,
+            label,
+            values.into_iter().map(|(label_value, value)| (label_value, value as f64)),
+        );
     }
 
     fn set_floats(
@@ -103,8 +108,8 @@ impl Metrics<'_> {
         values: impl IntoIterator<Item = (String, f64)>,
     ) {
         let family = Family::<Vec<(String, String)>, Value>::default();
-        for (of, value) in values {
-            family.get_or_create(&vec![(label.to_owned(), of)]).set(value);
+        for (label_value, value) in values {
+            family.get_or_create(&vec![(label.to_owned(), label_value)]).set(value);
         }
         self.0.register(name, help, family);
     }
@@ -112,7 +117,7 @@ impl Metrics<'_> {
 
 fn findings(metrics: &mut Metrics, found: &[api::v1::Finding]) {
     let count = |kind: Kind| found.iter().filter(|it| it.kind == kind.as_str()).count();
-    let help = "Findings about machine identities and break-glass; at most 51 of a kind";
+    let help = "Findings about machine identities and break-glass; at most 51 per kind";
     metrics.set_each(
         "findings",
         help,
@@ -125,19 +130,15 @@ fn findings(metrics: &mut Metrics, found: &[api::v1::Finding]) {
             .get_or_create(&[("kind", kind.as_str()), ("severity", kind.severity().as_str())])
             .set(to_u64(count(kind)).cast_signed());
     }
-    metrics.0.register("findings_open", "All findings; at most 51 of a kind", family);
+    metrics.0.register("findings_open", "All findings; at most 51 per kind", family);
 }
 
 fn raft(metrics: &mut Metrics, status: &Status) {
-    metrics.set("raft_term", "The term", status.term);
-    metrics.set("raft_is_leader", "Whether this node leads", status.is_leader.into());
+    metrics.set("raft_term", "The current Raft term", status.term);
+    metrics.set("raft_is_leader", "Whether this node is the leader", status.is_leader.into());
     metrics.set("raft_has_leader", "Whether this node knows a leader", status.leader.is_some().into());
-    metrics.set("raft_voters", "The nodes that vote", to_u64(status.voters.len()));
-    metrics.set(
-        "raft_voters_changing",
-        "Whether a change of the voters is under way",
-        status.changing.into(),
-    );
+    metrics.set("raft_voters", "Number of voters", to_u64(status.voters.len()));
+    metrics.set("raft_voters_changing", "Whether a change of voters is in progress", status.changing.into());
     metrics.set("raft_log_last_index", "The last entry in the log", status.last_log.unwrap_or_default());
     let committed = status.committed.unwrap_or_default();
     metrics.set("raft_log_committed_index", "The last entry known to be committed", committed);
@@ -145,17 +146,17 @@ fn raft(metrics: &mut Metrics, status: &Status) {
     metrics.set("raft_log_purged_index", "The last entry purged", status.purged.unwrap_or_default());
     metrics.set(
         "raft_snapshot_index",
-        "The entry the newest snapshot reaches to",
+        "The last entry in the newest snapshot",
         status.snapshot.unwrap_or_default(),
     );
     metrics.set(
         "raft_snapshot_frames_received",
-        "Frames of snapshots taken from other nodes since the start",
+        "Snapshot frames received from other nodes since startup",
         status.snapshot_frames,
     );
     let peers = || status.peers.iter();
     let reachable = peers().map(|(node, peer)| (node.to_string(), peer.reachable.into()));
-    metrics.set_each("raft_peer_reachable", "Whether the leader hears the node", "node", reachable);
+    metrics.set_each("raft_peer_reachable", "Whether the leader can reach the node", "node", reachable);
     let last = status.last_log.unwrap_or_default();
     let lag = peers().map(|(node, peer)| {
         (node.to_string(), peer.matched.map_or(last, |matched| last.saturating_sub(matched)))
@@ -165,28 +166,37 @@ fn raft(metrics: &mut Metrics, status: &Status) {
 
 fn storage(metrics: &mut Metrics, status: &Status) {
     let admitted = status.admission == Admission::Admitted;
-    metrics.set("storage_admitted", "Whether this node takes part with its storage", admitted.into());
-    metrics.set("storage_full", "Whether the disk is full and nothing more is taken on", status.full.into());
-    metrics.set("storage_free_bytes", "Room on the disk of this node", status.room);
+    metrics.set(
+        "storage_admitted",
+        "Whether this node's storage is admitted to the cluster",
+        admitted.into(),
+    );
+    metrics.set("storage_full", "Whether the disk is full and new writes are refused", status.full.into());
+    metrics.set("storage_free_bytes", "Free space on this node's disk", status.room);
     let help = "Whether this node could find its cluster again if its disk were replaced";
     metrics.set("members_kept", help, status.members_kept.into());
     let off = Duration::from_millis(status.clock_off.unwrap_or_default().unsigned_abs()).as_secs_f64();
-    metrics.set_float("clock_off_seconds", "How far the wall clock is off while it is not followed", off);
+    metrics.set_float(
+        "clock_off_seconds",
+        "Offset of the wall clock while this node does not follow it",
+        off,
+    );
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    metrics.set("process_open_fds", "Files and connections this process holds open", to_u64(open));
+    metrics.set("process_open_fds", "Open file descriptors of this process", to_u64(open));
 }
 
 fn service_load(metrics: &mut Metrics, load: &Load) {
     metrics.set("calls_looking", "Read-only calls in progress", to_u64(load.reads));
     metrics.set("calls_changing", "All other calls in progress", to_u64(load.writes));
-    metrics.set("calls_waiting", "Calls that wait until others are answered", to_u64(load.waiting));
-    metrics.set("streams_open", "Streams open", to_u64(load.streams));
+    metrics.set("calls_waiting", "Calls waiting for a concurrency slot", to_u64(load.waiting));
+    metrics.set("streams_open", "Open streams", to_u64(load.streams));
 }
 
 fn certificates(metrics: &mut Metrics, now: Time, peer: Time, client: Option<Time>) {
-    let shown = [("peer", Some(peer)), ("client", client)];
-    let left = shown.into_iter().filter_map(|(kind, end)| Some((kind.to_owned(), end?.since(now).0 / 1_000)));
-    let help = "How long the certificate that this node shows is still good";
+    let expiries = [("peer", Some(peer)), ("client", client)];
+    let left =
+        expiries.into_iter().filter_map(|(kind, end)| Some((kind.to_owned(), end?.since(now).0 / 1_000)));
+    let help = "Time until the certificate that this node presents expires";
     metrics.set_each("certificate_expiry_seconds", help, "kind", left);
 }
 
@@ -199,7 +209,7 @@ fn resources(metrics: &mut Metrics, state: &State, now: Time) {
     metrics.set("restore_observing", help, state.is_observing().into());
     metrics.set(
         "schedules_overdue",
-        "Schedules whose instant has passed without a rotation",
+        "Schedules whose fire time has passed without a rotation",
         to_u64(overdue),
     );
     metrics.set("feed_revision", "The last revision of the feed", state.revision());
@@ -210,15 +220,15 @@ fn resources(metrics: &mut Metrics, state: &State, now: Time) {
         "When the last backup was taken; 0 before the first",
         backup,
     );
-    let help = "Active versions that did not log in when they were tried last";
+    let help = "Active versions whose last test login failed";
     metrics.set("logins_refused", help, to_u64(state.refused_logins().count()));
-    let help = "Active versions that a store does not hold or does not take";
+    let help = "Active versions that a store lacks or rejects";
     metrics.set("stores_outdated", help, to_u64(state.wrong_stores().count()));
     let reviews = state.reviews_due(now).count();
     metrics.set("reviews_overdue", "Identities and exceptions that are overdue for review", to_u64(reviews));
 }
 
-/// Rotations, grants and their steps.
+/// Registers the metrics of rotations, grants and their steps.
 fn jobs(metrics: &mut Metrics, state: &State, now: Time) {
     let mut rotations = Vec::new();
     let mut grants = Vec::new();
@@ -236,19 +246,19 @@ fn jobs(metrics: &mut Metrics, state: &State, now: Time) {
         (name.to_owned(), to_u64(rotations.iter().filter(|stage| stage.as_str() == name).count()))
     });
     metrics.set_each("rotations_in_stage", "Rotations that have not ended, by stage", "stage", by_stage);
-    let at = |wanted: GrantStage| to_u64(grants.iter().filter(|grant| grant.stage == wanted).count());
-    metrics.set("grants_active", "Break-glass grants in force", at(GrantStage::Active));
+    let at = |expected: GrantStage| to_u64(grants.iter().filter(|grant| grant.stage == expected).count());
+    metrics.set("grants_active", "Active break-glass grants", at(GrantStage::Active));
     let past_end = grants
         .iter()
         .filter(|grant| status::may_have_user(grant) && grant.expires.is_some_and(|end| end < now));
     metrics.set(
         "grants_past_end",
-        "Break-glass grants whose end has passed and whose user may still be at the target",
+        "Expired break-glass grants whose user may still exist at the target",
         to_u64(past_end.count()),
     );
     metrics.set(
         "grants_awaiting_review",
-        "Break-glass grants that ended and nobody has reviewed",
+        "Break-glass grants that have ended and await review",
         at(GrantStage::AwaitingReview),
     );
     let nodes = || state.nodes().values().map(|node| node.id);
@@ -276,27 +286,27 @@ fn consumers(metrics: &mut Metrics, state: &State, now: Time) {
         late.push((consumer.name.to_string(), to_u64(overdue.count())));
         lag.push((consumer.name.to_string(), to_u64(outstanding.count())));
     }
-    metrics.set_each("consumer_lag_events", "Events that the consumer has not answered", "consumer", lag);
+    metrics.set_each("consumer_lag_events", "Events that the consumer has not acknowledged", "consumer", lag);
     metrics.set_each(
         "consumer_oldest_unanswered_seconds",
-        "Age of the oldest event that the consumer has not answered",
+        "Age of the oldest event that the consumer has not acknowledged",
         "consumer",
         age,
     );
-    let help = "Events that the consumer has not answered by their deadline";
+    let help = "Events that the consumer has not acknowledged by their deadline";
     metrics.set_each("consumer_overdue_events", help, "consumer", late);
     let rows = || state.consumers().values();
-    let help = "How long the newest event took that the consumer has received";
-    let took =
+    let help = "Latency of the last event that the consumer received";
+    let latencies =
         rows().map(|row| (row.name.to_string(), Duration::from_millis(row.received_after.0).as_secs_f64()));
-    metrics.set_floats("consumer_received_after_seconds", help, "consumer", took);
-    let help = "How long the newest event took that the consumer has enforced";
-    let took =
+    metrics.set_floats("consumer_received_after_seconds", help, "consumer", latencies);
+    let help = "Latency of the last event that the consumer enforced";
+    let latencies =
         rows().map(|row| (row.name.to_string(), Duration::from_millis(row.enforced_after.0).as_secs_f64()));
-    metrics.set_floats("consumer_enforced_after_seconds", help, "consumer", took);
+    metrics.set_floats("consumer_enforced_after_seconds", help, "consumer", latencies);
 }
 
-/// Takes KiB from `/proc/self/status`: other files count in pages, whose size differs between machines.
+/// Reads `/proc/self/status`, which reports KiB. Other files report pages, whose size differs between hosts.
 fn resident_bytes() -> Option<u64> {
     resident(&fs::read_to_string("/proc/self/status").ok()?)
 }
@@ -315,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_figure_has_a_help_text_and_a_value() {
+    fn every_metric_has_a_help_text_and_a_value() {
         let (state, load) = (State::default(), Load::default());
         let text = render(
             &Status::default(),
@@ -357,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_told_in_bytes_and_under_the_name_that_all_processes_use() {
+    fn memory_is_reported_in_bytes_under_the_standard_name() {
         let status = "VmHWM:\t   99 kB\nVmRSS:\t   12 kB\nRssAnon:\t 7 kB\n";
         assert_eq!(resident(status), Some(12 * 1_024));
         let (state, load) = (State::default(), Load::default());

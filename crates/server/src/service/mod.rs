@@ -1,4 +1,4 @@
-//! The calls of operators, consumers and new nodes: functions from a request to an answer.
+//! API handlers for operators, consumers and new nodes. Each maps a request to a response.
 
 pub(crate) mod admin;
 pub(crate) mod approval;

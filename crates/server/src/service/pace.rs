@@ -1,13 +1,13 @@
-//! Makes long work yield, so that other calls are served and cancelled work stops.
+//! Makes long computations yield, so that other calls are served and cancelled work stops.
 
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// How long a piece of work keeps others waiting.
+/// How long a computation may run before it yields.
 const TURN: Duration = Duration::from_millis(5);
 
-/// Work in many small parts, on the threads that answer calls.
+/// Yields periodically during a computation that runs in many small parts on the async runtime.
 pub(crate) struct Pace(Instant);
 
 impl Pace {
@@ -15,7 +15,7 @@ impl Pace {
         Self(Instant::now())
     }
 
-    /// To be called after each part. The work ends here when its caller has left.
+    /// Call this after each part. If the request was cancelled, the computation stops here.
     pub(crate) async fn part_done(&mut self) {
         if self.0.elapsed() >= TURN {
             tokio::task::yield_now().await;
@@ -24,8 +24,9 @@ impl Pace {
     }
 }
 
-/// Does work that cannot be divided while another thread answers the calls.
+/// Runs a computation that cannot be split, and moves this thread's other tasks to another thread meanwhile.
 pub(crate) fn aside<T>(work: impl FnOnce() -> T) -> T {
-    let has_others = Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if has_others { tokio::task::block_in_place(work) } else { work() }
+    let is_multi_thread =
+        Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if is_multi_thread { tokio::task::block_in_place(work) } else { work() }
 }

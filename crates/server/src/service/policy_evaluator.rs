@@ -1,5 +1,5 @@
-//! Evaluates policies before a command is proposed. The decision travels with the command and holds only while the policies are
-//! unchanged.
+//! Evaluates policies before a command is proposed. The decision is attached to the command, and is valid only while
+//! the policies are unchanged.
 
 use std::{
     net::IpAddr,
@@ -23,54 +23,63 @@ use model::{
     resource::credential::Credential,
     time::{Span, Time},
 };
-use policy::{Action, Kind, Policies, PolicyContext, PolicyEntity, PolicyRequest};
+use policy::{Action, Kind, Policies, PolicyContext, PolicyEntity, PolicyError, PolicyRequest};
 
 use super::pace::aside;
 use crate::auth::authenticator::Caller;
 
-/// How a workload has shown who it is, as `context.proof` says it.
+/// Returns the value of `context.proof`, which tells policies how a workload authenticated.
 pub(crate) const fn proof_word(is_exchanged: bool) -> &'static str {
     if is_exchanged { "exchanged" } else { "token" }
 }
 
-/// The policies of a state, read once.
+/// Why the policies do not allow an active lease to continue.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LeasePolicyError {
+    #[error(transparent)]
+    InvalidPolicy(#[from] PolicyError),
+    #[error("{reason}")]
+    Denied { reason: String },
+}
+
+/// Evaluates the policies of a state, and caches their parsed form.
 #[derive(Default)]
 pub(crate) struct PolicyEvaluator {
     read: Mutex<Read>,
 }
 
-/// With the version that they are of.
+/// The parsed policies and their version.
 type Read = Option<(u64, Arc<Policies>)>;
 
-fn known(read: &Read, version: u64) -> Option<Arc<Policies>> {
-    read.as_ref().filter(|(of, _)| *of == version).map(|(_, policies)| Arc::clone(policies))
+fn known(cache: &Read, version: u64) -> Option<Arc<Policies>> {
+    cache.as_ref().filter(|(cached, _)| *cached == version).map(|(_, policies)| Arc::clone(policies))
 }
 
 impl PolicyEvaluator {
-    /// What the policies say of a command. `None` where they are not asked.
+    /// Evaluates the policies for a command. Returns `None` if policies do not apply to it.
     pub(crate) fn decide(
         &self,
         state: &State,
         caller: &Caller,
-        from: &str,
+        client_address: &str,
         command: &Command,
         now: Time,
     ) -> Option<Decision> {
         if state.level() < Level::SECOND {
             return None;
         }
-        let mut questions = questions(state, caller, command, now);
-        for question in &mut questions {
-            question.context.address = address(state, from);
+        let mut requests = questions(state, caller, command, now);
+        for request in &mut requests {
+            request.context.address = address(state, client_address);
         }
-        let first = questions.first()?;
+        let first = requests.first()?;
         let request = serde_json::to_string(first).unwrap_or_default();
         let policies = self.policies_of(state);
         let mut verdict = Verdict::Allowed { by: String::new() };
-        for question in &questions {
+        for request in &requests {
             verdict = match &policies {
-                Ok(policies) => policies.judge(question),
-                Err(why) => Verdict::Denied { why: why.clone() },
+                Ok(policies) => policies.judge(request),
+                Err(error) => Verdict::Denied { why: error.to_string() },
             };
             if matches!(verdict, Verdict::Denied { .. }) {
                 break;
@@ -80,44 +89,45 @@ impl PolicyEvaluator {
     }
 
     /// Checks whether an existing lease would be renewed now, for the time that it has left.
-    pub(crate) fn allows(&self, state: &State, lease: &Grant, now: Time) -> Result<(), String> {
+    pub(crate) fn allows(&self, state: &State, lease: &Grant, now: Time) -> Result<(), LeasePolicyError> {
         let policies = self.policies_of(state)?;
         let check = |action, ttl| match of_lease(state, action, lease, ttl, now).map(|it| policies.judge(&it))
         {
-            Some(Verdict::Denied { why }) => Err(why),
+            Some(Verdict::Denied { why }) => Err(LeasePolicyError::Denied { reason: why }),
             Some(Verdict::Allowed { .. }) | None => Ok(()),
         };
-        let left = lease.expires.unwrap_or_default().since(now.max(state.now()));
+        let remaining = lease.expires.unwrap_or_default().since(now.max(state.now()));
         // A policy that limits only the length of renewals does not end a longer lease that may be issued.
-        check(Action::Renew, left).or_else(|why| {
-            check(Action::Renew, Span(0)).and_then(|()| check(Action::Issue, left)).map_err(|_| why)
+        check(Action::Renew, remaining).or_else(|denial| {
+            check(Action::Renew, Span(0)).and_then(|()| check(Action::Issue, remaining)).map_err(|_| denial)
         })
     }
 
-    /// A policy that this program cannot read was declared by a newer one: nobody knows what it forbids.
-    fn policies_of(&self, state: &State) -> Result<Arc<Policies>, String> {
+    /// Fails if a policy cannot be parsed. A newer version declared that policy, and this node cannot tell what it
+    /// forbids.
+    fn policies_of(&self, state: &State) -> Result<Arc<Policies>, PolicyError> {
         let version = state.policy_version();
         // The lock is held for long only while policies are parsed.
-        if let Some(policies) = self.read.try_lock().ok().and_then(|read| known(&read, version)) {
+        if let Some(policies) = self.read.try_lock().ok().and_then(|cache| known(&cache, version)) {
             return Ok(policies);
         }
         aside(|| {
-            let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(policies) = known(&read, version) {
+            let mut cache = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(policies) = known(&cache, version) {
                 return Ok(policies);
             }
             let texts = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
-            let policies = Policies::read(texts).map(Arc::new).map_err(|error| error.to_string())?;
-            *read = Some((version, Arc::clone(&policies)));
+            let policies = Policies::read(texts).map(Arc::new)?;
+            *cache = Some((version, Arc::clone(&policies)));
             Ok(policies)
         })
     }
 }
 
-/// The policy requests for a command. Most commands need none, and some need several.
+/// Builds the policy requests for a command. Most commands need none, and some need several.
 fn questions(state: &State, caller: &Caller, command: &Command, now: Time) -> Vec<PolicyRequest> {
-    if let Some(question) = for_lease(state, caller, command, now) {
-        return vec![question];
+    if let Some(request) = for_lease(state, caller, command, now) {
+        return vec![request];
     }
     let person = || person(state, caller);
     let of_grant = |action, id: &GrantId| {
@@ -146,21 +156,21 @@ fn questions(state: &State, caller: &Caller, command: &Command, now: Time) -> Ve
             .into_iter()
             .collect();
     }
-    let (about, reason_code) = if let Command::Revoke(it) = command {
+    let (resources, reason_code) = if let Command::Revoke(it) = command {
         (revoked(state, &it.subject), it.code.as_str())
     } else if let Command::LockIdentity(it) = command {
         (vec![identity(state, &it.name)], "hold")
     } else {
         return Vec::new();
     };
-    let ask = |thing| {
+    let revoke_request = |resource| {
         let context = PolicyContext { reason_code: reason_code.to_owned(), ..PolicyContext::default() };
-        PolicyRequest { context, ..PolicyRequest::new(Action::Revoke, person(), thing, now) }
+        PolicyRequest { context, ..PolicyRequest::new(Action::Revoke, person(), resource, now) }
     };
-    about.into_iter().map(ask).collect()
+    resources.into_iter().map(revoke_request).collect()
 }
 
-/// The request for a command that issues or renews a lease.
+/// Builds the policy request for a command that issues or renews a lease.
 fn for_lease(state: &State, caller: &Caller, command: &Command, now: Time) -> Option<PolicyRequest> {
     let by = caller.principal.clone();
     let proof = proof_word(caller.token.as_str().starts_with(EXCHANGED));
@@ -178,22 +188,22 @@ fn for_lease(state: &State, caller: &Caller, command: &Command, now: Time) -> Op
             gate: it.gate.as_ref().map(ToString::to_string).unwrap_or_default(),
             ..PolicyContext::default()
         };
-        let question =
+        let request =
             PolicyRequest::new(Action::Issue, identity(state, &it.identity), target(state, &it.target), now);
-        return Some(PolicyRequest { context: as_declared(state, &it.identity, context), ..question });
+        return Some(PolicyRequest { context: as_declared(state, &it.identity, context), ..request });
     }
     let Command::RenewLease(it) = command else { return None };
     let row = state.grants().get(&it.id)?;
     let (lease, login) =
         (row.lease.as_ref()?, TaskLogin { target: row.target.clone(), role: row.role.clone() });
     let ttl = state.effective_lease_ttl(&lease.identity, &login, &lease.task, it.ttl, now);
-    let question = of_lease(state, Action::Renew, row, ttl, now)?;
-    // A gate renews in the place of the workload that it has let in.
+    let request = of_lease(state, Action::Renew, row, ttl, now)?;
+    // A gate renews on behalf of the workload that it admitted.
     if state.gate_of(it.id).is_some() {
-        return Some(question);
+        return Some(request);
     }
-    let context = PolicyContext { proof: proof.to_owned(), by, ..question.context };
-    Some(PolicyRequest { context, ..question })
+    let context = PolicyContext { proof: proof.to_owned(), by, ..request.context };
+    Some(PolicyRequest { context, ..request })
 }
 
 fn of_lease(state: &State, action: Action, row: &Grant, ttl: Span, now: Time) -> Option<PolicyRequest> {
@@ -211,18 +221,18 @@ fn of_lease(state: &State, action: Action, row: &Grant, ttl: Span, now: Time) ->
         address: address(state, &lease.issued_to),
         ..PolicyContext::default()
     };
-    let question =
+    let request =
         PolicyRequest::new(action, identity(state, &lease.identity), target(state, &row.target), now);
-    Some(PolicyRequest { context: as_declared(state, &lease.identity, context), ..question })
+    Some(PolicyRequest { context: as_declared(state, &lease.identity, context), ..request })
 }
 
-/// Gives a subtask the name and the step of its declared task, because the workload has chosen its own.
+/// Replaces a subtask's name and step with those of its declared task, because the workload chooses the subtask's.
 fn as_declared(state: &State, identity: &IdentityName, context: PolicyContext) -> PolicyContext {
     let Some(root) = state.declared_root(identity, &context.task) else { return context };
     PolicyContext { task: root.name.to_string(), step: root.step_name().to_owned(), ..context }
 }
 
-/// Older nodes could not read a recorded request that has one.
+/// Returns `None` below feature level 3, because older nodes cannot parse a recorded request with an address.
 fn address(state: &State, text: &str) -> Option<IpAddr> {
     text.parse().ok().filter(|_| state.level() >= Level::THIRD)
 }
@@ -235,13 +245,13 @@ fn person(state: &State, caller: &Caller) -> PolicyEntity {
     }
 }
 
-/// A lease of a task with steps is for its current step, whichever step the request names.
+/// For a task with steps, a lease belongs to the current step, whichever step the request names.
 fn step_of(state: &State, lease: &IssueLease) -> String {
     let current = state.task_of(&lease.identity, &lease.task).and_then(Task::present);
     current.map_or(&lease.step, |step| &step.name).clone()
 }
 
-/// The person for whom a task with steps is done.
+/// Returns the person on whose behalf a task with steps runs.
 fn done_for(state: &State, task: &str) -> String {
     let task = task.parse().ok().and_then(|name| state.tasks().get(&name));
     task.map(|task| task.on_behalf_of.clone()).unwrap_or_default()
@@ -260,9 +270,9 @@ fn revoked(state: &State, subject: &Subject) -> Vec<PolicyEntity> {
 }
 
 pub(crate) fn identity(state: &State, name: &IdentityName) -> PolicyEntity {
-    let thing = PolicyEntity::new(Kind::Identity, name).with("risk", state.standing_of(name).risk.as_str());
-    let Some(row) = state.identities().get(name) else { return thing };
-    thing
+    let entity = PolicyEntity::new(Kind::Identity, name).with("risk", state.standing_of(name).risk.as_str());
+    let Some(row) = state.identities().get(name) else { return entity };
+    entity
         .with("owner", &row.owner)
         .with("environment", &row.environment)
         .with("workload", &row.workload)
@@ -276,30 +286,30 @@ fn target(state: &State, name: &TargetName) -> PolicyEntity {
 }
 
 fn credential(state: &State, row: &Credential) -> PolicyEntity {
-    let thing = PolicyEntity::new(Kind::Credential, &row.name)
+    let entity = PolicyEntity::new(Kind::Credential, &row.name)
         .with("identity", row.identity.as_str())
         .with("target", row.target.as_str());
-    let Some(identity) = state.identities().get(&row.identity) else { return thing };
-    thing.with("owner", &identity.owner).with("environment", &identity.environment)
+    let Some(identity) = state.identities().get(&row.identity) else { return entity };
+    entity.with("owner", &identity.owner).with("environment", &identity.environment)
 }
 
 /// Rebuilds a recorded request with the current attributes of its entities.
-fn again(state: &State, asked: &str, at: Time) -> Option<PolicyRequest> {
-    let question: PolicyRequest = serde_json::from_str(asked).ok()?;
-    let fresh = |thing: PolicyEntity| {
-        let known = match thing.kind {
-            Kind::Identity => thing.name.parse().ok().map(|name| identity(state, &name)),
-            Kind::Target => thing.name.parse().ok().map(|name| target(state, &name)),
+fn again(state: &State, recorded: &str, at: Time) -> Option<PolicyRequest> {
+    let request: PolicyRequest = serde_json::from_str(recorded).ok()?;
+    let refresh = |entity: PolicyEntity| {
+        let current = match entity.kind {
+            Kind::Identity => entity.name.parse().ok().map(|name| identity(state, &name)),
+            Kind::Target => entity.name.parse().ok().map(|name| target(state, &name)),
             Kind::Credential => {
-                let row = thing.name.parse().ok().and_then(|name| state.credentials().get(&name));
+                let row = entity.name.parse().ok().and_then(|name| state.credentials().get(&name));
                 row.map(|row| credential(state, row))
             }
             Kind::Person => None,
         };
-        known.unwrap_or(thing)
+        current.unwrap_or(entity)
     };
-    let (principal, resource) = (fresh(question.principal), fresh(question.resource));
-    Some(PolicyRequest { principal, resource, now: at, ..question })
+    let (principal, resource) = (refresh(request.principal), refresh(request.resource));
+    Some(PolicyRequest { principal, resource, now: at, ..request })
 }
 
 pub(crate) struct ChangedDecision {
@@ -311,21 +321,21 @@ pub(crate) struct ChangedDecision {
 /// Re-evaluates the requests of the last `since`. Returns their count and the decisions that changed.
 pub(crate) fn simulate(
     state: &State,
-    others: &Policies,
+    policies: &Policies,
     since: Span,
     now: Time,
 ) -> (u32, Vec<ChangedDecision>) {
-    let first = Time(now.0.saturating_sub(since.0));
-    let (mut judged, mut changed) = (0, Vec::new());
-    for row in state.asked().values().filter(|row| row.at >= first) {
+    let cutoff = Time(now.0.saturating_sub(since.0));
+    let (mut evaluated, mut changed) = (0, Vec::new());
+    for row in state.asked().values().filter(|row| row.at >= cutoff) {
         let Some(question) = again(state, &row.request, row.at) else { continue };
-        judged += 1;
-        let verdict = others.judge(&question);
+        evaluated += 1;
+        let verdict = policies.judge(&question);
         if matches!(verdict, Verdict::Denied { .. }) != row.denied {
             changed.push(ChangedDecision { at: row.at, question, verdict });
         }
     }
-    (judged, changed)
+    (evaluated, changed)
 }
 
 #[cfg(test)]

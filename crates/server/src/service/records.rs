@@ -1,4 +1,4 @@
-//! Takes the heads and summaries of the records that gates keep.
+//! The gRPC service that accepts the chain heads and summaries of gate records.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 use super::{call::Call, context::ServiceContext, gate::own_gate};
 use crate::{auth::permission::Action, error::CallError};
 
-/// A gate stays well below these, and so the command fits an entry of the log.
+/// Limits that keep the command within one log entry. Gates stay well below them.
 const COMMIT_BYTES: usize = 900 << 10;
 const SUMMARIES: usize = 2_048;
 
@@ -74,15 +74,15 @@ async fn commit(
         (bytes("chain", &request.chain)?, bytes("signature", &request.signature)?);
     let signed = api::records::signed_text(&request.chain, request.number, &request.previous, &request.hash);
     if UnparsedPublicKey::new(&ED25519, chain).verify(signed.as_bytes(), &signature).is_err() {
-        return Err(FieldError::new("signature", "the key of the chain has not signed this segment").into());
+        return Err(FieldError::new("signature", "was not made with the chain's key").into());
     }
     if request.summaries.len() > SUMMARIES {
-        return Err(FieldError::new("summaries", format!("a segment has at most {SUMMARIES}")).into());
+        return Err(FieldError::new("summaries", format!("a segment may have at most {SUMMARIES}")).into());
     }
-    // What is refused here would hold up the chain for good.
-    let (named, nameless): (Vec<_>, Vec<_>) =
+    // Skip summaries with an invalid identity. Refusing the segment would block the chain permanently.
+    let (valid, invalid): (Vec<_>, Vec<_>) =
         request.summaries.into_iter().partition(|it| it.identity.parse::<IdentityName>().is_ok());
-    let databases = if state.level() >= Level::FOURTH { databases(&named) } else { Vec::new() };
+    let databases = if state.level() >= Level::FOURTH { databases(&valid) } else { Vec::new() };
     let command = CommitSegment {
         gate,
         chain,
@@ -92,16 +92,16 @@ async fn commit(
         after_loss: request.after_loss,
         sealed: Time(request.sealed_ms),
         sent: Time(request.sent_ms),
-        summaries: named.into_iter().map(summary).collect::<Result<_, _>>()?,
+        summaries: valid.into_iter().map(summary).collect::<Result<_, _>>()?,
         databases,
     };
-    let mut foreign: Vec<String> = nameless.into_iter().map(|it| it.identity).collect();
+    let mut foreign: Vec<String> = invalid.into_iter().map(|it| it.identity).collect();
     foreign.extend(state.foreign_identities(&command).iter().map(ToString::to_string));
     call.propose(command).await?;
     Ok(v1::CommitSegmentResponse { foreign })
 }
 
-/// Empty entries at the end of a list are left out, because a stored command must not end with a long run of zero bytes.
+/// Trims trailing empty entries, because a stored command must not end with a long run of zero bytes.
 fn databases(summaries: &[v1::CallSummary]) -> Vec<Vec<String>> {
     fn trimmed<T: Default + PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
         let mut items: Vec<T> = items.collect();
@@ -143,14 +143,14 @@ fn group(wire: v1::CallGroup) -> Result<CallGroup, FieldError> {
         bytes,
         database: _,
     } = wire;
-    let known = CallOutcome::ALL.into_iter().find(|it| it.as_str() == outcome);
-    let outcome = known.ok_or_else(|| FieldError::new("outcome", "it is not known to this node"))?;
+    let parsed = CallOutcome::ALL.into_iter().find(|it| it.as_str() == outcome);
+    let outcome = parsed.ok_or_else(|| FieldError::new("outcome", "is not known to this node"))?;
     Ok(CallGroup { listener, protocol, what, outcome, reason, approved_by, count, rows, bytes })
 }
 
 fn bytes<const N: usize>(field: &'static str, text: &str) -> Result<[u8; N], FieldError> {
     let mut bytes = [0; N];
     hex::decode_to_slice(text, &mut bytes)
-        .map_err(|_| FieldError::new(field, format!("it is not {N} bytes in hex")))?;
+        .map_err(|_| FieldError::new(field, format!("must be {N} bytes in hex")))?;
     Ok(bytes)
 }

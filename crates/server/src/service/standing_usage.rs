@@ -1,4 +1,4 @@
-//! Once a day the leader asks the target of each credential what its users may do and have done.
+//! Once a day, the leader reads from each credential's target which rights its users have and which they used.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use crate::reconcile::task;
 const EVERY: Span = Span::days(1);
 const AFTER_FAILURE: Span = Span::hours(1);
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Most credentials in one round; the others are next.
+/// The maximum number of credentials in one round. The rest follow in the next round.
 const ROUND: usize = 128;
 const TARGETS_AT_ONCE: usize = 4;
 
@@ -40,7 +40,7 @@ pub(super) async fn run(context: &ServiceContext) -> Infallible {
     }
 }
 
-/// `not_before` remembers the looks that left nothing in the state.
+/// `not_before` holds the next attempt time of each credential, because some attempts leave no trace in the state.
 async fn round(context: &ServiceContext, not_before: &mut BTreeMap<CredentialName, Time>) {
     let (state, now) = (context.consensus.local(), context.consensus.now());
     if state.level() < Level::THIRD || state.is_observing() {
@@ -57,8 +57,8 @@ async fn round(context: &ServiceContext, not_before: &mut BTreeMap<CredentialNam
     {
         due.entry(row.target.clone()).or_default().push(row);
     }
-    let looks: Vec<_> = due.into_values().map(|rows| look_at_target(context, &state, rows)).collect();
-    let waits = stream::iter(looks).buffer_unordered(TARGETS_AT_ONCE).concat().await;
+    let measurements: Vec<_> = due.into_values().map(|rows| look_at_target(context, &state, rows)).collect();
+    let waits = stream::iter(measurements).buffer_unordered(TARGETS_AT_ONCE).concat().await;
     not_before.extend(waits.into_iter().map(|(name, wait)| (name, now.plus(wait))));
 }
 
@@ -66,7 +66,8 @@ fn last_look(state: &State, row: &Credential) -> Option<Time> {
     state.usage_sum(&row.identity, &Access::Credential(row.name.clone())).map(|sum| sum.at)
 }
 
-/// Says how long each credential is left alone. A look that fails loses nothing, because the target goes on counting.
+/// Returns how long to wait before measuring each credential again. A failed attempt loses no data, because the target
+/// keeps counting.
 async fn look_at_target(
     context: &ServiceContext,
     state: &State,
@@ -79,7 +80,7 @@ async fn look_at_target(
             match look(context, state, &row).await {
                 Ok(()) => wait = EVERY,
                 Err(fault) => {
-                    tracing::info!(credential = %row.name, error = fault.message, "its use was not measured");
+                    tracing::info!(credential = %row.name, error = fault.message, "failed to measure the credential's usage");
                     is_unreachable = fault.class == FailureClass::Unreachable;
                 }
             }
@@ -92,28 +93,30 @@ async fn look_at_target(
 async fn look(context: &ServiceContext, state: &State, row: &Credential) -> Result<(), Fault> {
     let check = task::check(state, &*context.keys, &row.target, None);
     let check = check.map_err(|error| Fault::permanent(error.to_string()))?;
-    let mut each = Vec::new();
+    let mut per_user = Vec::new();
     for user in users(state, row) {
-        each.push(
+        per_user.push(
             workers::steps::measure(check.clone(), user, None, Arc::clone(&context.tools), TIMEOUT).await?,
         );
     }
-    // Targets that never tell anything do not fill the log.
-    let is_news = |it: &Measurement| {
+    // Skip empty measurements, so that targets that report no usage do not fill the log.
+    let is_worth_recording = |it: &Measurement| {
         it.usage.coverage != Coverage::Unmeasured || !it.granted.is_empty() || last_look(state, row).is_some()
     };
-    let Some(measured) = each.into_iter().reduce(Measurement::joined).filter(is_news) else { return Ok(()) };
+    let Some(measured) = per_user.into_iter().reduce(Measurement::joined).filter(is_worth_recording) else {
+        return Ok(());
+    };
     let command = RecordUsage { credential: row.name.clone(), measured };
     let outcome = context.consensus.propose("system".to_owned(), command.into()).await;
     let outcome = outcome.map_err(|error| Fault::retryable(error.to_string()))?;
     outcome.map(drop).map_err(|refusal| Fault::permanent(refusal.message))
 }
 
-/// Of two users in turn, the second may not exist before its first version.
+/// With alternating users, skips a user that has no version yet, because it may not exist at the target.
 fn users(state: &State, row: &Credential) -> BTreeSet<String> {
-    let has_had_turn = |user: &&str| {
+    let exists = |user: &&str| {
         !matches!(row.strategy, Strategy::AlternatingUsers { .. })
             || state.versions_of(&row.name).any(|it| it.principal == **user)
     };
-    row.strategy.usernames().into_iter().filter(has_had_turn).map(str::to_owned).collect()
+    row.strategy.usernames().into_iter().filter(exists).map(str::to_owned).collect()
 }

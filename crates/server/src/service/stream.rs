@@ -1,4 +1,5 @@
-//! Streams of messages. A task fills a short channel until the reader leaves or is too slow, the token dies, or the node stops.
+//! Server-side streams. A task fills a bounded channel until the reader disconnects or is too slow, the token expires
+//! or is revoked, or the node stops.
 
 use std::{future, pin::Pin, sync::Arc, time::Duration};
 
@@ -14,9 +15,9 @@ use tonic::{Response, Status};
 use super::{call::Call, limits::StreamPermit};
 use crate::{error::CallError, reconcile::runtime};
 
-/// Messages that may wait for the reader.
+/// The number of messages buffered for the reader.
 const BUFFER: usize = 32;
-/// Least time between two checks whether the token still works.
+/// The minimum time between two checks of the caller's token.
 const TOKEN_CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) type Messages<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
@@ -30,7 +31,7 @@ pub(crate) struct StreamSender<M> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum StreamEnd {
     ReaderLeft,
-    /// Everything that was asked for is sent.
+    /// All requested messages were sent.
     Done,
     /// The reader receives the error.
     Failed(CallError),
@@ -42,7 +43,7 @@ impl From<CallError> for StreamEnd {
     }
 }
 
-/// Opens a stream that `fill` fills in a task of its own. An error comes after what the reader has not taken yet.
+/// Opens a stream and runs `fill` in a separate task. An error is delivered after the buffered messages.
 pub(crate) fn open<M, F, T>(call: Call, fill: F) -> Result<Response<Messages<M>>, Status>
 where
     M: Send + 'static,
@@ -64,7 +65,7 @@ where
             error = token_death(&call) => StreamEnd::Failed(error),
         };
         if let StreamEnd::Failed(error) = end {
-            // The reader may have left as well.
+            // The reader may have disconnected too.
             let _ = ended.send(call.refuse(&error));
         }
     });
@@ -72,8 +73,8 @@ where
     Ok(Response::new(Box::pin(ReceiverStream::new(receiver).map(Ok).chain(error))))
 }
 
-/// Sends the rows after `sent` in batches, and with `follow` new rows too. `rows_after` returns numbered messages, or none at the end.
-/// Returns the last number sent.
+/// Sends the rows after `sent` in batches; with `follow`, keeps sending new rows. `rows_after` returns numbered
+/// messages, or an empty list at the end. Returns the last number sent.
 pub(crate) async fn send_from<M, T>(
     call: &Call,
     sender: &StreamSender<M>,
@@ -111,7 +112,7 @@ impl<M> StreamSender<M> {
     }
 }
 
-/// Waits until the caller's token does not work any more.
+/// Waits until the caller's token is no longer valid.
 async fn token_death(call: &Call) -> CallError {
     let mut progress = call.context.consensus.watch();
     loop {
@@ -137,11 +138,11 @@ fn note_use(call: &Call) -> Span {
     if let Some(token) = token {
         call.context.authenticator.note_use(token);
     }
-    let end = token.map_or(call.caller.expires, |token| token.expires).unwrap_or(Time::MAX);
-    end.since(call.now()).min(caps::TOKEN_USE_NOTED_EVERY)
+    let expiry = token.map_or(call.caller.expires, |token| token.expires).unwrap_or(Time::MAX);
+    expiry.since(call.now()).min(caps::TOKEN_USE_NOTED_EVERY)
 }
 
-/// A token that this node does not know yet was found through the leader, so it cannot be dead here.
+/// A token that is missing from the local state was verified through the leader, so it is treated as valid.
 fn check_token(call: &Call, local: &State) -> Result<(), CallError> {
     if local.tokens().contains(&call.caller.token) {
         call.caller.check_alive(local, call.now())

@@ -1,4 +1,4 @@
-//! Invites, enrolls and lists remote workers, and carries this node's calls to them.
+//! Invites, enrolls and lists remote workers, and forwards this node's calls to them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,9 +36,9 @@ use crate::{
     error::CallError,
 };
 
-/// Short, so that the certificates of pods that are gone do not pile up. A running worker renews its own.
+/// Short, so that certificates of deleted pods do not accumulate. A running worker renews its certificate.
 const REPLICA_CERTIFICATE_TTL: Span = Span::days(3);
-/// How soon a worker learns of a new node.
+/// How often to check for new nodes to announce to a worker.
 const GREETING_CHECK: Duration = Duration::from_secs(1);
 
 pub(crate) struct Service {
@@ -89,7 +89,7 @@ impl WorkerService for Service {
         let call = self.context.authorize(&request, Action::ServeNetwork).await?;
         let terms = own_token(&call).await.map_err(|error| call.refuse(&error))?.terms;
         let Some(network) = terms.network().filter(|_| terms.is_enrolled_worker()).cloned() else {
-            let message = "an invitation only enrolls a worker: give it to `revolve worker --invitation`";
+            let message = "an invitation can only enroll a worker: pass it to `revolve worker --invitation`";
             return Err(call.refuse(&CallError::refused(Code::PermissionDenied, message)));
         };
         let networks = Arc::clone(&self.networks);
@@ -129,7 +129,7 @@ async fn invite(
     Ok(v1::InviteWorkerResponse { token: bearer.to_text().expose_secret().to_owned(), expires_ms: expires.0 })
 }
 
-/// A new invitation revokes the earlier worker of its name. A mistyped name must not disconnect one that is working.
+/// A new invitation revokes the existing worker with that name, so a mistyped name could disconnect a running worker.
 fn check_replaceable(state: &State, name: &TokenName, replace: bool) -> Result<(), CallError> {
     let Some(old) = state.tokens().get(name).filter(|token| token.role == Role::Worker) else {
         return Ok(());
@@ -164,13 +164,13 @@ async fn enroll(
     let (bearer, certificate_pem) = if invitation.terms.max_workers().is_some() {
         let suffix = hex::encode(rand::random::<[u8; REPLICA_SUFFIX_BYTES / 2]>());
         let name = api::parse("name", &format!("{}.{suffix}", invitation.name))?;
-        // The token comes first, so that the invitation's limit also limits the certificates.
+        // Issue the token first, so that the invitation's limit also limits the certificates.
         let bearer = issue_token(call, &invitation, name).await?;
         let pem =
             issue_certificate(call, bearer.name(), request.request_pem, REPLICA_CERTIFICATE_TTL).await?;
         (bearer, pem)
     } else {
-        // The certificate comes first, so that a bad request does not spend the invitation.
+        // Issue the certificate first, so that a bad request does not use up the invitation.
         let pem = issue_certificate(call, &invitation.name, request.request_pem, Span(0)).await?;
         (issue_token(call, &invitation, invitation.name.clone()).await?, pem)
     };
@@ -181,7 +181,7 @@ async fn enroll(
 async fn issue_token(call: &Call, invitation: &Token, name: TokenName) -> Result<BearerToken, CallError> {
     let bearer = BearerToken::generate(name.clone());
     call.propose(EnrollWorker { name, hash: bearer.hash() }).await?;
-    // The command only names the invitation, and a new one may have taken that name during this call.
+    // The command refers to the invitation by name, and a new invitation may have replaced it during this call.
     if call.local_state().tokens().get(&invitation.name).is_none_or(|row| row.issued != invitation.issued) {
         return Err(CallError::refused(
             Code::TokenDead,
@@ -191,7 +191,7 @@ async fn issue_token(call: &Call, invitation: &Token, name: TokenName) -> Result
     Ok(bearer)
 }
 
-/// Empty if the worker needs no certificate. A `ttl` of zero means the default.
+/// Returns an empty string if the worker needs no certificate. A `ttl` of zero means the default.
 async fn issue_certificate(
     call: &Call,
     name: &TokenName,
@@ -222,11 +222,11 @@ async fn list(call: &Call) -> Result<v1::ListWorkersResponse, CallError> {
     Ok(v1::ListWorkersResponse { workers: live.filter_map(worker).collect() })
 }
 
-/// Only the token says which network a worker serves.
+/// Returns the caller's token, which alone determines the network that a worker serves.
 async fn own_token(call: &Call) -> Result<Token, CallError> {
     call.note_object("token", call.caller.token.as_str());
     let state = call.current_state().await?;
-    Ok(state.tokens().get(&call.caller.token).expect("`current_state` has found the token alive").clone())
+    Ok(state.tokens().get(&call.caller.token).expect("`current_state` has checked the token").clone())
 }
 
 async fn send(
@@ -234,7 +234,7 @@ async fn send(
     mut waiting: mpsc::Receiver<ToWorker>,
     sender: &StreamSender<v1::NodeMessage>,
 ) -> Result<(), StreamEnd> {
-    let (mut checks, mut told) = (interval(GREETING_CHECK), None);
+    let (mut checks, mut last_greeting) = (interval(GREETING_CHECK), None);
     loop {
         let message = tokio::select! {
             biased;
@@ -247,7 +247,7 @@ async fn send(
                     call.context.authenticator.note_use(token);
                 }
                 let greeting = greeting(call, &state);
-                if told.replace(greeting.clone()).is_some_and(|told| told == greeting) {
+                if last_greeting.replace(greeting.clone()).is_some_and(|last_greeting| last_greeting == greeting) {
                     continue;
                 }
                 node_message::Message::Greeting(greeting)
@@ -270,7 +270,7 @@ fn greeting(call: &Call, state: &State) -> v1::NodeGreeting {
 }
 
 fn from_worker(message: Result<v1::WorkerMessage, Status>) -> Option<ToNode> {
-    let message = message.inspect_err(|status| tracing::info!(%status, "the stream of a worker has broken"));
+    let message = message.inspect_err(|status| tracing::info!(%status, "a worker's stream failed"));
     Some(match message.ok()?.message? {
         worker_message::Message::ClockMs(clock_ms) => ToNode::Heartbeat { clock_ms },
         worker_message::Message::Answer(v1::WorkerAnswer { id, payload }) => {

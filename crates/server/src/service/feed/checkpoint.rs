@@ -1,6 +1,7 @@
 //! Signed checkpoints and lists, which readers can verify offline.
 //!
-//! A checkpoint states the revision up to which a reader had every event, and when. A reader that is cut off sees its checkpoints age.
+//! A checkpoint states that a reader had every event up to a revision at a given time. A reader that is cut off notices
+//! because its checkpoints get old.
 
 use std::{
     collections::BTreeMap,
@@ -17,25 +18,25 @@ use crate::{
 
 const TYPE: &str = "revolve-checkpoint+jwt";
 
-/// Most revisions whose checkpoint is kept.
+/// The maximum number of cached checkpoints.
 const KEPT: usize = 256;
 
-/// Caches recent checkpoints by revision and second: many readers get the same event at once, and signing costs more than the rest of a
-/// response.
+/// Caches recent checkpoints by revision and second. Many readers get the same event at once, and signing is the most
+/// expensive part of a response.
 #[derive(Default)]
 pub(crate) struct Checkpoints(Mutex<BTreeMap<u64, (u64, String)>>);
 
 impl Checkpoints {
     fn get(&self, revision: u64, second: u64) -> Option<String> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.get(&revision).filter(|(at, _)| *at == second).map(|(_, signed)| signed.clone())
+        let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.get(&revision).filter(|(at, _)| *at == second).map(|(_, signed)| signed.clone())
     }
 
     fn keep(&self, revision: u64, second: u64, signed: String) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.insert(revision, (second, signed));
-        while kept.len() > KEPT {
-            kept.pop_first();
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.insert(revision, (second, signed));
+        while cache.len() > KEPT {
+            cache.pop_first();
         }
     }
 }
@@ -43,13 +44,13 @@ impl Checkpoints {
 #[derive(Serialize)]
 struct Checkpoint {
     revision: u64,
-    /// The end of the chain that all nodes keep.
+    /// The head of the ledger's hash chain, which all nodes share.
     hash: String,
     /// Seconds since the Unix epoch.
     iat: u64,
 }
 
-/// Signs that the reader had every event up to `revision` at `at`.
+/// Returns a signed statement that the reader had every event up to `revision` at `at`.
 pub(crate) fn checkpoint(context: &ServiceContext, revision: u64, at: Time) -> Result<String, CallError> {
     let second = at.0 / 1_000;
     if let Some(signed) = context.checkpoints.get(revision, second) {
@@ -66,7 +67,7 @@ pub(super) fn sign(keys: &Keyring, complete: &CompleteState, revision: u64) -> R
     Ok(keys.sign(&complete.state, TYPE, &Checkpoint { revision, hash, iat: complete.at.0 / 1_000 })?)
 }
 
-/// A snapshot with the time at which it was true.
+/// A snapshot with the time at which it was taken.
 #[derive(Serialize)]
 struct List<'a, T> {
     iat: u64,
@@ -74,7 +75,7 @@ struct List<'a, T> {
     content: &'a T,
 }
 
-/// Signs a snapshot for those who only look up whether something is valid.
+/// Signs a snapshot for readers that only look up whether a version is valid.
 pub(crate) fn sign_list(context: &ServiceContext, content: &impl Serialize) -> Result<String, Status> {
     let state = context.consensus.local();
     let list = List { iat: context.consensus.now().0 / 1_000, content };
@@ -86,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checkpoint_is_kept_for_its_second_alone_and_the_oldest_revisions_go() {
+    fn checkpoints_are_cached_per_second_and_the_oldest_revisions_are_evicted() {
         let checkpoints = Checkpoints::default();
         checkpoints.keep(1, 10, "one".to_owned());
         assert_eq!(checkpoints.get(1, 10).as_deref(), Some("one"));

@@ -10,11 +10,11 @@ const BATCH: usize = 128;
 
 pub(super) struct Cursor {
     view: View,
-    /// Everything up to this revision is sent.
+    /// Every event up to this revision has been sent.
     revision: u64,
     /// The revision of the last event of this stream.
     previous: u64,
-    /// A change of it leads to a snapshot. None at first.
+    /// The last subscription seen; `None` before the first batch. A change triggers a snapshot.
     subscription: Option<Subscription>,
 }
 
@@ -33,15 +33,15 @@ impl Cursor {
         self.revision
     }
 
-    /// What is to be sent next. It is then [`Self::deliver`]ed, sent and [`Self::pass`]ed.
+    /// Returns the next batch. The caller then calls [`Self::deliver`], sends the batch and calls [`Self::pass`].
     pub(super) fn next(&mut self, state: &State) -> Result<Next, CallError> {
-        let seen = self.view.events_in(state)?;
-        let subscription = seen.subscription();
+        let visible = self.view.events_in(state)?;
+        let subscription = visible.subscription();
         let changed = self.subscription.as_ref().is_some_and(|last| *last != subscription);
         if self.subscription.is_none() {
-            self.previous = seen.last_up_to(state, self.revision);
+            self.previous = visible.last_up_to(state, self.revision);
         }
-        let needs_snapshot = changed || seen.is_behind(state, self.revision);
+        let needs_snapshot = changed || visible.is_behind(state, self.revision);
         if needs_snapshot {
             let snapshot = snapshot(state, &subscription);
             self.subscription = Some(subscription);
@@ -49,8 +49,8 @@ impl Cursor {
         }
         self.subscription = Some(subscription);
         let mut events = Vec::new();
-        for event in seen.after(state, self.revision).take(BATCH) {
-            events.push(seen.show(event, self.previous));
+        for event in visible.after(state, self.revision).take(BATCH) {
+            events.push(visible.show(event, self.previous));
             self.previous = event.revision;
         }
         if !events.is_empty() {
@@ -60,7 +60,8 @@ impl Cursor {
         Ok(Next::Nothing)
     }
 
-    /// Committed before anything is sent, so that no acknowledgement comes for an event that counts as never sent.
+    /// Commits the delivery. Call this before sending, so that no acknowledgement arrives for an event that is recorded
+    /// as never sent.
     pub(super) async fn deliver(&self, batches: &FeedBatches, upto: u64) -> Result<(), CallError> {
         match self.view.receiver() {
             Some(consumer) => batches.deliver(consumer, upto).await,
@@ -68,12 +69,12 @@ impl Cursor {
         }
     }
 
-    /// Everything up to `revision` is sent.
+    /// Records that every event up to `revision` has been sent.
     pub(super) const fn pass(&mut self, revision: u64) {
         self.revision = revision;
     }
 
-    /// The same after a snapshot, which takes the place of the events before it.
+    /// Like [`Self::pass`], after a snapshot, which replaces all earlier events.
     pub(super) const fn pass_snapshot(&mut self, revision: u64) {
         self.revision = revision;
         self.previous = revision;

@@ -1,4 +1,4 @@
-//! Tracks which instances of a consumer are running: those that read the feed under their name.
+//! Tracks the running instances of a consumer. An instance counts as running while it reads the feed under its name.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -18,18 +18,18 @@ use crate::{error::CallError, service::call::Call};
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// The instance that a request names; empty for none.
+/// Returns the instance name from the request's metadata, or an empty string.
 pub(super) fn named_in<M>(request: &Request<M>) -> String {
     let name = request.metadata().get(api::INSTANCE).and_then(|name| name.to_str().ok());
     name.unwrap_or_default().to_owned()
 }
 
-/// The instance that reads a feed; `None` if the reader is no named instance.
+/// Builds the report for the instance that reads a feed. Returns `None` unless the reader is a named instance.
 pub(super) fn reader_of<M>(request: &Request<M>, view: &View) -> Option<ReportInstance> {
     let View::Own(consumer) = view else { return None };
     let instance = Some(named_in(request)).filter(|name| !name.is_empty())?;
     let list = request.metadata().get(api::INSTANCE_CREDENTIALS).and_then(|list| list.to_str().ok());
-    // Without a valid list the instance is awaited for every credential, which is the safe side.
+    // Without a valid list, rotations of every credential wait for this instance, which is the safe default.
     let credentials: Option<Vec<CredentialName>> =
         list.and_then(|list| list.split(',').map(|name| name.parse().ok()).collect());
     let credentials = credentials.filter(|it| it.len() <= caps::INSTANCE_CREDENTIALS).unwrap_or_default();
@@ -44,14 +44,15 @@ pub(super) async fn report(call: &Call, reader: &ReportInstance) -> Result<(), C
     call.propose(reader.clone()).await.map(drop)
 }
 
-/// Reports an instance for as long as its stream is open. A failure must not end the stream, which carries revocations.
+/// Reports an instance for as long as its stream is open. A failure must not close the stream, because it carries
+/// revocations.
 pub(super) async fn keep_reporting(call: &Call, reader: Option<ReportInstance>) -> Infallible {
     let Some(reader) = reader else { return std::future::pending().await };
     loop {
         let pause = match report(call, &reader).await {
             Ok(()) => CHECK_INTERVAL,
             Err(error @ CallError::RefusedByModel(_)) => {
-                tracing::warn!(%error, "an instance is not counted as running");
+                tracing::warn!(%error, "failed to record the instance as running");
                 return std::future::pending().await;
             }
             Err(error) => {
@@ -69,7 +70,7 @@ pub(super) async fn leave(
 ) -> Result<v1::LeaveInstanceResponse, CallError> {
     let consumer = own_consumer(&call.caller)?;
     call.note_object("consumer", consumer.as_str());
-    // Below that level no instance is tracked, so there is nothing to remove.
+    // Below feature level 4 instances are not tracked, so there is nothing to remove.
     if call.current_state().await?.level() >= Level::FOURTH {
         call.propose(RemoveInstance { consumer, instance: request.instance }).await?;
     }

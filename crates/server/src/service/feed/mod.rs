@@ -1,4 +1,4 @@
-//! The feed: what consumers learn of changes, and their receipts.
+//! The feed, which notifies consumers of changes and accepts their receipts.
 
 mod checkpoint;
 mod cursor;
@@ -41,7 +41,7 @@ pub(crate) use checkpoint::{Checkpoints, checkpoint, sign_list};
 pub(crate) use poll::{PollOptions, PollResult};
 use view::View;
 
-/// An acknowledgement with as many ranges as are allowed fits.
+/// Large enough for an acknowledgement with the maximum number of ranges.
 const REQUEST_BYTES: usize = 256 << 10;
 /// Default time between heartbeats, and its limits.
 const HEARTBEAT: Duration = Duration::from_secs(10);
@@ -81,26 +81,26 @@ impl Service {
 }
 
 impl Service {
-    /// The next events of a stream that nobody keeps open.
+    /// Returns the next events to a reader that polls instead of keeping a stream open.
     pub(crate) async fn poll(&self, request: Request<PollOptions>) -> Result<PollResult, Status> {
-        let (call, view) = self.open(&request, |wanted| &wanted.watch).await?;
+        let (call, view) = self.open(&request, |options| &options.watch).await?;
         // A long poll counts against the stream limit, not the call limit.
         let call = call.without_slot();
         let reader = instance::reader_of(&request, &view);
         if let Some(reader) = &reader
             && let Err(error) = instance::report(&call, reader).await
         {
-            tracing::warn!(%error, "an instance is not counted as running");
+            tracing::warn!(%error, "failed to record the instance as running");
         }
         poll::poll(&call, &view, request.into_inner()).await.map_err(|error| call.refuse(&error))
     }
 
-    /// The state for a reader that has lost its place.
+    /// Returns a snapshot and the subscription's digest, for a reader that has lost its position.
     pub(crate) async fn start(
         &self,
         request: Request<PollOptions>,
     ) -> Result<(v1::Snapshot, String), Status> {
-        let (call, view) = self.open(&request, |wanted| &wanted.watch).await?;
+        let (call, view) = self.open(&request, |options| &options.watch).await?;
         poll::start(&call, &view).await.map_err(|error| call.refuse(&error))
     }
 
@@ -189,7 +189,7 @@ impl InstanceService for Service {
     }
 }
 
-/// The consumer is that of the token: no request can name another.
+/// The token determines the consumer, so a request cannot acknowledge for another one.
 async fn acknowledge(
     call: &Call,
     request: v1::AcknowledgeRequest,
@@ -198,11 +198,11 @@ async fn acknowledge(
     let consumer = own_consumer(&call.caller)?;
     call.note_object("consumer", consumer.as_str());
     if request.ranges.len() > caps::ACK_RANGES {
-        let problem = format!("holds {}, at most {}", request.ranges.len(), caps::ACK_RANGES);
+        let problem = format!("has {} entries; the maximum is {}", request.ranges.len(), caps::ACK_RANGES);
         return Err(FieldError::new("ranges", problem).with_code(Code::TooLong).into());
     }
     if request.detail.len() > caps::TEXT_BYTES {
-        let problem = format!("has {} bytes, at most {}", request.detail.len(), caps::TEXT_BYTES);
+        let problem = format!("has {} bytes; the maximum is {}", request.detail.len(), caps::TEXT_BYTES);
         return Err(FieldError::new("detail", problem).with_code(Code::TooLong).into());
     }
     let answer = Answer {
@@ -225,14 +225,14 @@ fn view_of(caller: &Caller, request: &v1::WatchRequest) -> Result<View, CallErro
     }
     match (request.consumer.as_str(), request.all) {
         ("", true) => Ok(View::Whole),
-        ("", false) => Err(FieldError::new("consumer", "say whose stream, or `all`").into()),
+        ("", false) => Err(FieldError::new("consumer", "is required unless `all` is set").into()),
         (name, false) => Ok(View::Observed(api::parse("consumer", name)?)),
-        (_, true) => Err(FieldError::new("all", "goes without `consumer`").into()),
+        (_, true) => Err(FieldError::new("all", "cannot be combined with `consumer`").into()),
     }
 }
 
 fn own_consumer(caller: &Caller) -> Result<ConsumerName, CallError> {
-    let unbound = || CallError::refused(Code::ConsumerBinding, "the token speaks for no consumer");
+    let unbound = || CallError::refused(Code::ConsumerBinding, "the token does not belong to a consumer");
     caller.consumer.clone().ok_or_else(unbound)
 }
 

@@ -13,16 +13,16 @@ use crate::{consensus::shared_read::CompleteState, error::CallError, service::ca
 #[derive(Debug, Default)]
 pub(crate) struct PollOptions {
     pub(crate) watch: v1::WatchRequest,
-    /// How long the answer may take while there is nothing.
+    /// How long to wait if there are no events.
     pub(crate) wait: Duration,
     pub(crate) limit: usize,
-    /// The instance that reads, as the query names it.
+    /// The reading instance, as named in the query.
     pub(crate) instance: Option<String>,
 }
 
 pub(crate) struct PollResult {
     pub(crate) events: Vec<v1::Event>,
-    /// Nothing is missing up to this revision.
+    /// The response is complete up to this revision.
     pub(crate) up_to: u64,
     pub(crate) at: Time,
     pub(crate) subscription: String,
@@ -30,17 +30,17 @@ pub(crate) struct PollResult {
     pub(crate) checkpoint: String,
 }
 
-pub(super) async fn poll(call: &Call, view: &View, wanted: PollOptions) -> Result<PollResult, CallError> {
+pub(super) async fn poll(call: &Call, view: &View, options: PollOptions) -> Result<PollResult, CallError> {
     let context = &call.context;
     let _permit = call.stream_permit()?;
-    let (after, until) = (wanted.watch.after_revision, Instant::now() + wanted.wait);
+    let (after, until) = (options.watch.after_revision, Instant::now() + options.wait);
     let mut revisions = context.batches.revisions();
     let mut complete = context.shared_read.read().await?;
     check_cursor(after, &complete.state)?;
     loop {
-        // Marked as seen before the state is read, so that an event in between wakes again.
+        // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
         revisions.borrow_and_update();
-        let (events, up_to) = next(&complete.state, view, after, wanted.limit)?;
+        let (events, up_to) = next(&complete.state, view, after, options.limit)?;
         if !events.is_empty() || Instant::now() >= until {
             call.caller.check_alive(&context.consensus.local(), call.now())?;
             if let (Some(consumer), false) = (view.receiver(), events.is_empty()) {
@@ -62,23 +62,23 @@ pub(super) async fn poll(call: &Call, view: &View, wanted: PollOptions) -> Resul
     }
 }
 
-/// The events after a revision, and up to where they are complete.
+/// Returns the events after a revision, and the revision up to which they are complete.
 fn next(state: &State, view: &View, after: u64, limit: usize) -> Result<(Vec<v1::Event>, u64), CallError> {
-    let seen = view.events_in(state)?;
-    if seen.is_behind(state, after) {
+    let visible = view.events_in(state)?;
+    if visible.is_behind(state, after) {
         return Err(CallError::HistoryGone { starts_after: state.history_starts_after() });
     }
-    let mut previous = seen.last_up_to(state, after);
+    let mut previous = visible.last_up_to(state, after);
     let mut events = Vec::new();
-    for event in seen.after(state, after).take(limit) {
-        events.push(seen.show(event, previous));
+    for event in visible.after(state, after).take(limit) {
+        events.push(visible.show(event, previous));
         previous = event.revision;
     }
     let up_to = if events.len() == limit { previous } else { state.revision().max(after) };
     Ok((events, up_to))
 }
 
-/// Where a stream ends, signed.
+/// Returns a signed checkpoint for the last revision of a stream.
 pub(super) async fn end(call: &Call, view: &View) -> Result<v1::GetCheckpointResponse, CallError> {
     let complete = call.context.shared_read.read().await?;
     let state = &complete.state;
@@ -87,7 +87,7 @@ pub(super) async fn end(call: &Call, view: &View) -> Result<v1::GetCheckpointRes
     Ok(v1::GetCheckpointResponse { revision, checkpoint })
 }
 
-/// The state for a reader that has lost its place.
+/// Returns a snapshot and the subscription's digest, for a reader that has lost its position.
 pub(super) async fn start(call: &Call, view: &View) -> Result<(v1::Snapshot, String), CallError> {
     let state = call.current_state().await?;
     let subscription = view.events_in(&state)?.subscription();

@@ -1,4 +1,4 @@
-//! When the leader makes and replaces the key that signs for partners.
+//! Creates and rotates the key that signs webhooks and Shared Signals tokens. Runs on the leader.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use model::{
 
 use crate::{consensus::Consensus, error::CallError, keys::Keyring};
 
-/// Makes the first key once a consumer needs it. Replaces it on schedule, and after a restore: the backup may hold one that was
-/// withdrawn since.
+/// Creates the first key once a consumer needs it. Rotates the key on schedule, and after a restore, because the backup
+/// may hold a key that has since been withdrawn.
 pub(super) async fn renew(
     consensus: &Arc<dyn Consensus>,
     keys: &Keyring,

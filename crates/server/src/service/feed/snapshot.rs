@@ -1,4 +1,4 @@
-//! The snapshot for a consumer that has lost its place.
+//! Builds the snapshot for a consumer that has lost its position in the feed.
 
 use api::v1;
 use model::{
@@ -6,7 +6,7 @@ use model::{
     resource::{consumer::Subscription, credential::VersionState},
 };
 
-/// The covered versions that are valid, or may become so again. All others are invalid.
+/// Lists the subscribed versions that are valid or may become valid again. All other versions are invalid.
 pub(super) fn snapshot(state: &State, subscription: &Subscription) -> v1::Snapshot {
     let all = state.credentials();
     let covered: Vec<_> = if subscription.all || !subscription.targets.is_empty() {

@@ -1,5 +1,5 @@
-//! Which versions of a credential are valid, as a Token Status List (draft-ietf-oauth-status-list): one list for each credential, in which
-//! a version stands at its own number. Numbers are never used twice, also when a credential is removed and declared again.
+//! Publishes version validity as a Token Status List (draft-ietf-oauth-status-list). Each credential has one list,
+//! indexed by version number. Numbers are never reused, even if a credential is removed and declared again.
 
 use std::io::Write as _;
 
@@ -18,20 +18,20 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{auth::authenticator::Caller, error::CallError, keys::Keyring, service::call::Call};
 
-/// How long a reader may go by a list before it asks for a newer one, in seconds.
+/// How long a reader may cache a list, in seconds.
 pub(crate) const TTL: u64 = 60;
-/// For how long a list is good at all.
+/// How long until a list expires, in seconds.
 const GOOD_FOR: u64 = 10 * TTL;
-/// After this time a reader is given a new list, though nothing has changed: the one it has would end soon.
+/// How often a reader gets a new list even if nothing has changed, so that its copy does not expire.
 const RENEWED_EVERY: u64 = GOOD_FOR / 2;
 const MEDIA_TYPE: &str = "statuslist+jwt";
-/// For each version.
+/// Bits per version.
 const BITS: usize = 2;
 
 #[derive(Clone, Copy)]
 enum Status {
     Valid = 0,
-    /// For ever.
+    /// Permanently invalid.
     Invalid = 1,
     /// On hold, or not in use yet.
     Suspended = 2,
@@ -53,14 +53,14 @@ struct List {
 }
 
 pub(crate) struct StatusList {
-    /// The same as long as a reader need not fetch the list again.
+    /// The entity tag. It changes when a reader needs to fetch the list again.
     pub(crate) tag: String,
     uri: String,
     packed: Vec<u8>,
     at: Time,
 }
 
-/// The list of a credential; `uri` is where it was asked for.
+/// Builds a credential's list. `uri` is the address at which it was requested.
 pub(crate) async fn read(call: &Call, name: &str, uri: String) -> Result<StatusList, CallError> {
     call.note_object("credential", name);
     let name: CredentialName = api::parse("credential", name)?;
@@ -125,22 +125,23 @@ fn status(state: &State, version: &Version) -> Status {
     }
 }
 
-/// Packs statuses from the lowest bits of the first byte on. What is not among them is invalid.
+/// Packs statuses starting at the lowest bits of the first byte. Missing version numbers are marked invalid.
 fn pack(statuses: impl Iterator<Item = (u32, Status)>) -> Vec<u8> {
     let per_byte = 8 / BITS;
     let mut packed: Vec<u8> = Vec::new();
-    let mut known = 0;
+    let mut next_index = 0;
     for (number, status) in statuses {
-        let place = usize::try_from(number).unwrap_or(usize::MAX);
-        for (place, status) in (known..place).map(|gap| (gap, Status::Invalid)).chain([(place, status)]) {
-            if place / per_byte == packed.len() {
+        let index = usize::try_from(number).unwrap_or(usize::MAX);
+        for (index, status) in (next_index..index).map(|gap| (gap, Status::Invalid)).chain([(index, status)])
+        {
+            if index / per_byte == packed.len() {
                 packed.push(0);
             }
             if let Some(byte) = packed.last_mut() {
-                *byte |= (status as u8) << (place % per_byte * BITS);
+                *byte |= (status as u8) << (index % per_byte * BITS);
             }
         }
-        known = place + 1;
+        next_index = index + 1;
     }
     packed
 }
@@ -158,7 +159,7 @@ mod tests {
     #[test]
     fn the_list_is_packed_and_compressed_as_the_example_of_the_draft() {
         use Status::{Invalid, Suspended, Valid};
-        // 1, 2, 0, 3, 0, 1, 0, 1, 1, 2, 3, 3 are the statuses there; none of ours is 3.
+        // The draft's statuses are 1, 2, 0, 3, 0, 1, 0, 1, 1, 2, 3, 3. Revolve never uses status 3.
         let packed = pack((0..).zip([Invalid, Suspended, Valid, Valid, Valid, Invalid, Valid, Invalid]));
         assert_eq!(packed, [0b0000_1001, 0b0100_0100]);
         assert_eq!(

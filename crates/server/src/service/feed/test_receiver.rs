@@ -1,4 +1,4 @@
-//! A receiver on this machine, for tests of what is posted.
+//! A local HTTP receiver for tests of push delivery.
 
 use std::{
     collections::BTreeMap,
@@ -48,42 +48,42 @@ impl Receiver {
                 note.send_modify(|all| all.push(request));
                 let head =
                     format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}", body.len());
-                // A sender that was ended has hung up.
+                // An aborted sender has already disconnected.
                 let _ = stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
             }
         });
         Self { url, posted, answers }
     }
 
-    /// Gives these answers in turn, and stays with the last.
+    /// Sends these responses in order, then repeats the last one.
     pub(crate) fn answer_with(&self, answers: &[(u16, &'static str)]) {
         *self.answers.lock().unwrap() = answers.to_vec();
     }
 
-    /// All that came, once there is so much.
+    /// Waits for at least `count` requests, and returns all received so far.
     pub(crate) async fn posted(&self, count: usize) -> Vec<Posted> {
         let mut posted = self.posted.clone();
-        let came = timeout(PATIENCE, posted.wait_for(|all| all.len() >= count)).await.is_ok();
+        let arrived = timeout(PATIENCE, posted.wait_for(|all| all.len() >= count)).await.is_ok();
         let all = self.posted.borrow().clone();
-        assert!(came, "{count} wanted, {all:?} came");
+        assert!(arrived, "expected {count} requests, got {all:?}");
         all
     }
 }
 
-/// A node that may post to this machine.
+/// A node that may post to localhost.
 pub(crate) fn posting_node() -> Node {
     let reach = Reach::new(vec!["127.0.0.0/8".parse().unwrap()]);
     Node::start_with(Limits { reach, ..Limits::default() })
 }
 
-/// The state, once it is as `awaited`.
-pub(crate) async fn state(node: &Node, awaited: impl Fn(&State) -> bool) -> Arc<State> {
+/// Waits until the state satisfies `condition`.
+pub(crate) async fn state(node: &Node, condition: impl Fn(&State) -> bool) -> Arc<State> {
     let mut changes = node.context.consensus.watch();
     let waiting = async {
         loop {
             changes.borrow_and_update();
             let state = node.context.consensus.local();
-            if awaited(&state) {
+            if condition(&state) {
                 return state;
             }
             changes.changed().await.unwrap();
@@ -92,9 +92,9 @@ pub(crate) async fn state(node: &Node, awaited: impl Fn(&State) -> bool) -> Arc<
     timeout(PATIENCE, waiting).await.unwrap()
 }
 
-/// The only consumer, once it is as `awaited`.
-pub(crate) async fn row(node: &Node, awaited: impl Fn(&Consumer) -> bool) -> Consumer {
-    let state = state(node, |state| state.consumers().values().any(&awaited)).await;
+/// Waits until the only consumer satisfies `condition`.
+pub(crate) async fn row(node: &Node, condition: impl Fn(&Consumer) -> bool) -> Consumer {
+    let state = state(node, |state| state.consumers().values().any(&condition)).await;
     state.consumers().values().next().unwrap().clone()
 }
 

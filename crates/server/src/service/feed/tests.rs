@@ -128,8 +128,8 @@ fn from(after_revision: u64) -> v1::WatchRequest {
 }
 
 async fn next(stream: &mut Messages<v1::WatchResponse>) -> Result<Message, Status> {
-    let next = tokio::time::timeout(PATIENCE, stream.next()).await.expect("something comes in time");
-    next.expect("the stream goes on").map(|response| response.message.unwrap())
+    let next = tokio::time::timeout(PATIENCE, stream.next()).await.expect("a message arrives in time");
+    next.expect("the stream is still open").map(|response| response.message.unwrap())
 }
 
 async fn next_event(stream: &mut Messages<v1::WatchResponse>) -> v1::Event {
@@ -185,7 +185,7 @@ async fn a_consumer_sees_its_own_events_in_order_and_each_names_the_one_before()
 }
 
 #[tokio::test]
-async fn what_is_sent_was_committed_as_delivered_before() {
+async fn delivery_is_committed_before_an_event_is_sent() {
     let node = node();
     hold_and_lift(&node, "first");
     let mut stream = watch(&node, "gate", from(0)).await;
@@ -197,7 +197,7 @@ async fn what_is_sent_was_committed_as_delivered_before() {
 }
 
 #[tokio::test]
-async fn watching_another_is_no_delivery_and_needs_the_right_role() {
+async fn watching_another_consumer_needs_the_right_role_and_is_not_a_delivery() {
     let node = node();
     hold_and_lift(&node, "first");
     let observed = v1::WatchRequest { consumer: "gate".into(), ..Default::default() };
@@ -241,7 +241,7 @@ async fn a_consumer_behind_the_kept_history_is_given_a_snapshot_then_the_tail() 
 }
 
 #[tokio::test]
-async fn a_new_subscription_is_told_by_a_snapshot() {
+async fn a_changed_subscription_triggers_a_snapshot() {
     let node = node();
     let mut stream = watch(&node, "gate", from(0)).await;
     assert!(matches!(next(&mut stream).await, Ok(Message::Heartbeat(_))));
@@ -264,7 +264,7 @@ async fn a_cursor_from_another_cluster_is_refused() {
 }
 
 #[tokio::test]
-async fn a_reader_that_takes_nothing_is_cut_off() {
+async fn a_stalled_reader_is_disconnected() {
     let node = node_with(Limits { send_timeout: Duration::from_millis(50), ..Limits::default() });
     for _ in 0..100 {
         hold_and_lift(&node, "first");
@@ -281,7 +281,7 @@ async fn a_reader_that_takes_nothing_is_cut_off() {
 }
 
 #[tokio::test]
-async fn many_answers_go_into_one_entry_and_a_refused_one_harms_no_other() {
+async fn acknowledgements_share_one_log_entry_and_are_refused_individually() {
     let node = node_with(Limits { feed_linger: Duration::from_millis(50), ..Limits::default() });
     hold_and_lift(&node, "first");
     let names: Vec<_> = (0..20).map(|n| format!("c{n}")).collect();
@@ -306,7 +306,7 @@ async fn many_answers_go_into_one_entry_and_a_refused_one_harms_no_other() {
     assert_eq!(entries(&node) - before, 1);
     let refused =
         node.context.consensus.local().audit().values().rev().find_map(|record| record.refused.clone());
-    assert_eq!(refused.as_deref(), Some("unknown_revision"), "the refused answer is audited");
+    assert_eq!(refused.as_deref(), Some("unknown_revision"), "the refused acknowledgement is audited");
 }
 
 fn entries(node: &Node) -> usize {
@@ -315,7 +315,7 @@ fn entries(node: &Node) -> usize {
 
 #[tokio::test]
 async fn deliveries_of_many_streams_go_into_few_entries() {
-    // Long enough for all streams to wake within it on a busy machine.
+    // Long enough for all streams to wake within it on a busy host.
     let node = node_with(Limits { feed_linger: Duration::from_millis(500), ..Limits::default() });
     let names: Vec<_> = (0..50).map(|n| format!("c{n}")).collect();
     let mut streams = Vec::new();
@@ -338,7 +338,7 @@ async fn deliveries_of_many_streams_go_into_few_entries() {
 }
 
 #[tokio::test]
-async fn a_forged_answer_is_refused_and_audited() {
+async fn a_forged_acknowledgement_is_refused_and_audited() {
     let node = node();
     hold_and_lift(&node, "first");
     let never_sent = answer(&node, "gate", v1::ReceiptStage::Enforced, &[(1, 1)]).await.unwrap_err();
@@ -391,7 +391,7 @@ async fn one_token_cannot_take_all_streams() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_says_where_the_stream_of_its_reader_ends() {
+async fn a_checkpoint_names_the_last_revision_of_the_readers_stream() {
     let node = node();
     hold_and_lift(&node, "first");
     hold_and_lift(&node, "second");

@@ -20,9 +20,9 @@ pub(super) async fn take(
     let wait = match state.may_move(row, &instance, revision) {
         MayMove::Now => false,
         MayMove::Later => true,
-        // Older nodes would not know the command, and copies move as they did before.
+        // Older nodes do not support the command, so instances switch without taking turns.
         MayMove::WithTurn if state.level() < Level::THIRD => false,
-        // Where another copy was faster, it is asked again.
+        // If another instance took the turn first, this one waits and asks again.
         MayMove::WithTurn => {
             call.propose(TakeTurn { consumer, instance, revision }).await? != CommandEffect::Changed
         }

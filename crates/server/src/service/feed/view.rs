@@ -1,4 +1,4 @@
-//! Which events a stream shows.
+//! Selects the events that a stream includes.
 
 use std::ops::Bound;
 
@@ -15,18 +15,18 @@ use crate::error::CallError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum View {
-    /// The caller's own consumer. What is sent counts as delivered.
+    /// The caller's own consumer. Sent events count as delivered.
     Own(ConsumerName),
-    /// A consumer that this node posts to. What is sent counts as delivered.
+    /// A consumer to which this node pushes events. Sent events count as delivered.
     Kept(ConsumerName),
-    /// Another consumer. Nothing is delivered.
+    /// Another consumer's stream. Sent events do not count as delivered.
     Observed(ConsumerName),
     Whole,
 }
 
 pub(super) enum VisibleEvents<'a> {
     Stream(&'a Consumer),
-    /// The state knows what such a consumer has received, so that it says when it is behind.
+    /// The state tracks what this consumer has received, and so whether it needs a snapshot.
     Kept(&'a Consumer),
     Whole,
 }
@@ -62,14 +62,14 @@ impl VisibleEvents<'_> {
         }
     }
 
-    /// An event as its reader is shown it, with the deadline that holds for it.
+    /// Converts an event to its wire format, with the deadline that applies to this reader.
     pub(super) fn show(&self, event: &Event, previous: u64) -> v1::Event {
-        let shown = to_wire(event, previous);
+        let wire = to_wire(event, previous);
         match self {
             Self::Stream(consumer) | Self::Kept(consumer) => {
-                v1::Event { deadline_ms: consumer.deadline(event).0, ..shown }
+                v1::Event { deadline_ms: consumer.deadline(event).0, ..wire }
             }
-            Self::Whole => shown,
+            Self::Whole => wire,
         }
     }
 
@@ -78,23 +78,23 @@ impl VisibleEvents<'_> {
         rest.map(|(_, event)| event).filter(|event| self.includes(event))
     }
 
-    /// The revision of the last event up to `cursor`; 0 when there is none. If history may have lost it, the highest
-    /// revision that it can have.
+    /// Returns the revision of the last event up to `cursor`, or 0 if there is none. If that event may have been pruned
+    /// from the history, returns the highest revision that it could have.
     pub(super) fn last_up_to(&self, state: &State, cursor: u64) -> u64 {
         let starts_after = state.history_starts_after();
-        let forgotten = if self.since() < starts_after { cursor.min(starts_after) } else { 0 };
-        let kept = state.events().range(..=cursor).rev().map(|(_, event)| event);
-        kept.filter(|event| self.includes(event)).map(|event| event.revision).next().unwrap_or(forgotten)
+        let pruned = if self.since() < starts_after { cursor.min(starts_after) } else { 0 };
+        let retained = state.events().range(..=cursor).rev().map(|(_, event)| event);
+        retained.filter(|event| self.includes(event)).map(|event| event.revision).next().unwrap_or(pruned)
     }
 
-    /// Whether history may have lost events after `cursor`.
+    /// Whether events after `cursor` may have been pruned from the history.
     pub(super) fn is_behind(&self, state: &State, cursor: u64) -> bool {
         if let Self::Kept(consumer) = self {
             return consumer.needs_snapshot;
         }
-        // A reader that holds nothing gets a snapshot, even if no event is owed to it.
-        let held = if cursor > 0 { cursor.max(self.since()) } else { 0 };
-        held < state.history_starts_after()
+        // A reader that starts from zero gets a snapshot, even if none of the pruned events concerned it.
+        let position = if cursor > 0 { cursor.max(self.since()) } else { 0 };
+        position < state.history_starts_after()
     }
 
     /// Events up to this revision are not part of the stream.

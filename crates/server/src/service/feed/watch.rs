@@ -1,4 +1,4 @@
-//! Sends a stream: the events after a cursor, then new ones, with heartbeats in between.
+//! Streams the feed: the events after a cursor, then new events, with heartbeats in between.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,12 +20,12 @@ use crate::{
     },
 };
 
-/// Pause after sending, for each open stream beyond [`FEW_STREAMS`], and its limit. Events that come meanwhile are sent
-/// together, so that many streams do not delay a revocation.
+/// The pause after sending grows by this much for each open stream beyond [`FEW_STREAMS`]. Events that arrive during
+/// the pause are sent together, so that many streams do not delay a revocation.
 const PAUSE_PER_STREAM: Duration = Duration::from_millis(2);
 const FEW_STREAMS: usize = 32;
 const MAX_PAUSE: Duration = Duration::from_millis(500);
-/// Time limit for the current state before a heartbeat.
+/// The timeout for reading the current state before a heartbeat.
 const HEARTBEAT_READ: Duration = Duration::from_secs(2);
 
 type Responses = StreamSender<v1::WatchResponse>;
@@ -58,11 +58,11 @@ impl Follower<'_> {
     async fn run(&mut self, heartbeat: Duration) -> Result<std::convert::Infallible, StreamEnd> {
         let context = &self.call.context;
         let mut revisions = context.batches.revisions();
-        // The cursor may come from a node that is ahead, so it is compared with the current state. Beyond that it is of
-        // another cluster.
+        // The cursor may come from a node that is ahead of this one, so check it against the current state. A cursor
+        // beyond that state belongs to another cluster.
         let mut complete = context.shared_read.read().await.map_err(CallError::from)?;
         check_cursor(self.cursor.revision(), &complete.state)?;
-        // The first heartbeat says that the reader has caught up.
+        // The first heartbeat tells the reader that it has caught up.
         let mut due = Instant::now();
         loop {
             match self.cursor.next(&complete.state)? {
@@ -101,7 +101,7 @@ impl Follower<'_> {
             let state = context.consensus.local();
             CompleteState { at: state.now(), state }
         };
-        // Marked as seen before the state is read, so that an event in between wakes again.
+        // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
         if *revisions.borrow_and_update() > self.cursor.revision() {
             return Ok(local());
         }
@@ -111,8 +111,8 @@ impl Follower<'_> {
                 Err(_) => Err(CallError::ShuttingDown.into()),
             },
             () = tokio::time::sleep_until(due) => {
-                // Only the cluster knows how fresh the state is. A node that is cut off repeats the last instant that it
-                // was sure of.
+                // Only the cluster can confirm that the state is current. A partitioned node repeats the last time that
+                // it could confirm.
                 let read = tokio::time::timeout(HEARTBEAT_READ, context.shared_read.read()).await;
                 Ok(read.ok().and_then(Result::ok).unwrap_or_else(local))
             }
@@ -145,13 +145,13 @@ impl Follower<'_> {
     }
 }
 
-/// Refuses a place that the current state does not reach.
+/// Refuses a cursor that is ahead of the current state.
 pub(super) fn check_cursor(after: u64, current: &State) -> Result<(), CallError> {
     let last = current.revision();
     if after <= last {
         return Ok(());
     }
-    let message = format!("there is no revision {after} yet, the last is {last}");
+    let message = format!("there is no revision {after} yet; the latest is {last}");
     Err(CallError::refused(Code::UnknownRevision, message))
 }
 

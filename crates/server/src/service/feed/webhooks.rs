@@ -1,5 +1,5 @@
-//! Delivers webhooks and pushed Shared Signals streams. The leader posts each consumer's pending events one at a time. They derive from
-//! the state, so a new leader continues with the same ids.
+//! Delivers webhooks and pushed Shared Signals streams. The leader posts each consumer's pending events one at a time.
+//! They are derived from the state, so a new leader continues with the same ids.
 
 mod message;
 mod retry;
@@ -33,13 +33,13 @@ use workers::channel::webhook;
 use super::signing_key;
 use crate::service::context::ServiceContext;
 
-/// Least time between two scans for consumers to post to.
+/// The minimum time between two scans for consumers to post to.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
-/// Requests under way at the same time: those that were not tried before, and the others, so that many dead addresses delay nobody.
+/// First attempts and retries have separate concurrency limits, so that many dead endpoints do not delay the others.
 const SENT_AT_ONCE: usize = 1_024;
 const REPEATED_AT_ONCE: usize = 256;
 
-/// Posts while this node leads, until it stops.
+/// Delivers messages whenever this node is the leader, until shutdown.
 pub(crate) async fn run(context: &Arc<ServiceContext>) {
     let client = Arc::new(Client {
         http: Http::guarded(context.limits.reach.clone(), webhook::ANSWERED_WITHIN),
@@ -49,16 +49,16 @@ pub(crate) async fn run(context: &Arc<ServiceContext>) {
     let mut senders = BTreeMap::new();
     let mut progress = context.consensus.watch();
     loop {
-        let leads = progress.borrow_and_update().is_leader;
-        // Read before the state, which holds all that they have passed, unless it was taken back.
+        let is_leader = progress.borrow_and_update().is_leader;
+        // Read the senders' progress before the state. The state then includes that progress, unless it was rewound.
         senders
             .values_mut()
             .for_each(|running: &mut SenderHandle| running.received = running.passed.load(Ordering::SeqCst));
         let state = context.consensus.local();
-        // An unconfirmed restored cluster may be a copy, so it sends nothing.
-        if leads && !state.is_observing() {
+        // A restored cluster that is not yet confirmed may be a copy of a running one, so it sends nothing.
+        if is_leader && !state.is_observing() {
             if let Err(error) = signing_key::renew(&context.consensus, &context.keys, &state).await {
-                tracing::debug!(%error, "the signing key is not made yet");
+                tracing::debug!(%error, "failed to create or rotate the signing key");
             }
             keep_senders(context, &client, &context.consensus.local(), &mut senders);
         } else {
@@ -71,7 +71,7 @@ pub(crate) async fn run(context: &Arc<ServiceContext>) {
     }
 }
 
-/// Keeps one sender per consumer, and restarts those that cannot simply continue.
+/// Runs one sender per consumer, and restarts senders that are out of date.
 fn keep_senders(
     context: &Arc<ServiceContext>,
     client: &Arc<Client>,
@@ -143,7 +143,7 @@ struct SenderHandle {
 }
 
 impl SenderHandle {
-    /// It may not when it waits for something that has changed, or when something is to be sent again.
+    /// A sender must be restarted if its settings or keys have changed, or if events must be sent again.
     fn may_go_on(&self, row: &Consumer, can_sign: bool) -> bool {
         is_same_way(&self.channel, &row.channel)
             && self.subscription == row.subscription
@@ -159,8 +159,8 @@ impl SenderHandle {
 
     /// Sends verifications separately, so that they do not wait behind queued events.
     fn verify(&mut self, channel: &Channel) {
-        let is_asked = channel.stream().is_some_and(|stream| !stream.verifications.is_empty());
-        if is_asked && self.verifying.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
+        let has_pending = channel.stream().is_some_and(|stream| !stream.verifications.is_empty());
+        if has_pending && self.verifying.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
             self.verifying = Some(threads::spawn(Arc::clone(&self.sender).verify()));
         }
     }

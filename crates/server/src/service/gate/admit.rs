@@ -1,4 +1,4 @@
-//! Lets a workload in at a gate. Its commands are proposed with a token of its own, which the gate never sees.
+//! Admits a workload at a gate. Commands are proposed with the workload's own token, which the gate never sees.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -21,10 +21,10 @@ use crate::{
     service::{admin::lease::lend, call::Call, policy_evaluator::proof_word},
 };
 
-/// Most logins that a refusal names.
+/// The maximum number of logins listed in a refusal.
 const NAMED: usize = 5;
 
-/// What a gate asks for, checked.
+/// A validated admission request.
 struct Wanted {
     gate: ConsumerName,
     listener: String,
@@ -37,16 +37,16 @@ struct Wanted {
 
 pub(super) async fn admit(call: &Call, request: v1::AdmitRequest) -> Result<v1::AdmitResponse, CallError> {
     let state = call.current_state().await?;
-    let wanted = Wanted::read(&state, own_gate(call, &state)?, &request)?;
-    call.note_object("consumer", wanted.gate.as_str());
-    if wanted.login.is_some() {
-        check_unsuspended(&state, &wanted.gate)?;
+    let admission = Wanted::read(&state, own_gate(call, &state)?, &request)?;
+    call.note_object("consumer", admission.gate.as_str());
+    if admission.login.is_some() {
+        check_unsuspended(&state, &admission.gate)?;
     }
     let proof = Proof::read(request.token, request.certificates)?;
-    let proven = at_gate::prove(call, &state, &proof, &wanted.identities, wanted.address).await?;
-    let workload = call.in_place_of(proven.caller.clone(), wanted.address.to_string());
-    let lent = let_in(&workload, &wanted, &proven.identity).await.map_err(of_the_caller)?;
-    Ok(response(call, &wanted, proven, lent))
+    let proven = at_gate::prove(call, &state, &proof, &admission.identities, admission.address).await?;
+    let workload = call.in_place_of(proven.caller.clone(), admission.address.to_string());
+    let lease = let_in(&workload, &admission, &proven.identity).await.map_err(of_the_caller)?;
+    Ok(response(call, &admission, proven, lease))
 }
 
 impl Wanted {
@@ -54,10 +54,12 @@ impl Wanted {
         check_name("task", &request.task, caps::GATE_TASK_BYTES)?;
         check_name("listener", &request.listener, caps::NAME_BYTES)?;
         if request.identities.len() > caps::LIST {
-            return Err(FieldError::new("identities", format!("name {} at most", caps::LIST)).into());
+            return Err(
+                FieldError::new("identities", format!("must have at most {} entries", caps::LIST)).into()
+            );
         }
         let address: IpAddr =
-            request.address.parse().map_err(|_| FieldError::new("address", "is no IP address"))?;
+            request.address.parse().map_err(|_| FieldError::new("address", "is not an IP address"))?;
         let (login, identities) = if request.target.is_empty() && request.role.is_empty() {
             (None, request.identities.clone())
         } else {
@@ -68,37 +70,41 @@ impl Wanted {
             (Some(login), identities)
         };
         if identities.is_empty() {
-            return Err(FieldError::new("identities", "name those that the listener takes").into());
+            return Err(
+                FieldError::new("identities", "must list the identities that the listener accepts").into()
+            );
         }
         let (listener, task) = (request.listener.clone(), request.task.clone());
         Ok(Self { gate, listener, task, login, address: address.to_canonical(), identities })
     }
 }
 
-pub(super) fn check_name(field: &str, name: &str, bytes: usize) -> Result<(), FieldError> {
-    if name.trim().is_empty() || name.len() > bytes || name.contains(char::is_control) {
-        return Err(FieldError::new(field, format!("use 1 to {bytes} bytes of printable characters")));
+pub(super) fn check_name(field: &str, name: &str, max_bytes: usize) -> Result<(), FieldError> {
+    if name.trim().is_empty() || name.len() > max_bytes || name.contains(char::is_control) {
+        return Err(FieldError::new(field, format!("use 1 to {max_bytes} bytes of printable characters")));
     }
     api::check_no_token(field, name)
 }
 
-/// The identities to which templates lend the login through this gate. No other proof is looked at, because a certificate
-/// is public, and only the gate has seen that the caller holds its key.
+/// Returns the identities to which templates issue the login through this gate. Proofs of other identities are ignored,
+/// because a certificate is public and only the gate has verified that the caller holds its key.
 fn entrusted(
     state: &State,
     gate: &ConsumerName,
     login: &TaskLogin,
-    among: &[String],
+    listener_identities: &[String],
 ) -> Result<Vec<String>, CallError> {
     let TaskLogin { target, role } = login;
     let templates = state.templates().values();
-    let own = templates.filter(|row| row.target == *target && row.role == *role && row.gates.contains(gate));
-    let names = own.flat_map(|row| &row.identities).map(ToString::to_string);
-    let names: Vec<String> = names.filter(|name| among.is_empty() || among.contains(name)).collect();
+    let matching =
+        templates.filter(|row| row.target == *target && row.role == *role && row.gates.contains(gate));
+    let names = matching.flat_map(|row| &row.identities).map(ToString::to_string);
+    let names: Vec<String> =
+        names.filter(|name| listener_identities.is_empty() || listener_identities.contains(name)).collect();
     if names.is_empty() {
-        let whom = if among.is_empty() { "" } else { " to an identity of this listener" };
+        let recipients = if listener_identities.is_empty() { "" } else { " to an identity of this listener" };
         let message = format!(
-            "no template lends `{target}/{role}`{whom} with `gates: [{gate}]`; {}",
+            "no template issues `{target}/{role}`{recipients} with `gates: [{gate}]`; {}",
             lent_to(state, gate)
         );
         return Err(CallError::refused(Code::NotLeased, message));
@@ -106,16 +112,16 @@ fn entrusted(
     Ok(names)
 }
 
-/// Names some of the logins that templates lend through the gate.
+/// Describes the logins that templates issue through the gate, for a refusal.
 fn lent_to(state: &State, gate: &ConsumerName) -> String {
-    let own = state.templates().values().filter(|row| row.gates.contains(gate));
-    let logins: BTreeSet<String> = own.map(|row| format!("`{}/{}`", row.target, row.role)).collect();
+    let templates = state.templates().values().filter(|row| row.gates.contains(gate));
+    let logins: BTreeSet<String> = templates.map(|row| format!("`{}/{}`", row.target, row.role)).collect();
     if logins.is_empty() {
-        return "this gate is lent no login".to_owned();
+        return "no template issues a login through this gate".to_owned();
     }
     let more = if logins.len() > NAMED { " and more" } else { "" };
     let named: Vec<String> = logins.into_iter().take(NAMED).collect();
-    format!("this gate is lent {}{more}", named.join(", "))
+    format!("this gate can use {}{more}", named.join(", "))
 }
 
 fn check_unsuspended(state: &State, gate: &ConsumerName) -> Result<(), CallError> {
@@ -124,23 +130,23 @@ fn check_unsuspended(state: &State, gate: &ConsumerName) -> Result<(), CallError
         return Ok(());
     };
     let message = format!(
-        "gate `{gate}` has not enforced revision {} in time, and is given no lease until it has",
+        "gate `{gate}` did not enforce revision {} in time, and gets no lease until it does",
         event.revision
     );
     Err(CallError::refused(Code::ConsumerSuspended, message))
 }
 
-/// Returns the lease, if one is wanted.
+/// Commits the admission. Returns the lease if the request names a login.
 async fn let_in(
     workload: &Call,
-    wanted: &Wanted,
+    admission: &Wanted,
     identity: &IdentityName,
 ) -> Result<Option<v1::IssueLeaseResponse>, CallError> {
-    let (gate, identity, task) = (wanted.gate.clone(), identity.clone(), wanted.task.clone());
+    let (gate, identity, task) = (admission.gate.clone(), identity.clone(), admission.task.clone());
     let from = workload.address.clone();
-    let Some(login) = &wanted.login else {
+    let Some(login) = &admission.login else {
         workload
-            .propose(AdmitCaller { gate, listener: wanted.listener.clone(), identity, task, from })
+            .propose(AdmitCaller { gate, listener: admission.listener.clone(), identity, task, from })
             .await?;
         return Ok(None);
     };
@@ -161,7 +167,7 @@ async fn let_in(
     lend(workload, lease).await.map(Some)
 }
 
-/// A workload that knows only its gate cannot enter a step, so the first one is entered for it.
+/// A workload that connects only to its gate cannot enter a step, so the first step is entered on its behalf.
 fn first_step(state: &State, identity: &IdentityName, task: &str, login: &TaskLogin) -> Option<EnterStep> {
     let task = with_steps(state, task).filter(|task| task.identity == *identity && task.entered == 0)?;
     let step = task.steps.first().filter(|step| step.logins.contains(login))?;
@@ -172,7 +178,7 @@ fn with_steps<'a>(state: &'a State, task: &str) -> Option<&'a Task> {
     state.tasks().get(&task.parse().ok()?)
 }
 
-/// A gate must not take its caller's dead token for its own.
+/// Reports the workload's dead token as an invalid proof, so that the gate does not mistake it for its own token.
 fn of_the_caller(error: CallError) -> CallError {
     if let CallError::Refused(refusal) = &error
         && refusal.code == Code::TokenDead
@@ -184,23 +190,23 @@ fn of_the_caller(error: CallError) -> CallError {
 
 fn response(
     call: &Call,
-    wanted: &Wanted,
+    admission: &Wanted,
     proven: Proven,
-    lent: Option<v1::IssueLeaseResponse>,
+    issued: Option<v1::IssueLeaseResponse>,
 ) -> v1::AdmitResponse {
     let state = call.local_state();
-    let task = with_steps(&state, &wanted.task);
-    let lent = lent.unwrap_or_default();
-    let target = wanted.login.as_ref().and_then(|login| state.targets().get(&login.target));
-    let root = state.declared_root(&proven.identity, &wanted.task);
-    let used = state.limit_use(&proven.identity, &wanted.task, call.now());
-    let (identity, limited_task, started) = state.limit_key(&proven.identity, &wanted.task);
+    let task = with_steps(&state, &admission.task);
+    let issued = issued.unwrap_or_default();
+    let target = admission.login.as_ref().and_then(|login| state.targets().get(&login.target));
+    let root = state.declared_root(&proven.identity, &admission.task);
+    let used = state.limit_use(&proven.identity, &admission.task, call.now());
+    let (identity, limited_task, started) = state.limit_key(&proven.identity, &admission.task);
     v1::AdmitResponse {
         session: Some(v1::GateSession {
             id: 0,
             identity: proven.identity.to_string(),
-            task: wanted.task.clone(),
-            lease: lent.id,
+            task: admission.task.clone(),
+            lease: issued.id,
             token: proven.token,
             certificate: proven.serial,
             admitted_ms: state.now().0,
@@ -210,10 +216,10 @@ fn response(
         root_task: root.map(|root| root.name.to_string()).unwrap_or_default(),
         on_behalf_of: task.map(|task| task.on_behalf_of.clone()).unwrap_or_default(),
         proof: proof_word(proven.caller.token.as_str().starts_with(EXCHANGED)).to_owned(),
-        username: lent.username,
-        password: lent.password,
+        username: issued.username,
+        password: issued.password,
         connection: target.map(crate::service::admin::secret::address_for_gate).unwrap_or_default(),
-        expires_ms: lent.expires_ms,
+        expires_ms: issued.expires_ms,
         provider: target.map(|row| row.provider.clone()).unwrap_or_default(),
         limit_key: format!("{identity}/{}/{limited_task}", started.0),
         used_rows: used.rows,

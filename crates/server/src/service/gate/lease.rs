@@ -1,4 +1,4 @@
-//! The leases that a gate holds.
+//! Extends and ends the leases that were issued through a gate.
 
 use api::v1;
 use model::{
@@ -18,7 +18,7 @@ use crate::{
 
 pub(super) async fn extend(call: &Call, request: v1::ExtendRequest) -> Result<v1::ExtendResponse, CallError> {
     let (id, lease) = own_lease(call, &request.lease).await?;
-    // Policies go on seeing the address of the gate's caller.
+    // Policies keep seeing the address of the gate's caller.
     let call = call.in_place_of(call.caller.clone(), lease.issued_to);
     call.propose(RenewLease { id, ttl: Span(0), from: String::new() }).await?;
     Ok(v1::ExtendResponse { expires_ms: ready(&call, id).await?.expires.map_or(0, |at| at.0) })
@@ -26,7 +26,7 @@ pub(super) async fn extend(call: &Call, request: v1::ExtendRequest) -> Result<v1
 
 pub(super) async fn leave(call: &Call, request: v1::LeaveRequest) -> Result<v1::LeaveResponse, CallError> {
     let (id, _) = own_lease(call, &request.lease).await?;
-    // No text is worth a lease that lives on.
+    // Sanitize the reason instead of refusing it, so that invalid text cannot keep the lease active.
     let mut reason = request.reason.replace(char::is_control, " ");
     reason.truncate(reason.floor_char_boundary(caps::TEXT_BYTES));
     if reason.trim().is_empty() {
@@ -37,7 +37,7 @@ pub(super) async fn leave(call: &Call, request: v1::LeaveRequest) -> Result<v1::
     Ok(v1::LeaveResponse {})
 }
 
-/// Answers in the same way for a lease of somebody else and for one that does not exist.
+/// Returns the same error for another gate's lease as for a lease that does not exist.
 async fn own_lease(call: &Call, id: &str) -> Result<(GrantId, Lease), CallError> {
     let state = call.current_state().await?;
     let gate = own_gate(call, &state)?;

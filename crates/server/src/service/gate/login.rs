@@ -1,4 +1,4 @@
-//! Gives a gate the login that a rotation is replacing, for when the new one does not work for its callers.
+//! Gives a gate the login that a rotation is replacing, as a fallback if the new login fails for its callers.
 
 use std::sync::Arc;
 

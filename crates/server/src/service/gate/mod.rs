@@ -1,4 +1,4 @@
-//! What gates ask: whom to let in, with which login, and whom to cut off.
+//! The gRPC service for gates: which callers to admit, with which login, and which sessions to close.
 
 mod admit;
 mod lease;
@@ -59,18 +59,21 @@ impl GateService for Service {
         &self,
         mut request: Request<v1::ReviewRequest>,
     ) -> Result<Response<v1::ReviewResponse>, Status> {
-        // It must not wait behind leases that a slow target holds up.
+        // Count a review as a read, so that it does not queue behind lease requests to a slow target.
         request.extensions_mut().insert(OnlyReads);
         let call = self.context.authorize(&request, Action::RunGate).await?;
         call.respond(review::review(&call, request.into_inner()).await)
     }
 }
 
-/// The caller's consumer, if that is declared as a gate.
+/// Returns the caller's consumer, or an error if that consumer is not declared as a gate.
 pub(crate) fn own_gate(call: &Call, state: &State) -> Result<ConsumerName, CallError> {
     let refused = |message| CallError::refused(Code::PermissionDenied, message);
-    let name =
-        call.caller.consumer.as_ref().ok_or_else(|| refused("the token is no consumer's".to_owned()))?;
+    let name = call
+        .caller
+        .consumer
+        .as_ref()
+        .ok_or_else(|| refused("the token does not belong to a consumer".to_owned()))?;
     state.check_gate(name).map_err(|refusal| refused(refusal.message))?;
     Ok(name.clone())
 }

@@ -1,4 +1,4 @@
-//! What a gate reports with each review: its fixed passwords, and what tasks have used of its limits.
+//! The reports that a gate sends with each review: its fixed passwords, and how much of its limits tasks have used.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,18 +21,18 @@ use super::{
 };
 use crate::service::call::Call;
 
-/// The longest that a review waits for its writes. Its answer may have to cut sessions, which is more urgent.
+/// How long a review waits for its commits. Its response may close sessions, which is more urgent.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 
 pub(super) struct Reports {
-    /// None from a gate of 0.3.
+    /// `None` for a gate of version 0.3.
     passwords: Option<ReportPasswords>,
     uses: ReportLimitUse,
     is_dry_run: bool,
 }
 
 impl Reports {
-    /// Leaves out credentials and tasks that are not the gate's own.
+    /// Ignores credentials and tasks that do not belong to the gate.
     pub(super) fn read(
         state: &State,
         gate: &ConsumerName,
@@ -48,7 +48,7 @@ impl Reports {
         })
     }
 
-    /// Commits what is new, and returns the state after that. The next review repeats whatever fails.
+    /// Commits the changes and returns the resulting state. The next review retries anything that fails.
     pub(super) async fn commit(&self, call: &Call, state: Arc<State>) -> Arc<State> {
         if self.is_dry_run || state.level() < Level::FOURTH {
             return state;
@@ -72,24 +72,24 @@ impl Reports {
             }
         };
         if tokio::time::timeout(WRITE_TIMEOUT, writing).await.is_err() {
-            tracing::debug!("answering a gate before its report is committed");
+            tracing::debug!("responding to a gate before its report is committed");
         }
         call.local_state()
     }
 
-    /// The revocation that ended its password, by listener.
+    /// Maps each listener to the revocation that invalidated its password.
     pub(super) fn ended_passwords(&self, state: &State) -> BTreeMap<String, String> {
         let ended = self.passwords.iter().flat_map(|report| report.ended(state));
         ended.map(|(listener, revocation)| (listener.to_owned(), revocation.to_string())).collect()
     }
 
-    /// By counter.
+    /// Maps each counter to the usage that other counters have reported for its task.
     pub(super) fn used_elsewhere(&self, state: &State, now: Time) -> BTreeMap<u64, v1::LimitUse> {
-        let of = |reported: &ReportedUse| {
+        let entry = |reported: &ReportedUse| {
             let LimitUse { rows, bytes, requests } = reported.used_elsewhere(state, now);
             (reported.counter, v1::LimitUse { rows, bytes, requests })
         };
-        self.uses.counters.iter().map(of).collect()
+        self.uses.counters.iter().map(entry).collect()
     }
 }
 

@@ -1,11 +1,13 @@
-//! Tells a gate which sessions have to end. It is asked several times a second, so it only looks rows up, and writes only
-//! what is new in the gate's reports.
+//! Tells a gate which sessions to close. Gates call this several times a second, so it only looks up rows, and commits
+//! only the changes in the gate's reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{FieldError, document::grant::end_reason, v1};
 use model::{
-    State, caps,
+    State,
+    access::certificate::Serial,
+    caps,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName},
     process::grant::GrantEnd,
@@ -20,7 +22,24 @@ use crate::{
     service::{admin::secret::address_for_gate, call::Call, pace::Pace, policy_evaluator},
 };
 
-const UNKNOWN: &str = "the session is no longer on record at the cluster";
+/// Why a gate must close a session. The message is sent to the gate.
+#[derive(Debug, thiserror::Error)]
+enum SessionReviewError {
+    #[error("the session is no longer on record at the cluster")]
+    UnknownSession,
+    #[error("gate `{gate}` has no credential of identity `{identity}` any more")]
+    NoCredential { gate: ConsumerName, identity: IdentityName },
+    #[error("identity `{0}` is locked")]
+    IdentityLocked(IdentityName),
+    #[error("{reason}")]
+    AdmissionEnded { reason: String },
+    #[error("{id} is over: {reason}")]
+    LeaseEnded { id: GrantId, reason: String },
+    #[error("the token has expired or was revoked")]
+    TokenInvalid,
+    #[error("certificate {0} was revoked")]
+    CertificateRevoked(Serial),
+}
 
 struct Review<'a> {
     state: &'a State,
@@ -46,11 +65,11 @@ pub(super) async fn review(call: &Call, request: v1::ReviewRequest) -> Result<v1
     for session in &request.sessions {
         match review.check(session) {
             Ok(identity) => drop(identities.insert(identity)),
-            Err(why) => drop(ended.insert(session.id, why)),
+            Err(error) => drop(ended.insert(session.id, error.to_string())),
         }
         pace.part_done().await;
     }
-    // A digest of the texts, because a counter could repeat itself after a restore.
+    // Use a digest of the policy texts, because a counter could repeat after a restore.
     let policy_version = state.policies().digest().to_string();
     let mut policies = BTreeMap::new();
     if policy_version != request.policy_version {
@@ -70,9 +89,9 @@ pub(super) async fn review(call: &Call, request: v1::ReviewRequest) -> Result<v1
     })
 }
 
-pub(super) fn check_count(field: &str, count: usize, most: usize) -> Result<(), FieldError> {
-    if count > most {
-        Err(FieldError::new(field, format!("holds {count}, more than {most}")))
+pub(super) fn check_count(field: &str, count: usize, max: usize) -> Result<(), FieldError> {
+    if count > max {
+        Err(FieldError::new(field, format!("has {count} entries; the maximum is {max}")))
     } else {
         Ok(())
     }
@@ -84,60 +103,72 @@ pub(super) fn covered<'a>(state: &'a State, gate: &ConsumerName, name: &str) -> 
 }
 
 impl Review<'_> {
-    /// The identity of a session that goes on; otherwise why it ends. The gate's word counts only where the state bears it out.
-    fn check(&self, session: &v1::GateSession) -> Result<IdentityName, String> {
-        let identity: IdentityName = session.identity.parse().map_err(|_| UNKNOWN)?;
+    /// Returns the identity of a session that may continue. The gate's claims count only if the state confirms them.
+    fn check(&self, session: &v1::GateSession) -> Result<IdentityName, SessionReviewError> {
+        let identity: IdentityName =
+            session.identity.parse().map_err(|_| SessionReviewError::UnknownSession)?;
         if session.admitted_ms == 0 {
             self.check_fixed_password(&identity)?;
         } else if session.lease.is_empty() {
             let key = (identity.clone(), session.task.clone(), self.gate.clone());
-            self.state.end_of_caller(&key, Time(session.admitted_ms), self.now).map_or(Ok(()), Err)?;
+            if let Some(reason) = self.state.end_of_caller(&key, Time(session.admitted_ms), self.now) {
+                return Err(SessionReviewError::AdmissionEnded { reason });
+            }
         } else {
-            self.check_lease(&identity, session.lease.parse().map_err(|_| UNKNOWN)?)?;
+            let id: GrantId = session.lease.parse().map_err(|_| SessionReviewError::UnknownSession)?;
+            self.check_lease(&identity, id)?;
         }
         self.check_proof(&identity, session)?;
         Ok(identity)
     }
 
-    fn check_fixed_password(&self, identity: &IdentityName) -> Result<(), String> {
+    fn check_fixed_password(&self, identity: &IdentityName) -> Result<(), SessionReviewError> {
         if !self.of_credentials.contains(identity) {
-            return Err(format!("gate `{}` has no credential of identity `{identity}` any more", self.gate));
+            return Err(SessionReviewError::NoCredential {
+                gate: self.gate.clone(),
+                identity: identity.clone(),
+            });
         }
-        if self.state.is_locked(identity) { Err(locked(identity)) } else { Ok(()) }
+        if self.state.is_locked(identity) {
+            return Err(SessionReviewError::IdentityLocked(identity.clone()));
+        }
+        Ok(())
     }
 
-    fn check_lease(&self, identity: &IdentityName, id: GrantId) -> Result<(), String> {
+    fn check_lease(&self, identity: &IdentityName, id: GrantId) -> Result<(), SessionReviewError> {
         let row = self.state.grants().get(&id).filter(|_| self.state.gate_of(id) == Some(self.gate));
         let row = row.filter(|row| row.lease.as_ref().is_some_and(|lease| lease.identity == *identity));
-        let row = row.ok_or(UNKNOWN)?;
+        let row = row.ok_or(SessionReviewError::UnknownSession)?;
         match &row.ended {
-            Some((GrantEnd::Revoked, _)) if self.state.is_locked(identity) => Err(locked(identity)),
-            Some((end, _)) => Err(format!("{id} is over: {}", end_reason(end))),
+            Some((GrantEnd::Revoked, _)) if self.state.is_locked(identity) => {
+                Err(SessionReviewError::IdentityLocked(identity.clone()))
+            }
+            Some((end, _)) => Err(SessionReviewError::LeaseEnded { id, reason: end_reason(end) }),
             None if row.expires.is_some_and(|end| self.now < end) => Ok(()),
-            None => Err(format!("{id} is over: {}", end_reason(&GrantEnd::Expired))),
+            None => Err(SessionReviewError::LeaseEnded { id, reason: end_reason(&GrantEnd::Expired) }),
         }
     }
 
-    fn check_proof(&self, identity: &IdentityName, session: &v1::GateSession) -> Result<(), String> {
+    fn check_proof(
+        &self,
+        identity: &IdentityName,
+        session: &v1::GateSession,
+    ) -> Result<(), SessionReviewError> {
         if !session.token.is_empty() {
             let token = session.token.parse().ok().and_then(|name| self.state.tokens().get(&name));
             if !token.is_some_and(|row| row.identity.as_ref() == Some(identity) && row.is_live(self.now)) {
-                return Err("the token has expired or was revoked".to_owned());
+                return Err(SessionReviewError::TokenInvalid);
             }
         }
         if !session.certificate.is_empty() {
             let row =
                 session.certificate.parse().ok().and_then(|serial| self.state.certificates().get(&serial));
             if let Some(row) = row.filter(|row| row.revoked.is_some()) {
-                return Err(format!("certificate {} was revoked", row.serial));
+                return Err(SessionReviewError::CertificateRevoked(row.serial.clone()));
             }
         }
         Ok(())
     }
-}
-
-fn locked(identity: &IdentityName) -> String {
-    format!("identity `{identity}` is locked")
 }
 
 pub(super) fn gate_identity(state: &State, name: &IdentityName) -> v1::GateIdentity {

@@ -1,4 +1,4 @@
-//! A cluster with two gates, a workload with a JWT (`agent`), one with a certificate (`robot`) and one with a token (`job`).
+//! A cluster with two gates and three workloads: `agent` has a JWT, `robot` a certificate and `job` a token.
 
 mod admit;
 mod review;
@@ -41,7 +41,7 @@ const GATE_ADDRESS: [u8; 4] = [192, 0, 2, 1];
 struct Scene {
     node: Node,
     key: EncodingKey,
-    /// That of `job`.
+    /// The token of `job`.
     token: String,
 }
 
@@ -122,7 +122,7 @@ impl Scene {
         self.apply(PutPolicy { name: "guard".parse().unwrap(), text: text.into() });
     }
 
-    /// A token, which for a workload is named after its identity.
+    /// Issues a token. A workload's token is named after its identity.
     fn issue(&self, name: &str, role: Role) -> String {
         let bearer = BearerToken::generate(name.parse().unwrap());
         let identity = (role == Role::Workload).then(|| name.parse().unwrap());
@@ -140,7 +140,7 @@ impl Scene {
         jsonwebtoken::encode(&Header::new(Algorithm::EdDSA), &claims, &self.key).unwrap()
     }
 
-    /// One of `robot`, from this cluster's authority.
+    /// A certificate for `robot`, issued by this cluster's CA.
     fn certificate(&self) -> Vec<u8> {
         self.certificate_under(&self.node.context.keys.root_keys(&self.state())[0])
     }
@@ -180,7 +180,7 @@ impl Scene {
         answer(self.service().review(self.request(gate, request)).await)
     }
 
-    /// Why `gate-1` has to end the session.
+    /// The reason why `gate-1` must close the session, if any.
     async fn end_of(&self, session: &v1::GateSession) -> Option<String> {
         let (sessions, credentials) = (vec![session.clone()], vec!["orders-db".into()]);
         let request = v1::ReviewRequest { sessions, credentials, ..Default::default() };
@@ -230,12 +230,12 @@ fn answer<T>(result: Result<Response<T>, Status>) -> Result<T, Refused> {
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refused>, code: &str, says: &str) {
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refused>, code: &str, fragment: &str) {
     let (found, message) = result.unwrap_err();
-    assert!(found == code && message.contains(says), "{found}: {message}");
+    assert!(found == code && message.contains(fragment), "{found}: {message}");
 }
 
-/// Plays the worker, at a target that makes every login at once.
+/// Simulates a worker whose target creates every login immediately.
 async fn make_logins(context: Arc<ServiceContext>) {
     let mut changes = context.consensus.watch();
     loop {

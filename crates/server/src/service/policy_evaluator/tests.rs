@@ -47,7 +47,7 @@ fn stays_open(node: &Node, id: GrantId) -> bool {
 }
 
 #[tokio::test]
-async fn an_open_lease_is_judged_by_the_address_that_it_was_issued_to() {
+async fn an_active_lease_is_evaluated_with_the_address_that_it_was_issued_to() {
     let node = node_with(
         r#"forbid (principal, action, resource) unless { context.address.isInRange(ip("10.0.0.0/8")) };"#,
     );
@@ -97,8 +97,8 @@ async fn a_task_supplies_the_step_and_limits_the_ttl() {
     let enter = model::command::EnterStep { task: "short".parse().unwrap(), step: "extract".into() };
     node.cluster.apply("test", enter.into()).unwrap();
     for step in ["", "another"] {
-        let wanted = v1::IssueLeaseRequest { task: "short".into(), step: step.into(), ..request(Span(0)) };
-        let refusal = node.admin().issue_lease(node.request("admin", wanted)).await.unwrap_err();
+        let in_step = v1::IssueLeaseRequest { task: "short".into(), step: step.into(), ..request(Span(0)) };
+        let refusal = node.admin().issue_lease(node.request("admin", in_step)).await.unwrap_err();
         assert!(refusal.message().contains("not yet"), "{refusal}");
     }
 

@@ -1,4 +1,4 @@
-//! Commits what a receiver that polls says of its tokens.
+//! Commits the acknowledgements and errors that a polling receiver sends for its tokens.
 
 use std::collections::BTreeMap;
 
@@ -23,13 +23,13 @@ pub(crate) struct Answers {
     pub(crate) refused: BTreeMap<String, SetError>,
 }
 
-/// Answers by what follows from them.
+/// A receiver's acknowledgements and errors, grouped by outcome.
 #[derive(Default)]
 struct Sorted {
     received: Vec<(u64, u64)>,
     failed: Vec<((u64, u64), String)>,
     verified: Vec<u64>,
-    /// Why a token is to be sent again.
+    /// The transient error for which a token must be sent again.
     transient: Option<String>,
 }
 
@@ -38,13 +38,13 @@ pub(super) async fn commit(
     call: &Call,
     consumer: &ConsumerName,
     stream: &Stream,
-    answers: &Answers,
+    request: &Answers,
 ) -> Result<(), CallError> {
     let state = call.local_state();
     let Some(row) = state.consumers().get(consumer) else { return Ok(()) };
     let to = Recipient { state: &state, row, stream };
-    note_companions(call, to, answers);
-    let Sorted { received, failed, verified, transient } = sort(call, to, answers);
+    note_companions(call, to, request);
+    let Sorted { received, failed, verified, transient } = sort(call, to, request);
     record(call, consumer, Receipt::Received, &received).await?;
     for (range, detail) in failed {
         tracing::warn!(%consumer, revision = range.1, why = detail, "a receiver rejected an event");
@@ -75,23 +75,23 @@ pub(super) async fn record(
     Ok(())
 }
 
-/// The answer to a companion is not committed, because the event's own token is still owed.
-fn note_companions(call: &Call, to: Recipient<'_>, answers: &Answers) {
+/// Keeps the results for companion tokens in memory only, because the event's primary token is still unacknowledged.
+fn note_companions(call: &Call, to: Recipient<'_>, request: &Answers) {
     let is_open = |jti: &&String| {
         matches!(TokenId::read(jti, to), Some(TokenId::Companion(revision))
             if to.state.events().get(&revision).is_some() && !to.row.received.contains(revision))
     };
-    let refused = answers.refused.iter().filter(|(_, error)| !error.is_transient()).map(|(jti, _)| jti);
+    let refused = request.refused.iter().filter(|(_, error)| !error.is_transient()).map(|(jti, _)| jti);
     call.context.leases.set(refused.filter(is_open).cloned().collect(), Lease::Refused);
-    call.context.leases.set(answers.taken.iter().filter(is_open).cloned().collect(), Lease::Taken);
+    call.context.leases.set(request.taken.iter().filter(is_open).cloned().collect(), Lease::Taken);
 }
 
-fn sort(call: &Call, to: Recipient<'_>, answers: &Answers) -> Sorted {
+fn sort(call: &Call, to: Recipient<'_>, request: &Answers) -> Sorted {
     let Recipient { state, row, stream } = to;
-    let (mut sorted, owed) = (Sorted::default(), row.needs_snapshot.then(|| to.coverage()));
-    let taken = answers.taken.iter().map(|jti| (jti, None));
-    for (jti, error) in taken.chain(answers.refused.iter().map(|(jti, error)| (jti, Some(error)))) {
-        let (range, is_understood) = match TokenId::read(jti, to) {
+    let (mut sorted, pending_snapshot) = (Sorted::default(), row.needs_snapshot.then(|| to.coverage()));
+    let acknowledged = request.taken.iter().map(|jti| (jti, None));
+    for (jti, error) in acknowledged.chain(request.refused.iter().map(|(jti, error)| (jti, Some(error)))) {
+        let (range, is_companion_acknowledged) = match TokenId::read(jti, to) {
             Some(TokenId::Verification(number)) if stream.verifications.contains_key(&number) => {
                 sorted.verified.push(number);
                 continue;
@@ -105,7 +105,7 @@ fn sort(call: &Call, to: Recipient<'_>, answers: &Answers) -> Sorted {
                 ((revision, revision), companion == Some(Lease::Taken))
             }
             Some(TokenId::Snapshot { revision, coverage, .. })
-                if owed == Some(coverage) && revision <= row.delivered =>
+                if pending_snapshot == Some(coverage) && revision <= row.delivered =>
             {
                 ((0, revision), false)
             }
@@ -113,7 +113,7 @@ fn sort(call: &Call, to: Recipient<'_>, answers: &Answers) -> Sorted {
         };
         match error {
             Some(error) if error.is_transient() => sorted.transient = Some(error.text()),
-            Some(error) if !is_understood => sorted.failed.push((range, error.text())),
+            Some(error) if !is_companion_acknowledged => sorted.failed.push((range, error.text())),
             Some(_) | None => sorted.received.push(range),
         }
     }

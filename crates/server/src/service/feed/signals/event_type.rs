@@ -1,9 +1,9 @@
-//! Which types of CAEP and RISC an event is told in.
+//! Maps feed events to CAEP and RISC event types.
 
 use api::v1::{self, EventKind};
 use model::feed::event::ReasonCode;
 
-/// The types of events that a receiver can ask for.
+/// The event types that a receiver can request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EventType {
     CredentialChange,
@@ -25,9 +25,9 @@ impl EventType {
         }
     }
 
-    /// The first of the `carried` types that can represent an event.
-    pub(super) fn of(event: &v1::Event, carried: &[Self]) -> Option<Self> {
-        let fitting: &[Self] = match event.kind() {
+    /// Returns the preferred type among `enabled` that can represent an event.
+    pub(super) fn of(event: &v1::Event, enabled: &[Self]) -> Option<Self> {
+        let candidates: &[Self] = match event.kind() {
             _ if is_leak(event) => {
                 &[Self::CredentialChange, Self::SessionRevoked, Self::CredentialCompromise]
             }
@@ -38,19 +38,20 @@ impl EventType {
             | EventKind::HoldLifted
             | EventKind::Unspecified => &[Self::CredentialChange],
         };
-        fitting.iter().copied().find(|kind| carried.contains(kind))
+        candidates.iter().copied().find(|kind| enabled.contains(kind))
     }
 
-    /// Whether the event is told by RISC as well as by CAEP: the receiver may know only one of them.
-    pub(super) fn is_told_twice(event: &v1::Event, carried: &[Self]) -> bool {
-        is_leak(event) && carried.contains(&Self::CredentialCompromise) && carried.len() > 1
+    /// Whether the event is sent as both a RISC and a CAEP token, because the receiver may support only one of them.
+    pub(super) fn is_told_twice(event: &v1::Event, enabled: &[Self]) -> bool {
+        is_leak(event) && enabled.contains(&Self::CredentialCompromise) && enabled.len() > 1
     }
 }
 
-/// The types of events that a stream carries: those that were asked for, as far as there are such, or all.
+/// Returns the event types that a stream delivers: the supported ones among `requested`, or all if that is empty.
 pub(crate) fn delivered(requested: &[String]) -> Vec<EventType> {
-    let is_wanted = |kind: &EventType| requested.is_empty() || requested.iter().any(|uri| uri == kind.uri());
-    EventType::ALL.into_iter().filter(is_wanted).collect()
+    let is_requested =
+        |kind: &EventType| requested.is_empty() || requested.iter().any(|uri| uri == kind.uri());
+    EventType::ALL.into_iter().filter(is_requested).collect()
 }
 
 fn is_leak(event: &v1::Event) -> bool {
@@ -62,13 +63,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revocation_is_told_in_whatever_type_a_receiver_knows() {
+    fn a_revocation_is_sent_as_a_type_that_the_receiver_requested() {
         let chosen = |requested: &[EventType], kind: EventKind, reason: ReasonCode| {
             let requested: Vec<String> = requested.iter().map(|kind| kind.uri().to_owned()).collect();
             let event =
                 v1::Event { kind: kind.into(), reason_code: reason.as_str().into(), ..Default::default() };
-            let carried = delivered(&requested);
-            (EventType::of(&event, &carried), EventType::is_told_twice(&event, &carried))
+            let enabled = delivered(&requested);
+            (EventType::of(&event, &enabled), EventType::is_told_twice(&event, &enabled))
         };
         use EventType::{CredentialChange, CredentialCompromise, SessionRevoked};
         let (revoked, leak, old) =

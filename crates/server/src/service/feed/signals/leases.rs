@@ -1,4 +1,4 @@
-//! What this node knows of polled tokens beyond the state. Another node does not know it, and sends them again.
+//! The in-memory status of polled tokens. It is not replicated, so another node sends the same tokens again.
 
 use std::{
     collections::BTreeMap,
@@ -10,12 +10,12 @@ use tokio::time::Instant;
 
 /// Unacknowledged events are redelivered after this long.
 const OPEN_FOR: Duration = Duration::from_secs(10);
-/// How long the answer to a companion waits for the answer to its event.
+/// How long the result for a companion token is kept while its primary token is unacknowledged.
 const ANSWER_KEPT_FOR: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lease {
-    /// Fetched, and not answered yet.
+    /// Fetched, but not yet acknowledged or rejected.
     Open,
     Taken,
     Refused,

@@ -1,5 +1,5 @@
-//! The feed as OpenID Shared Signals Framework 1.0 streams. A receiver creates its consumer's stream and gets signed events by push or
-//! poll. All transports share the consumer's receipts.
+//! Serves the feed as OpenID Shared Signals Framework 1.0 streams. A receiver creates its consumer's stream and gets
+//! signed events by push or poll. All transports share the consumer's receipts.
 
 mod answers;
 mod event_type;
@@ -21,7 +21,7 @@ pub(crate) use streams::{
     Push, StreamRequest, authorization, create, find, remove, replace, set_status, stream_of, verify,
 };
 
-/// The stream with this id, of this consumer.
+/// Returns the consumer's stream if it has this id.
 fn stream_in<'a>(state: &'a State, consumer: &ConsumerName, id: &str) -> Option<&'a Stream> {
     state.consumers().get(consumer)?.channel.stream().filter(|stream| stream.id == id)
 }

@@ -20,15 +20,15 @@ use super::{
 };
 use crate::{consensus::shared_read::CompleteState, error::CallError, service::call::Call};
 
-/// Default and most events of one answer.
+/// The default and maximum number of events in one response.
 const EVENTS: usize = 100;
-/// How long an answer takes while there is nothing.
+/// How long a poll waits if there are no events.
 const WAIT: Duration = Duration::from_secs(30);
-/// How soon a waiting receiver sees what is no event of the feed: a verification, or that its stream goes on.
+/// How often a waiting poll checks for changes that are not feed events: a verification, or a re-enabled stream.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) struct TokenBatch {
-    /// Tokens by their ids, the oldest first.
+    /// Pairs of id and token, oldest first.
     pub(crate) tokens: Vec<(String, String)>,
     pub(crate) has_more: bool,
     pub(crate) checkpoint: String,
@@ -37,35 +37,35 @@ pub(crate) struct TokenBatch {
 #[derive(Default)]
 struct Next {
     tokens: Vec<(String, String)>,
-    /// Under which name each of them is leased.
+    /// The key under which each token is marked as outstanding.
     leased_as: Vec<String>,
     has_more: bool,
-    /// Something older must be answered for first, so that everything comes in order.
+    /// An older token must be acknowledged first, so that events arrive in order.
     waits: bool,
-    /// The last revision among them, and among those that it has not asked for.
+    /// The last revision in `tokens` or `unwanted`.
     up_to: u64,
-    /// Everything up to this revision was given to it.
+    /// The receiver has been sent every event up to this revision.
     complete_to: u64,
-    /// Revisions of events that it has not asked for.
+    /// The revisions of events whose type the receiver has not requested.
     unwanted: Vec<(u64, u64)>,
 }
 
 /// The call must have released its slot, because a long poll counts as a stream.
-pub(crate) async fn poll(call: &Call, id: &str, answers: Answers) -> Result<TokenBatch, CallError> {
+pub(crate) async fn poll(call: &Call, id: &str, request: Answers) -> Result<TokenBatch, CallError> {
     let (consumer, stream) = find(call, id).await?;
     if stream.settings.delivery != Delivery::Poll {
-        return Err(CallError::refused(Code::UnknownStream, format!("stream `{id}` is pushed")));
+        return Err(CallError::refused(Code::UnknownStream, format!("stream `{id}` uses push delivery")));
     }
     let context = &call.context;
     let _permit = call.stream_permit()?;
-    let most = answers.most.unwrap_or(EVENTS).min(EVENTS);
-    let until = Instant::now() + if answers.at_once || most == 0 { Duration::ZERO } else { WAIT };
-    answers::commit(call, &consumer, &stream, &answers).await?;
+    let max_events = request.most.unwrap_or(EVENTS).min(EVENTS);
+    let until = Instant::now() + if request.at_once || max_events == 0 { Duration::ZERO } else { WAIT };
+    answers::commit(call, &consumer, &stream, &request).await?;
     let mut revisions = context.batches.revisions();
     let mut complete = context.shared_read.read().await?;
     loop {
         revisions.borrow_and_update();
-        let next = next(call, &complete.state, &consumer, id, most)?;
+        let next = next(call, &complete.state, &consumer, id, max_events)?;
         if next.up_to > 0 {
             context.batches.deliver(&consumer, next.up_to).await?;
         }
@@ -105,18 +105,18 @@ fn next(
     if stream.status != StreamStatus::Enabled || most == 0 {
         return Ok(next);
     }
-    let giving = BatchBuilder { call, to: Recipient { state, row, stream }, most };
+    let builder = BatchBuilder { call, to: Recipient { state, row, stream }, most };
     for (number, verification) in &stream.verifications {
-        giving.add(&mut next, &SignalContent::Verification(*number, verification))?;
+        builder.add(&mut next, &SignalContent::Verification(*number, verification))?;
     }
     if row.needs_snapshot {
         let snapshot = snapshot(state, &row.subscription);
-        if giving.add(&mut next, &SignalContent::Snapshot(&snapshot, state.now()))? {
+        if builder.add(&mut next, &SignalContent::Snapshot(&snapshot, state.now()))? {
             (next.up_to, next.complete_to) = (snapshot.revision, snapshot.revision);
         }
         return Ok(next);
     }
-    giving.add_events(&mut next)?;
+    builder.add_events(&mut next)?;
     next.complete_to = if next.has_more || next.waits { next.up_to.max(received) } else { state.revision() };
     Ok(next)
 }
@@ -130,18 +130,18 @@ struct BatchBuilder<'a> {
 impl BatchBuilder<'_> {
     fn add_events(&self, next: &mut Next) -> Result<(), CallError> {
         let Recipient { state, row, .. } = self.to;
-        let (seen, received) = (VisibleEvents::Kept(row), row.received.cursor());
-        let mut previous = seen.last_up_to(state, received);
-        for event in seen.after(state, received) {
-            let shown = seen.show(event, previous);
+        let (visible, received) = (VisibleEvents::Kept(row), row.received.cursor());
+        let mut previous = visible.last_up_to(state, received);
+        for event in visible.after(state, received) {
+            let wire = visible.show(event, previous);
             previous = event.revision;
             if row.received.contains(event.revision) {
                 continue;
             }
-            let news = SignalContent::Event(&shown);
-            if news.token(self.to).is_none() {
+            let content = SignalContent::Event(&wire);
+            if content.token(self.to).is_none() {
                 next.unwanted.push((event.revision, event.revision));
-            } else if !self.add(next, &news)? {
+            } else if !self.add(next, &content)? {
                 next.waits = true;
                 break;
             }
@@ -150,15 +150,15 @@ impl BatchBuilder<'_> {
         Ok(())
     }
 
-    /// Adds the tokens of a message, unless the receiver has them already, or the answer is full. A companion comes first, because the
-    /// answer to the other token ends the message.
-    fn add(&self, next: &mut Next, news: &SignalContent<'_>) -> Result<bool, CallError> {
-        let Some(token) = news.token(self.to) else { return Ok(false) };
+    /// Adds the tokens of a message. Returns `false` if the receiver already has them or the batch is full. The
+    /// companion goes first, because acknowledging the primary token completes the message.
+    fn add(&self, next: &mut Next, content: &SignalContent<'_>) -> Result<bool, CallError> {
+        let Some(token) = content.token(self.to) else { return Ok(false) };
         let leases = &self.call.context.leases;
-        let is_answered = |it: &TokenHead| matches!(leases.get(&it.jti), Some(Lease::Taken | Lease::Refused));
-        for head in news.companion(self.to).filter(|it| !is_answered(it)).into_iter().chain([token]) {
-            let leased_as = match news {
-                // The next one would tell the same as of a later time, until the receiver answers.
+        let is_settled = |it: &TokenHead| matches!(leases.get(&it.jti), Some(Lease::Taken | Lease::Refused));
+        for head in content.companion(self.to).filter(|it| !is_settled(it)).into_iter().chain([token]) {
+            let leased_as = match content {
+                // Use a stable key: until the receiver acknowledges, a new snapshot would differ only in its time.
                 SignalContent::Snapshot(..) => {
                     let at = self.to.row.last_answer.unwrap_or_default();
                     TokenId::Snapshot { revision: 0, coverage: self.to.coverage(), at }.jti(self.to)
@@ -172,7 +172,7 @@ impl BatchBuilder<'_> {
                 next.has_more = true;
                 return Ok(false);
             }
-            let signed = news.sign(&head, &self.call.context.keys, self.to)?;
+            let signed = content.sign(&head, &self.call.context.keys, self.to)?;
             next.tokens.push((head.jti, signed));
             next.leased_as.push(leased_as);
         }

@@ -1,5 +1,5 @@
-//! Security event tokens (RFC 8417), following Shared Signals and the CAEP interoperability profile. They are deterministic: an event
-//! yields the same token on every node.
+//! Security event tokens (RFC 8417), following Shared Signals and the CAEP interoperability profile. They are
+//! deterministic: an event yields the same token on every node.
 
 use api::{
     document::{Event, Snapshot},
@@ -22,16 +22,16 @@ use crate::keys::{KeyError, Keyring};
 const MEDIA_TYPE: &str = "secevent+jwt";
 const STREAM_UPDATED: &str = "https://schemas.openid.net/secevent/ssf/event-type/stream-updated";
 const VERIFICATION: &str = "https://schemas.openid.net/secevent/ssf/event-type/verification";
-/// Why a receiver is sent the whole state.
+/// The reason sent with a snapshot.
 const EVENTS_ARE_MISSING: &str =
     "events are missing: every version of a credential that is not listed in `revolve` is no longer valid";
 
 /// The next message for a consumer.
 pub(in super::super) enum SignalContent<'a> {
     Event(&'a v1::Event),
-    /// The state, as it was at a time.
+    /// A snapshot and the time at which it was taken.
     Snapshot(&'a v1::Snapshot, Time),
-    /// With its number.
+    /// A verification and its number.
     Verification(u64, &'a Verification),
 }
 
@@ -48,7 +48,7 @@ pub(super) struct TokenHead {
     type_uri: &'static str,
 }
 
-/// What a `jti` stands for.
+/// A parsed `jti`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TokenId {
     Event(u64),
@@ -58,15 +58,16 @@ pub(super) enum TokenId {
 }
 
 impl Recipient<'_> {
-    /// A digest of the subscription, so that the answer to a snapshot does not count after it has changed.
+    /// A digest of the subscription, so that acknowledging a snapshot has no effect once the subscription has changed.
     pub(super) fn coverage(self) -> u64 {
-        let text = serde_json::to_vec(&self.row.subscription).expect("plain data can be written as JSON");
-        u64::from_be_bytes(*Sha256::digest(text).first_chunk().expect("32 bytes begin with 8"))
+        let text = serde_json::to_vec(&self.row.subscription).expect("a subscription serializes to JSON");
+        u64::from_be_bytes(*Sha256::digest(text).first_chunk().expect("a digest has at least 8 bytes"))
     }
 }
 
 impl TokenId {
-    /// No other token has it. The id of a stream is random; a restore may use numbers again; one revision can have several snapshots.
+    /// Returns a unique id. It includes the random stream id and the time of the last restore, which may reuse numbers.
+    /// Snapshots need more fields, because one revision can have several.
     pub(super) fn jti(self, Recipient { state, stream, .. }: Recipient<'_>) -> String {
         let restored = state.restoration().get(&0).map(|row| format!(".{}", row.at.0)).unwrap_or_default();
         let origin = format!("{}{restored}", stream.id);
@@ -80,7 +81,7 @@ impl TokenId {
         }
     }
 
-    /// `None` for the id of another stream, or one from before a restore.
+    /// Returns `None` for an id from another stream or from before a restore.
     pub(super) fn read(jti: &str, to: Recipient<'_>) -> Option<Self> {
         let (kind, number) = jti.split_once('.')?.0.split_once('-')?;
         let number = number.parse().ok()?;
@@ -108,7 +109,7 @@ impl SignalContent<'_> {
         }
     }
 
-    /// The token whose answer counts for the message; `None` if the stream carries no type for it.
+    /// The token whose acknowledgement completes the message; `None` if the stream delivers no matching event type.
     pub(super) fn token(&self, to: Recipient<'_>) -> Option<TokenHead> {
         let (id, type_uri) = match self {
             Self::Snapshot(snapshot, at) => (
@@ -124,7 +125,7 @@ impl SignalContent<'_> {
         Some(TokenHead { jti: id.jti(to), type_uri })
     }
 
-    /// The RISC token that goes with the CAEP token of a leak.
+    /// The RISC token that accompanies the CAEP token of a key compromise.
     pub(super) fn companion(&self, to: Recipient<'_>) -> Option<TokenHead> {
         let Self::Event(event) = self else { return None };
         EventType::is_told_twice(event, &delivered(&to.stream.settings.events)).then(|| TokenHead {
@@ -184,7 +185,7 @@ fn subject(event: &v1::Event, issuer: &str) -> Value {
     json!({ "format": "iss_sub", "iss": issuer, "sub": subject })
 }
 
-/// The members that the type requires, plus the event as other transports show it.
+/// Builds the claims that the event type requires, plus the event in the format of the other transports.
 fn payload(event: &v1::Event, type_uri: &str) -> Value {
     let document = Event::from(event);
     let reason = format!("{}: {}", document.kind, event.reason_code);
@@ -199,8 +200,8 @@ fn payload(event: &v1::Event, type_uri: &str) -> Value {
         payload["credential_type"] = "password".into();
     }
     if type_uri == EventType::CredentialChange.uri() {
-        let ends = matches!(event.kind(), EventKind::CredentialRevoked | EventKind::GrantEnded);
-        payload["change_type"] = if ends { "revoke" } else { "create" }.into();
+        let is_revocation = matches!(event.kind(), EventKind::CredentialRevoked | EventKind::GrantEnded);
+        payload["change_type"] = if is_revocation { "revoke" } else { "create" }.into();
     }
     payload
 }

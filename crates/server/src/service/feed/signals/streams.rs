@@ -17,7 +17,7 @@ use workers::channel::set;
 use super::{super::own_consumer, delivered, stream_in};
 use crate::{auth::scope::Scope, error::CallError, service::call::Call};
 
-/// How long a receiver waits for the key by which it will know its events. Only the first one of a cluster does.
+/// How long a request waits for the signing key to be created. Only a cluster's first receiver has to wait.
 const KEY_WITHIN: Duration = Duration::from_secs(10);
 
 pub(crate) struct StreamRequest {
@@ -33,7 +33,7 @@ pub(crate) struct Push {
     pub(crate) authorization: Option<SecretString>,
 }
 
-/// The stream of the consumer that the token speaks for, if it has made one.
+/// Returns the caller's consumer, and its stream if it has created one.
 pub(crate) async fn stream_of(call: &Call) -> Result<(ConsumerName, Option<Stream>), CallError> {
     let consumer = own_consumer(&call.caller)?;
     call.note_object("consumer", consumer.as_str());
@@ -42,23 +42,23 @@ pub(crate) async fn stream_of(call: &Call) -> Result<(ConsumerName, Option<Strea
     Ok((consumer, stream))
 }
 
-/// The same where it must have this id. Another consumer's stream is as unknown as one that does not exist.
+/// Like [`stream_of`], but the stream must have this id. Another consumer's stream is reported as unknown.
 pub(crate) async fn find(call: &Call, id: &str) -> Result<(ConsumerName, Stream), CallError> {
     let (consumer, stream) = stream_of(call).await?;
     let unknown = || CallError::refused(Code::UnknownStream, format!("there is no stream `{id}`"));
     Ok((consumer, stream.filter(|stream| stream.id == id).ok_or_else(unknown)?))
 }
 
-pub(crate) async fn create(call: &Call, wanted: StreamRequest) -> Result<(ConsumerName, Stream), CallError> {
+pub(crate) async fn create(call: &Call, request: StreamRequest) -> Result<(ConsumerName, Stream), CallError> {
     let (consumer, _) = stream_of(call).await?;
     let id = format!("{:032x}", rand::random::<u128>());
-    let stream = put(call, &consumer, id, wanted).await?;
+    let stream = put(call, &consumer, id, request).await?;
     Ok((consumer, stream))
 }
 
-pub(crate) async fn replace(call: &Call, id: &str, wanted: StreamRequest) -> Result<Stream, CallError> {
+pub(crate) async fn replace(call: &Call, id: &str, request: StreamRequest) -> Result<Stream, CallError> {
     let (consumer, stream) = find(call, id).await?;
-    put(call, &consumer, stream.id, wanted).await
+    put(call, &consumer, stream.id, request).await
 }
 
 pub(crate) async fn remove(call: &Call, id: &str) -> Result<(), CallError> {
@@ -74,7 +74,7 @@ pub(crate) async fn set_status(
     change(call, id, StreamChange::Status { status, reason }).await
 }
 
-/// Asks for an event by which the receiver sees that its stream works.
+/// Requests a verification event, which shows the receiver that its stream works.
 pub(crate) async fn verify(call: &Call, id: &str, state: Option<String>) -> Result<(), CallError> {
     let (_, stream) = find(call, id).await?;
     // A disabled stream drops its events (SSF 1.0 section 8.1.2.1).
@@ -82,12 +82,13 @@ pub(crate) async fn verify(call: &Call, id: &str, state: Option<String>) -> Resu
         return Ok(());
     }
     if stream.verifications.len() >= model::caps::VERIFICATIONS {
-        return Err(CallError::Overloaded("verifications of a stream that answers none"));
+        return Err(CallError::Overloaded("unacknowledged verifications for this stream"));
     }
     change(call, id, StreamChange::Verify { state }).await
 }
 
-/// What is sent with each request to the receiver: its own secret, which it may read again, but not with the scope `ssf.read`.
+/// Returns the authorization header for push requests. The receiver may read this secret back, except with the scope
+/// `ssf.read`.
 pub(crate) fn authorization(
     call: &Call,
     consumer: &ConsumerName,
@@ -112,19 +113,20 @@ async fn put(
     call: &Call,
     consumer: &ConsumerName,
     id: String,
-    wanted: StreamRequest,
+    request: StreamRequest,
 ) -> Result<Stream, CallError> {
-    if delivered(&wanted.events).is_empty() {
-        let none = "none of them is sent here: leave it out for all that are";
-        return Err(FieldError::new("events_requested", none).into());
+    if delivered(&request.events).is_empty() {
+        let problem = "contains no supported event type; omit it to receive all types";
+        return Err(FieldError::new("events_requested", problem).into());
     }
-    let delivery = match wanted.push {
+    let delivery = match request.push {
         None => Delivery::Poll,
         Some(Push { url, authorization }) => {
-            let refused = |why: String| FieldError::new("delivery.endpoint_url", why);
-            call.context.limits.reach.check_url(&url).map_err(refused)?;
+            let checked = call.context.limits.reach.check_url(&url);
+            checked.map_err(|error| FieldError::new("delivery.endpoint_url", error))?;
             let seal = |secret: SecretString| {
-                set::header(&secret).map_err(|why| FieldError::new("delivery.authorization_header", why))?;
+                set::header(&secret)
+                    .map_err(|error| FieldError::new("delivery.authorization_header", error))?;
                 let sealed =
                     call.context.keys.seal(&call.local_state(), &secret, &associated::stream(consumer));
                 sealed.map_err(CallError::from)
@@ -133,23 +135,23 @@ async fn put(
         }
     };
     let settings = StreamSettings {
-        issuer: wanted.issuer,
-        events: wanted.events,
-        description: wanted.description,
+        issuer: request.issuer,
+        events: request.events,
+        description: request.description,
         delivery,
     };
     let change = StreamChange::Put(settings);
     call.propose(ChangeStream { consumer: consumer.clone(), stream: id.clone(), change }).await?;
     key_is_there(call).await?;
     let state = call.current_state().await?;
-    let gone = || CallError::refused(Code::Conflict, "the stream was removed meanwhile");
+    let gone = || CallError::refused(Code::Conflict, "the stream was removed during this request");
     stream_in(&state, consumer, &id).cloned().ok_or_else(gone)
 }
 
-/// A receiver that reads the public keys now finds the one that signs.
+/// Waits until a signing key exists, so that a receiver that fetches the public keys next will find it.
 async fn key_is_there(call: &Call) -> Result<(), CallError> {
     let mut progress = call.context.consensus.watch();
-    let made = async {
+    let created = async {
         loop {
             progress.borrow_and_update();
             if !call.local_state().signing_keys().is_empty() {
@@ -158,5 +160,5 @@ async fn key_is_there(call: &Call) -> Result<(), CallError> {
             progress.changed().await.map_err(|_| CallError::ShuttingDown)?;
         }
     };
-    timeout(KEY_WITHIN, made).await.unwrap_or_else(|_| Err(crate::keys::KeyError::NoSigningKey.into()))
+    timeout(KEY_WITHIN, created).await.unwrap_or_else(|_| Err(crate::keys::KeyError::NoSigningKey.into()))
 }

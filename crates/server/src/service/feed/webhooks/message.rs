@@ -1,4 +1,4 @@
-//! What a webhook is sent: the body, its id, and the keys that sign both.
+//! Builds a webhook message: its body, its id, and the keys that sign both.
 
 use api::document::WebhookBody;
 use model::{
@@ -11,35 +11,51 @@ use model::{
     sealed::{Ciphertext, associated},
 };
 use provider_sdk::Material;
-use workers::channel::webhook::{Message, SigningKey, message_id};
+use workers::channel::webhook::{Message, SigningKey, SigningKeyError, message_id};
 
 use super::super::signals::SignalContent;
 use crate::keys::{KeyError, Keyring};
 
-/// Differs for each cluster, restore and consumer: a receiver may hear from several, and drops ids that it knows.
+/// Why no key is available to sign a consumer's webhooks.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WebhookKeyError {
+    #[error(transparent)]
+    ClusterKey(#[from] KeyError),
+    #[error("credential `{credential}`, which signs, has no value now")]
+    NoVersion { credential: CredentialName },
+    #[error("version {version} of credential `{credential}`: its value is erased")]
+    Erased { credential: CredentialName, version: u32 },
+    #[error("version {version} of credential `{credential}`: {source}")]
+    Unseal { credential: CredentialName, version: u32, source: KeyError },
+    #[error("version {version} of credential `{credential}`: {source}")]
+    InvalidKey { credential: CredentialName, version: u32, source: SigningKeyError },
+}
+
+/// Returns an id seed that differs for each cluster, restore and consumer, because a receiver may get messages from
+/// several and drops ids that it has already seen.
 pub(super) fn origin(state: &State, consumer: &ConsumerName) -> Vec<u8> {
     let cluster = state.audit().get(1).map(|record| record.hash).unwrap_or_default();
     let restored = state.restoration().get(&0).map_or(0, |row| row.at.0);
     [&cluster[..], &restored.to_be_bytes(), consumer.as_str().as_bytes()].concat()
 }
 
-/// An event keeps its id on every node. Each snapshot has its own, because one revision can have several.
+/// An event has the same id on every node. Each snapshot gets its own id, because one revision can have several.
 pub(super) fn message(
-    news: &SignalContent<'_>,
+    signal: &SignalContent<'_>,
     origin: &[u8],
     checkpoint: String,
 ) -> serde_json::Result<Message> {
-    let (posted, at_ms) = match news {
+    let (document, at_ms) = match signal {
         SignalContent::Event(event) => (WebhookBody::event(event), event.at_ms),
         SignalContent::Snapshot(snapshot, at) => (WebhookBody::snapshot(snapshot, at.0), at.0),
         SignalContent::Verification(..) => {
-            return Err(serde::ser::Error::custom("a webhook is not verified"));
+            return Err(serde::ser::Error::custom("webhooks do not support verification events"));
         }
     };
-    let body = serde_json::to_string(&posted)?;
-    // An event's deadline follows the consumer's declaration, so its body may change.
-    let content = if matches!(news, SignalContent::Event(_)) { "" } else { body.as_str() };
-    let id = message_id(&posted.id(), &[origin, &at_ms.to_be_bytes(), content.as_bytes()]);
+    let body = serde_json::to_string(&document)?;
+    // An event's deadline depends on the consumer's declaration, so its body may change and must not affect the id.
+    let content = if matches!(signal, SignalContent::Event(_)) { "" } else { body.as_str() };
+    let id = message_id(&document.id(), &[origin, &at_ms.to_be_bytes(), content.as_bytes()]);
     Ok(Message { id, body, checkpoint: Some(checkpoint) })
 }
 
@@ -50,7 +66,7 @@ pub(super) fn can_sign(state: &State, channel: &Channel) -> bool {
     }
 }
 
-/// One consumer's keys, opened once for a series of messages.
+/// Caches one consumer's unsealed signing keys for a series of messages.
 #[derive(Default)]
 pub(super) struct OpenedKeys {
     sealed: Vec<Ciphertext>,
@@ -58,16 +74,16 @@ pub(super) struct OpenedKeys {
 }
 
 impl OpenedKeys {
-    /// The keys that sign in `state`. They are opened again when other values sign, or when one of them did not open.
+    /// Returns the signing keys in `state`. Unseals them again if they have changed, or if one failed to unseal before.
     pub(super) fn current(
         &mut self,
         state: &State,
         keyring: &Keyring,
         row: &Consumer,
-    ) -> Result<&[SigningKey], String> {
+    ) -> Result<&[SigningKey], WebhookKeyError> {
         let sealed = sealed_keys(state, &row.channel);
-        let is_whole = !sealed.is_empty() && self.keys.len() == sealed.len();
-        if !is_whole || !self.sealed.iter().eq(sealed.iter().copied()) {
+        let is_complete = !sealed.is_empty() && self.keys.len() == sealed.len();
+        if !is_complete || !self.sealed.iter().eq(sealed.iter().copied()) {
             self.keys = signing_keys(state, keyring, row)?;
             self.sealed = sealed.into_iter().cloned().collect();
         }
@@ -83,18 +99,18 @@ fn sealed_keys<'a>(state: &'a State, channel: &'a Channel) -> Vec<&'a Ciphertext
     published.map(|key| &key.sealed).collect()
 }
 
-fn signing_keys(state: &State, keys: &Keyring, row: &Consumer) -> Result<Vec<SigningKey>, String> {
+fn signing_keys(state: &State, keys: &Keyring, row: &Consumer) -> Result<Vec<SigningKey>, WebhookKeyError> {
     if let Some(credential) = row.channel.signing_credential() {
         return secrets(state, keys, credential);
     }
-    let own = keys.webhook_keys(state, &row.name).map_err(|error| error.to_string())?;
-    if own.is_empty() {
-        return Err(KeyError::NoSigningKey.to_string());
+    let cluster_keys = keys.webhook_keys(state, &row.name)?;
+    if cluster_keys.is_empty() {
+        return Err(KeyError::NoSigningKey.into());
     }
-    Ok(own.into_iter().map(|key| SigningKey::Ed25519(Box::new(key))).collect())
+    Ok(cluster_keys.into_iter().map(|key| SigningKey::Ed25519(Box::new(key))).collect())
 }
 
-/// The versions whose values sign, the newest first: during a rotation there are two.
+/// Returns the versions that sign, newest first. There are two during a rotation.
 fn signing_versions<'a>(
     state: &'a State,
     credential: &'a CredentialName,
@@ -106,23 +122,30 @@ fn signing_versions<'a>(
     state.versions_of(credential).rev().filter(signs)
 }
 
-fn secrets(state: &State, keys: &Keyring, credential: &CredentialName) -> Result<Vec<SigningKey>, String> {
-    let open = |version: &Version| {
-        let of_version =
-            |why: String| format!("version {} of credential `{credential}`: {why}", version.number);
-        let sealed = version.sealed.as_ref().ok_or_else(|| of_version("its value is erased".to_owned()))?;
-        let place = associated::version(credential, version.number);
-        let opened = keys.open(state, sealed, &place).map_err(|error| of_version(error.to_string()))?;
-        SigningKey::of(&Material::from_text(opened)).map_err(|error| of_version(error.to_string()))
-    };
-    let opened: Vec<Result<SigningKey, String>> = signing_versions(state, credential).map(open).collect();
-    let mut problem = format!("credential `{credential}`, which signs, has no value now");
-    let mut good = Vec::new();
-    for key in opened {
-        match key {
-            Ok(key) => good.push(key),
-            Err(why) => problem = why,
+/// Unseals the signing versions of a credential. Fails only if none is usable.
+fn secrets(
+    state: &State,
+    keys: &Keyring,
+    credential: &CredentialName,
+) -> Result<Vec<SigningKey>, WebhookKeyError> {
+    let mut usable = Vec::new();
+    let mut last_error = WebhookKeyError::NoVersion { credential: credential.clone() };
+    for version in signing_versions(state, credential) {
+        match open_version(state, keys, version) {
+            Ok(key) => usable.push(key),
+            Err(error) => last_error = error,
         }
     }
-    if good.is_empty() { Err(problem) } else { Ok(good) }
+    if usable.is_empty() { Err(last_error) } else { Ok(usable) }
+}
+
+fn open_version(state: &State, keys: &Keyring, row: &Version) -> Result<SigningKey, WebhookKeyError> {
+    let (credential, version) = (row.credential.clone(), row.number);
+    let Some(sealed) = &row.sealed else { return Err(WebhookKeyError::Erased { credential, version }) };
+    let associated_data = associated::version(&credential, version);
+    match keys.open(state, sealed, &associated_data) {
+        Ok(opened) => SigningKey::of(&Material::from_text(opened))
+            .map_err(|source| WebhookKeyError::InvalidKey { credential, version, source }),
+        Err(source) => Err(WebhookKeyError::Unseal { credential, version, source }),
+    }
 }

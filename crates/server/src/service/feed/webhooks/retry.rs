@@ -1,4 +1,4 @@
-//! Repeats a message until its receiver answers, or is gone.
+//! Retries a message until its receiver accepts or rejects it, or is considered gone.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
@@ -34,47 +34,52 @@ use crate::error::CallError;
 
 /// Consecutive failures before the reason is recorded.
 pub(super) const REPORT_AFTER: usize = 3;
-/// A receiver that has failed for so long is gone.
+/// A receiver that has been failing for this long is considered gone.
 const GIVE_UP_AFTER: Span = Span::days(7);
-/// Least wait between two attempts, however many revocations come.
+/// The minimum wait between two attempts, however many revocations arrive.
 const URGENT_PAUSE: Duration = Duration::from_secs(1);
 const GONE: &str = "the receiver has answered that it is gone (HTTP 410)";
 
 impl Sender {
-    /// Returns when the message is answered.
+    /// Retries until the receiver accepts or rejects the message.
     pub(super) async fn post(
         &self,
-        news: SignalContent<'_>,
+        content: SignalContent<'_>,
         revision: u64,
         keys: &mut OpenedKeys,
     ) -> Result<Receipt, CallError> {
         let (consensus, mut failures) = (&self.context.consensus, 0);
-        let (began, mut answers) = (consensus.now(), BTreeMap::new());
+        let (began, mut responses) = (consensus.now(), BTreeMap::new());
         loop {
             let (state, now) = (consensus.local(), consensus.now());
-            let (checkpoint, seen) = (checkpoint(&self.context, revision, now)?, state.revision());
-            let error = match self.try_post(&state, &news, checkpoint, failures, keys, &mut answers).await {
+            let (checkpoint, seen_revision) = (checkpoint(&self.context, revision, now)?, state.revision());
+            let error = match self
+                .try_post(&state, &content, checkpoint, failures, keys, &mut responses)
+                .await
+            {
                 Ok(receipt) => {
                     if failures >= REPORT_AFTER {
-                        tracing::info!(consumer = %self.consumer, message = news.id(), "the webhook takes messages again");
+                        tracing::info!(consumer = %self.consumer, message = content.id(), "webhook delivery has recovered");
                     }
                     return Ok(receipt);
                 }
                 Err(error) => error,
             };
             drop(state);
-            // The wait may outlast the keys.
+            // The keys may be revoked or replaced during the wait.
             *keys = OpenedKeys::default();
-            let chance = rand::random();
-            let wait = webhook::delay(failures, error.retry_after, chance);
-            let least = if error.retry_after.is_some() { wait } else { wait.min(URGENT_PAUSE) };
+            let jitter = rand::random();
+            let wait = webhook::delay(failures, error.retry_after, jitter);
+            let min_wait = if error.retry_after.is_some() { wait } else { wait.min(URGENT_PAUSE) };
             failures += 1;
-            if let Err(error) = self.report(&news.id(), error, failures).await {
-                tracing::debug!(consumer = %self.consumer, %error, "the failure is not recorded yet");
+            if let Err(error) = self.report(&content.id(), error, failures).await {
+                tracing::debug!(consumer = %self.consumer, %error, "failed to record the delivery failure");
             }
-            let wait = wait.max(webhook::delay_in_outage(self.outage(began), chance));
-            sleep(least).await;
-            if let Ok(woken) = timeout(wait.saturating_sub(least), self.revocation_after(seen)).await {
+            let wait = wait.max(webhook::delay_in_outage(self.outage(began), jitter));
+            sleep(min_wait).await;
+            if let Ok(woken) =
+                timeout(wait.saturating_sub(min_wait), self.revocation_after(seen_revision)).await
+            {
                 woken?;
             }
         }
@@ -83,18 +88,20 @@ impl Sender {
     async fn try_post(
         &self,
         state: &State,
-        news: &SignalContent<'_>,
+        content: &SignalContent<'_>,
         checkpoint: String,
         failures: usize,
         keys: &mut OpenedKeys,
-        answers: &mut BTreeMap<String, set::Answer>,
+        responses: &mut BTreeMap<String, set::Answer>,
     ) -> Result<Receipt, DeliveryError> {
         let http = self.client.http.as_ref().map_err(|fault| DeliveryError::new(fault.message.clone()))?;
         let slots = if failures == 0 { &self.client.sent } else { &self.client.repeated };
         match state.consumers().get(&self.consumer).map(|row| (row, &row.channel)) {
             Some((row, Channel::Webhook(webhook))) => {
-                let keys = keys.current(state, &self.context.keys, row).map_err(DeliveryError::new)?;
-                let message = message::message(news, &self.origin, checkpoint);
+                let keys = keys
+                    .current(state, &self.context.keys, row)
+                    .map_err(|error| DeliveryError::new(error.to_string()))?;
+                let message = message::message(content, &self.origin, checkpoint);
                 let message = message.map_err(|error| DeliveryError::new(error.to_string()))?;
                 let _slot = slots.acquire().await;
                 webhook::post(http, &webhook.url, &message, keys, self.context.consensus.now()).await
@@ -102,7 +109,7 @@ impl Sender {
             Some((row, Channel::Signals(stream))) => {
                 let _slot = slots.acquire().await;
                 let to = signals::Recipient { state, row, stream };
-                signals::push(&self.context.keys, http, to, news, checkpoint, answers).await
+                signals::push(&self.context.keys, http, to, content, checkpoint, responses).await
             }
             Some((_, Channel::Feed)) | None => {
                 Err(DeliveryError::new("it has no webhook any more".to_owned()))
@@ -114,28 +121,28 @@ impl Sender {
     async fn report(&self, message: &str, error: DeliveryError, failures: usize) -> Result<(), CallError> {
         let (state, consumer) = (self.context.consensus.local(), &self.consumer);
         let Some(row) = state.consumers().get(consumer) else { return Ok(()) };
-        let keeps_outages = state.level() >= Level::THIRD;
+        let tracks_outages = state.level() >= Level::THIRD;
         let is_dead = message::can_sign(&state, &row.channel)
             && row
                 .undelivered_since
                 .is_some_and(|since| since.plus(GIVE_UP_AFTER) <= self.context.consensus.now());
-        if keeps_outages && (error.is_gone || is_dead) {
-            let silent = || plain(&format!("it has failed for {GIVE_UP_AFTER}: {}", error.why));
-            let detail = if error.is_gone { GONE.to_owned() } else { silent() };
-            tracing::warn!(%consumer, message, why = detail, "nothing more is posted to a receiver");
+        if tracks_outages && (error.is_gone || is_dead) {
+            let outage_detail = || plain(&format!("it has failed for {GIVE_UP_AFTER}: {}", error.why));
+            let detail = if error.is_gone { GONE.to_owned() } else { outage_detail() };
+            tracing::warn!(%consumer, message, why = detail, "stopped delivery to a receiver");
             self.record(Receipt::Gone { detail, said_so: error.is_gone }).await?;
             self.stuck_at.store(row.received.cursor() + 1, Ordering::SeqCst);
-            // This sender is ended now, or replaced if somebody has resumed delivery meanwhile.
+            // The delivery loop now aborts this sender, or replaces it if a user has resumed delivery meanwhile.
             return std::future::pending().await;
         }
         if let Some(stream) = row.channel.stream().filter(|_| error.is_gone) {
-            tracing::warn!(%consumer, "{GONE}: its stream is disabled until it enables it again");
+            tracing::warn!(%consumer, "{GONE}; its stream is disabled until the receiver enables it");
             return self.disable(stream.id.clone()).await;
         }
         if failures < REPORT_AFTER && row.undelivered.is_empty() {
             return Ok(());
         }
-        if row.undelivered != error.why || keeps_outages && row.undelivered_since.is_none() {
+        if row.undelivered != error.why || tracks_outages && row.undelivered_since.is_none() {
             tracing::warn!(%consumer, message, why = error.why, "webhook delivery fails; retrying");
             self.record(Receipt::Undelivered { detail: error.why }).await?;
         }
@@ -148,7 +155,7 @@ impl Sender {
         self.context.batches.answer(answer, String::new()).await.map(drop)
     }
 
-    /// All that can be done below the third feature level.
+    /// The fallback below feature level 3, which cannot record a receiver as gone.
     async fn disable(&self, stream: String) -> Result<(), CallError> {
         let change = StreamChange::Status { status: StreamStatus::Disabled, reason: GONE.to_owned() };
         let command = ChangeStream { consumer: self.consumer.clone(), stream, change };
@@ -157,7 +164,8 @@ impl Sender {
         outcome.map(drop).map_err(CallError::RefusedByModel)
     }
 
-    /// How long delivery has failed, counted from the newest revocation at most, so that each begins with short waits.
+    /// Returns how long delivery has been failing. A new revocation resets this time, so that it starts with short
+    /// retry delays.
     fn outage(&self, began: Time) -> Duration {
         let state = self.context.consensus.local();
         let Some(row) = state.consumers().get(&self.consumer) else { return Duration::ZERO };
@@ -181,9 +189,10 @@ impl Sender {
     }
 }
 
-/// The last event after `revision` that ends a version or a grant for this consumer.
+/// Returns the last event after `revision` that revokes a version or ends a grant for this consumer.
 fn newest_revocation<'a>(state: &'a State, row: &Consumer, revision: u64) -> Option<&'a Event> {
-    let ends = |event: &Event| matches!(event.kind, EventKind::CredentialRevoked | EventKind::GrantEnded);
+    let is_revocation =
+        |event: &Event| matches!(event.kind, EventKind::CredentialRevoked | EventKind::GrantEnded);
     let mut events = state.events().range(revision + 1..).rev().map(|(_, event)| event);
-    events.find(|event| ends(event) && row.is_owed(event))
+    events.find(|event| is_revocation(event) && row.is_owed(event))
 }

@@ -1,4 +1,4 @@
-//! Posts one consumer's messages in order, and commits the answers.
+//! Posts one consumer's messages in order, and commits the receipts.
 
 use std::{
     convert::Infallible,
@@ -30,24 +30,24 @@ use super::{
 };
 use crate::{error::CallError, service::context::ServiceContext};
 
-/// Before a consumer's messages are looked for again, after an answer could not be committed.
+/// The pause before restarting after a receipt failed to commit.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long answers to a series of messages are gathered: each one costs all nodes something.
+/// How long receipts are batched, because each commit costs work on every node.
 const GATHERED_FOR: Duration = Duration::from_millis(100);
 
 pub(super) struct Sender {
     pub(super) context: Arc<ServiceContext>,
     pub(super) client: Arc<Client>,
     pub(super) consumer: ConsumerName,
-    /// Goes into the ids of its webhook messages.
+    /// The seed of this consumer's webhook message ids.
     pub(super) origin: Vec<u8>,
-    /// The last revision that was answered for.
+    /// The last revision whose receipt is committed.
     pub(super) passed: Arc<AtomicU64>,
     /// The received revision plus one when the failure was recorded; 0 until then.
     pub(super) stuck_at: AtomicU64,
 }
 
-/// Answers that are not committed yet: the same for each of these revisions.
+/// A range of revisions with the same receipt, not yet committed.
 struct PendingReceipts {
     receipt: Receipt,
     first: u64,
@@ -65,7 +65,7 @@ impl Sender {
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             let Err(error) = self.follow().await;
-            tracing::debug!(consumer = %self.consumer, %error, "the webhook goes on from what is committed");
+            tracing::debug!(consumer = %self.consumer, %error, "restarting webhook delivery from the committed position");
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -75,7 +75,7 @@ impl Sender {
         let row = state.consumers().get(&self.consumer);
         let Some(stream) = row.and_then(|row| row.channel.stream()) else { return };
         if let Err(error) = self.post_verifications(stream).await {
-            tracing::debug!(consumer = %self.consumer, %error, "a verification is sent again");
+            tracing::debug!(consumer = %self.consumer, %error, "failed to complete a verification; retrying");
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -83,10 +83,14 @@ impl Sender {
     async fn post_verifications(&self, stream: &Stream) -> Result<(), CallError> {
         for (number, verification) in &stream.verifications {
             let consensus = &self.context.consensus;
-            let told =
+            let received =
                 consensus.local().consumers().get(&self.consumer).map_or(0, |row| row.received.cursor());
-            self.post(SignalContent::Verification(*number, verification), told, &mut OpenedKeys::default())
-                .await?;
+            self.post(
+                SignalContent::Verification(*number, verification),
+                received,
+                &mut OpenedKeys::default(),
+            )
+            .await?;
             let change = StreamChange::Verified { numbers: vec![*number] };
             let command = ChangeStream { consumer: self.consumer.clone(), stream: stream.id.clone(), change };
             let outcome = consensus.propose(consensus.view().node.to_string(), command.into()).await?;
@@ -101,7 +105,7 @@ impl Sender {
         let received =
             consensus.local().consumers().get(&self.consumer).map_or(0, |row| row.received.cursor());
         let mut cursor = Cursor::new(View::Kept(self.consumer.clone()), received);
-        let mut answered = None;
+        let mut pending = None;
         loop {
             revisions.borrow_and_update();
             match cursor.next(&consensus.local())? {
@@ -110,58 +114,58 @@ impl Sender {
                     cursor.deliver(batches, last).await?;
                     let mut keys = OpenedKeys::default();
                     for event in &events {
-                        let receipt = self.post_and_save(event, &mut keys, &mut answered).await?;
-                        self.gather(&mut answered, receipt, event.revision).await?;
+                        let receipt = self.post_and_save(event, &mut keys, &mut pending).await?;
+                        self.gather(&mut pending, receipt, event.revision).await?;
                     }
                     cursor.pass(last);
                 }
                 Next::Snapshot(snapshot) => {
-                    self.save(answered.take()).await?;
+                    self.save(pending.take()).await?;
                     cursor.deliver(batches, snapshot.revision).await?;
-                    let news = SignalContent::Snapshot(&snapshot, consensus.now());
-                    let receipt = self.post(news, snapshot.revision, &mut OpenedKeys::default()).await?;
+                    let content = SignalContent::Snapshot(&snapshot, consensus.now());
+                    let receipt = self.post(content, snapshot.revision, &mut OpenedKeys::default()).await?;
                     self.save(Some(PendingReceipts::new(receipt, 0, snapshot.revision))).await?;
                     cursor.pass_snapshot(snapshot.revision);
                 }
-                Next::Nothing if answered.is_some() => self.save(answered.take()).await?,
+                Next::Nothing if pending.is_some() => self.save(pending.take()).await?,
                 Next::Nothing => revisions.changed().await.map_err(|_| CallError::ShuttingDown)?,
             }
         }
     }
 
-    /// Posts an event, and commits meanwhile what was answered some time ago.
+    /// Posts an event. If that takes long, commits the pending receipts meanwhile.
     async fn post_and_save(
         &self,
         event: &v1::Event,
         keys: &mut OpenedKeys,
-        answered: &mut Option<PendingReceipts>,
+        pending: &mut Option<PendingReceipts>,
     ) -> Result<Receipt, CallError> {
         let mut posting = pin!(self.post(SignalContent::Event(event), event.revision, keys));
-        if let Some(before) = answered {
+        if let Some(batch) = pending {
             tokio::select! {
                 receipt = &mut posting => return receipt,
-                () = sleep_until(before.since + GATHERED_FOR) => {}
+                () = sleep_until(batch.since + GATHERED_FOR) => {}
             }
         }
-        Ok(tokio::try_join!(posting, self.save(answered.take()))?.0)
+        Ok(tokio::try_join!(posting, self.save(pending.take()))?.0)
     }
 
-    /// Adds an answer to those before it, or commits them if they say something else.
+    /// Adds a receipt to the pending range. If the receipts differ, commits that range and starts a new one.
     async fn gather(
         &self,
-        answered: &mut Option<PendingReceipts>,
+        pending: &mut Option<PendingReceipts>,
         receipt: Receipt,
         revision: u64,
     ) -> Result<(), CallError> {
-        if let Some(before) = answered.as_mut().filter(|before| before.receipt == receipt) {
-            before.last = revision;
+        if let Some(batch) = pending.as_mut().filter(|batch| batch.receipt == receipt) {
+            batch.last = revision;
             return Ok(());
         }
-        self.save(answered.replace(PendingReceipts::new(receipt, revision, revision))).await
+        self.save(pending.replace(PendingReceipts::new(receipt, revision, revision))).await
     }
 
-    async fn save(&self, answered: Option<PendingReceipts>) -> Result<(), CallError> {
-        let Some(PendingReceipts { receipt, first, last, .. }) = answered else { return Ok(()) };
+    async fn save(&self, pending: Option<PendingReceipts>) -> Result<(), CallError> {
+        let Some(PendingReceipts { receipt, first, last, .. }) = pending else { return Ok(()) };
         let answer = Answer { consumer: self.consumer.clone(), receipt, ranges: vec![(first, last)] };
         self.context.batches.answer(answer, String::new()).await?;
         self.passed.store(last, Ordering::SeqCst);

@@ -1,4 +1,4 @@
-//! Webhooks over the real model, with a receiver on this machine.
+//! Webhooks over the real model, with a local receiver.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ use super::{
 use crate::testing::{Node, declare};
 
 #[tokio::test]
-async fn events_come_in_order_and_what_is_answered_is_committed() {
+async fn events_arrive_in_order_and_their_receipts_are_committed() {
     let (node, receiver) = (node(), Receiver::start(200, r#"{"stage": "enforced"}"#).await);
     hold_and_lift(&node);
     put(&node, &receiver, everything());
@@ -45,7 +45,7 @@ async fn events_come_in_order_and_what_is_answered_is_committed() {
 }
 
 #[tokio::test]
-async fn another_subscription_is_told_the_whole_state_first_under_an_id_of_its_own() {
+async fn a_changed_subscription_gets_a_snapshot_with_a_unique_id_first() {
     let (node, receiver) = (node(), Receiver::start(204, "").await);
     put(&node, &receiver, everything());
     hold_and_lift(&node);
@@ -66,7 +66,7 @@ async fn another_subscription_is_told_the_whole_state_first_under_an_id_of_its_o
 }
 
 #[tokio::test]
-async fn no_id_comes_back_from_another_cluster_another_declaration_or_a_restore() {
+async fn message_ids_are_unique_across_clusters_declarations_and_restores() {
     let (one, other, receiver) = (node(), node(), Receiver::start(204, "").await);
     for node in [&one, &other] {
         put(node, &receiver, everything());
@@ -85,7 +85,7 @@ async fn no_id_comes_back_from_another_cluster_another_declaration_or_a_restore(
 }
 
 #[tokio::test]
-async fn why_nothing_is_taken_is_told_and_the_same_message_goes_on() {
+async fn a_delivery_failure_is_recorded_and_the_same_message_is_retried() {
     let (node, receiver) = (node(), Receiver::start(500, "").await);
     put(&node, &receiver, everything());
     hold_and_lift(&node);
@@ -94,30 +94,30 @@ async fn why_nothing_is_taken_is_told_and_the_same_message_goes_on() {
     assert_eq!(BTreeSet::from_iter(ids(&receiver, REPORT_AFTER).await).len(), 1);
 
     // A replay skips the backoff.
-    let asked = Instant::now();
+    let replayed_at = Instant::now();
     replay(&node, 0);
     receiver.posted(2 * REPORT_AFTER).await;
-    assert!(asked.elapsed() < Duration::from_secs(4), "{:?}", asked.elapsed());
+    assert!(replayed_at.elapsed() < Duration::from_secs(4), "{:?}", replayed_at.elapsed());
 
     // Fixing the webhook skips the backoff.
-    let mended = Receiver::start(200, "").await;
-    put(&node, &mended, everything());
-    assert_eq!(names(&mended, 2).await, ["event-1", "event-2"]);
+    let fixed = Receiver::start(200, "").await;
+    put(&node, &fixed, everything());
+    assert_eq!(names(&fixed, 2).await, ["event-1", "event-2"]);
     assert_eq!(row(&node, |row| row.received.cursor() == 2).await.undelivered, "");
 }
 
 #[tokio::test]
-async fn neither_a_revocation_nor_a_replay_waits_for_the_retry_of_tomorrow() {
+async fn a_revocation_or_a_replay_skips_a_long_backoff() {
     let wakers: [fn(&Node); 2] = [hold_and_lift, |node| replay(node, 0)];
     for wake in wakers {
         let (node, receiver) = failing_for(Span::days(6), 503).await;
         row(&node, |row| row.undelivered == "HTTP 503").await;
         assert_eq!(receiver.posted(1).await.len(), 1);
-        // The short waits are back.
+        // Waking the sender resets the backoff.
         receiver.answer_with(&[(503, ""), (204, "")]);
         wake(&node);
-        let told = row(&node, |row| row.received.cursor() >= 2).await;
-        assert_eq!((told.undelivered_since, told.is_gone), (None, false));
+        let recovered = row(&node, |row| row.received.cursor() >= 2).await;
+        assert_eq!((recovered.undelivered_since, recovered.is_gone), (None, false));
     }
 }
 
@@ -154,7 +154,7 @@ async fn each_published_ed25519_key_signs_while_keys_are_replaced_on_schedule_on
     let (node, receiver) = (node(), Receiver::start(204, "").await);
     let webhook = Webhook { url: receiver.url.clone(), sign_with: None };
     apply(&node, PutConsumer { channel: Channel::Webhook(webhook), ..consumer(&receiver, everything()) });
-    // The published keys once `newest` is among them, which have all signed the next message.
+    // Waits for key `newest`, checks that every published key signs the next message, and returns the keys.
     let signers = async |newest: u32| {
         state(&node, |state| state.next_signing_key() > newest).await;
         hold_and_lift(&node);
@@ -194,14 +194,14 @@ async fn opened_keys_are_kept_only_while_they_sign() {
             webhook::SigningKey::Ed25519(key) => key.public_key().as_ref().to_vec(),
         };
         let keys = opened.current(&state, &node.context.keys, row)?;
-        Ok::<_, String>(keys.iter().map(public).collect::<Vec<_>>())
+        Ok::<_, message::WebhookKeyError>(keys.iter().map(public).collect::<Vec<_>>())
     };
     put(&node, &receiver, everything());
     assert_eq!(current().unwrap().len(), 1);
     let subject = Subject::Credential("secret".parse().unwrap());
     let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
     apply(&node, Revoke { subject, code, reason, ack_within: Span::minutes(1) });
-    assert!(current().unwrap_err().contains("has no value now"));
+    assert!(current().unwrap_err().to_string().contains("has no value now"));
 
     let webhook = Webhook { url: receiver.url.clone(), sign_with: None };
     apply(&node, PutConsumer { channel: Channel::Webhook(webhook), ..consumer(&receiver, everything()) });
@@ -223,7 +223,7 @@ fn node() -> Node {
     node
 }
 
-/// As a new leader finds it: two events that an earlier one has failed to deliver for so long.
+/// A node as a new leader finds it, with two events that the previous leader failed to deliver for `span`.
 async fn failing_for(span: Span, status: u16) -> (Node, Receiver) {
     let (receiver, node) = (Receiver::start(status, "").await, node());
     put(&node, &receiver, everything());
@@ -268,7 +268,7 @@ fn everything() -> Subscription {
     Subscription { all: true, ..Subscription::default() }
 }
 
-/// Two events.
+/// Emits two events.
 fn hold_and_lift(node: &Node) {
     let subject = Subject::Version("other".parse().unwrap(), 1);
     let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
@@ -291,7 +291,7 @@ async fn ids(receiver: &Receiver, count: usize) -> Vec<String> {
     receiver.posted(count).await.iter().map(|it| it.headers["webhook-id"].clone()).collect()
 }
 
-/// What the ids begin with.
+/// The prefixes of the message ids.
 async fn names(receiver: &Receiver, count: usize) -> Vec<String> {
     ids(receiver, count).await.iter().map(|id| id.split_once('_').unwrap().0.to_owned()).collect()
 }

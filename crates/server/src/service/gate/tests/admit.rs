@@ -53,14 +53,14 @@ async fn a_caller_without_a_lease_is_audited_and_gets_no_login() {
 }
 
 #[tokio::test]
-async fn only_a_good_proof_of_an_identity_that_the_listener_takes_counts() {
+async fn admission_requires_a_valid_proof_of_an_identity_that_the_listener_accepts() {
     let scene = Scene::start();
     let chain = |certificates| v1::AdmitRequest { certificates, ..with_lease("") };
     let only_job = |request| v1::AdmitRequest { identities: vec!["job".into()], ..request };
     let revoked = scene.issue("robot", Role::Workload);
     scene.apply(RevokeToken { name: "robot".parse().unwrap(), reason: "lost".into() });
     let unknown = BearerToken::generate("job".parse().unwrap()).to_text();
-    for (request, says) in [
+    for (request, fragment) in [
         (with_lease(&Scene::start().jwt("7")), "signature"),
         (with_lease("hunter2"), "neither a JWT nor a token of this cluster"),
         (with_lease(unknown.expose_secret()), "not valid"),
@@ -76,7 +76,7 @@ async fn only_a_good_proof_of_an_identity_that_the_listener_takes_counts() {
         (with_lease(""), "either"),
         (v1::AdmitRequest { token: scene.token.clone(), ..chain(vec![scene.certificate()]) }, "either"),
     ] {
-        assert_refused(scene.admit(request).await, "invalid_proof", says);
+        assert_refused(scene.admit(request).await, "invalid_proof", fragment);
     }
     let good = || without_lease(&scene.token);
     for (request, field) in [
@@ -92,7 +92,7 @@ async fn only_a_good_proof_of_an_identity_that_the_listener_takes_counts() {
 }
 
 #[tokio::test]
-async fn a_certificate_opens_nothing_that_the_gate_is_not_trusted_with() {
+async fn a_certificate_only_obtains_logins_that_templates_issue_through_the_gate() {
     let scene = Scene::start();
     scene.apply(template(&["agent", "job"]));
     let tokens = scene.state().tokens().len();
@@ -104,11 +104,11 @@ async fn a_certificate_opens_nothing_that_the_gate_is_not_trusted_with() {
     assert_refused(
         scene.admit_at("gate-2", request.clone()).await,
         "not_leased",
-        "`gates: [gate-2]`; this gate is lent no login",
+        "`gates: [gate-2]`; no template issues a login through this gate",
     );
     let misnamed = v1::AdmitRequest { role: "read-shop".into(), ..request.clone() };
-    let lent = format!("this gate is lent `{}/{}`", request.target, request.role);
-    assert_refused(scene.admit(misnamed).await, "not_leased", &lent);
+    let available = format!("this gate can use `{}/{}`", request.target, request.role);
+    assert_refused(scene.admit(misnamed).await, "not_leased", &available);
     assert_refused(scene.admit_at("plain", request.clone()).await, "permission_denied", "`gate: true`");
     assert_refused(scene.admit_at("admin", request).await, "permission_denied", "gate.run");
     assert!(scene.state().tokens().len() == tokens && scene.state().grants().is_empty());
@@ -136,13 +136,13 @@ async fn policies_see_the_gate_and_the_caller_at_issue_and_renewal() {
     assert!(extend("gate-1").await.unwrap().expires_ms >= admitted.expires_ms + 300_000);
     let state = scene.state();
     let row = state.grants().get(&lease.parse().unwrap()).unwrap();
-    assert_eq!(scene.node.context.judge.allows(&state, row, state.now()), Ok(()));
+    scene.node.context.judge.allows(&state, row, state.now()).unwrap();
     scene.policy("forbid (principal, action, resource);");
     assert_refused(extend("gate-1").await, "denied_by_policy", "guard");
 }
 
 #[tokio::test]
-async fn only_its_gate_leaves_a_lease() {
+async fn a_gate_can_only_end_its_own_leases() {
     let scene = Scene::start();
     let session = scene.session(with_lease(&scene.token)).await;
     let leave = async |gate, reason: &str| {
@@ -201,12 +201,12 @@ async fn a_declared_step_with_a_gated_login_works_and_shows_no_password() {
 }
 
 #[tokio::test]
-async fn the_rules_of_misuse_hold_at_a_gate() {
+async fn misuse_detection_applies_at_a_gate() {
     let scene = Scene::start();
     let from = |address: &str| v1::AdmitRequest { address: address.into(), ..without_lease(&scene.jwt("7")) };
     let is_reused = || scene.state().findings().values().any(|row| row.kind == Kind::CredentialReused);
-    for same_machine in ["127.0.0.1", "::ffff:127.0.0.1", "192.0.2.1"] {
-        scene.admit(from(same_machine)).await.unwrap();
+    for same_host in ["127.0.0.1", "::ffff:127.0.0.1", "192.0.2.1"] {
+        scene.admit(from(same_host)).await.unwrap();
     }
     assert!(!is_reused());
     scene.admit(from("10.9.9.9")).await.unwrap();
@@ -236,9 +236,9 @@ async fn a_suspended_gate_gets_no_lease() {
 }
 
 #[tokio::test]
-async fn only_an_admin_makes_a_gate_and_a_template_names_nothing_else() {
+async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
     let scene = Scene::start();
-    // Without an admin password, `apply` does not ask the target.
+    // Without an admin password, `apply` does not contact the target.
     scene.apply(PutTarget {
         name: "db".parse().unwrap(),
         provider: "postgres".into(),

@@ -103,7 +103,7 @@ async fn a_gate_learns_only_of_its_own_callers_and_credentials() {
 }
 
 #[tokio::test]
-async fn policies_are_sent_when_their_texts_differ_however_the_state_came_about() {
+async fn policies_are_sent_whenever_their_texts_differ() {
     let [one, other] = [Scene::start(), Scene::start()];
     let since = |version: &str| v1::ReviewRequest { policy_version: version.into(), ..Default::default() };
     let none = one.review_at("gate-1", since("")).await.unwrap();
@@ -113,7 +113,7 @@ async fn policies_are_sent_when_their_texts_differ_however_the_state_came_about(
     let first = one.review_at("gate-1", since(&none.policy_version)).await.unwrap();
     assert!(first.policies["guard"].starts_with("permit"));
     assert!(one.review_at("gate-1", since(&first.policy_version)).await.unwrap().policies.is_empty());
-    // It has had as many changes, as a restored state may.
+    // `other` has had the same number of changes, as can happen after a restore.
     let restored = other.review_at("gate-1", since(&first.policy_version)).await.unwrap();
     assert!(restored.policies["guard"].starts_with("forbid"));
 }

@@ -1,4 +1,4 @@
-//! A declared task and its subtasks are one unit, and no name of a task holds a token.
+//! A declared task and its subtasks count as one unit, and task names must not contain tokens.
 
 use model::{
     command::{DeclareTask, EnterStep, LockIdentity, StartTask},
