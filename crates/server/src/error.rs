@@ -1,5 +1,5 @@
-//! Why a call fails, as a gRPC status with a `google.rpc.ErrorInfo`: its reason is a stable code, and its metadata says what to do
-//! next.
+//! The error of a failed call, and its conversion to a gRPC status with a `google.rpc.ErrorInfo`. The reason in the
+//! `ErrorInfo` is a stable code, and its metadata holds the remedy.
 
 use std::collections::HashMap;
 
@@ -14,14 +14,14 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::{consensus::ConsensusError, keys::KeyError};
 
-/// The advice that a workload gets instead of an operator's command.
-const FOR_PEOPLE: &str = "tell the owner of this identity: an operator can look into it";
+/// The remedy that a workload gets in place of one that names a CLI command.
+const FOR_PEOPLE: &str = "contact the owner of this identity; an operator can investigate";
 /// The domain of every `ErrorInfo`.
 const DOMAIN: &str = "revolve";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
-    /// Refused by this node before the model saw it. It is this node that must audit it.
+    /// Refused by this node before the command reached the model, so this node must audit the refusal.
     #[error("{0}")]
     Refused(Refusal),
     /// Refused by the model, which has audited it.
@@ -33,14 +33,14 @@ pub(crate) enum CallError {
     Overloaded(&'static str),
     #[error("the reader was too slow; watch again from its last position")]
     ReaderTooSlow,
-    #[error("events up to revision {starts_after} are not kept any more")]
+    #[error("events up to revision {starts_after} are no longer retained")]
     HistoryGone { starts_after: u64 },
     #[error("this node is shutting down")]
     ShuttingDown,
     /// A secret could not be sealed or opened.
     #[error("{0}")]
     Keys(String),
-    /// A defect of ours.
+    /// A bug in Revolve.
     #[error("{0}")]
     Internal(String),
 }
@@ -50,17 +50,17 @@ impl CallError {
         Self::Refused(Refusal::new(code, message))
     }
 
-    pub(crate) fn unexpected(applied: &CommandEffect) -> Self {
-        Self::Internal(format!("the request has led to {applied:?}, which was not expected"))
+    pub(crate) fn unexpected(effect: &CommandEffect) -> Self {
+        Self::Internal(format!("unexpected result of the request: {effect:?}"))
     }
 
-    /// The same for a call of which a part is committed: the caller must not read that nothing was changed.
+    /// Adjusts the error for a partly committed call, so that it does not claim that nothing was changed.
     pub(crate) fn after_partial_commit(self) -> Self {
-        let says_unchanged = matches!(
+        let claims_no_change = matches!(
             self,
             Self::Consensus(ConsensusError::NoLeader | ConsensusError::Stopped | ConsensusError::DiskFull)
         );
-        if says_unchanged { Self::Consensus(ConsensusError::OutcomeUnknown) } else { self }
+        if claims_no_change { Self::Consensus(ConsensusError::OutcomeUnknown) } else { self }
     }
 
     pub(crate) const fn reason(&self) -> &'static str {
@@ -84,26 +84,26 @@ impl CallError {
         match self {
             Self::Refused(refusal) | Self::RefusedByModel(refusal) => refusal.code.remedy(),
             Self::Consensus(ConsensusError::NoLeader) => {
-                "nothing was changed; try again, and see `revolve cluster status` when it lasts"
+                "nothing was changed; try again, and see `revolve cluster status` if the problem persists"
             }
             Self::Consensus(ConsensusError::OutcomeUnknown) => {
-                "check whether it has taken effect before you repeat it"
+                "check whether the request took effect before you retry it"
             }
             Self::Consensus(ConsensusError::TooLarge(_)) => Code::TooLong.remedy(),
             Self::Consensus(ConsensusError::Unsupported(_)) => {
                 "finish the upgrade of all nodes, then try again"
             }
             Self::Consensus(ConsensusError::DiskFull) => {
-                "nothing was changed; make room on the leader's disk, then try again"
+                "nothing was changed; free space on the leader's disk, then try again"
             }
             Self::Consensus(ConsensusError::Stopped) | Self::ShuttingDown => {
-                "nothing was changed; ask another node"
+                "nothing was changed; try another node"
             }
             Self::Overloaded(_) => "nothing was changed; try again later",
             Self::ReaderTooSlow => "watch again after the last revision that was received",
-            Self::HistoryGone { .. } => "read the snapshot, and go on after its revision",
+            Self::HistoryGone { .. } => "read the snapshot, and resume after its revision",
             Self::Keys(_) => "see the log of the node; `revolve server init` explains the root key",
-            Self::Internal(_) => "this is a defect; report it with the log of the node",
+            Self::Internal(_) => "this is a bug; report it with the log of the node",
         }
     }
 
@@ -123,16 +123,16 @@ impl CallError {
         }
     }
 
-    /// `request_id` is how the log of the node speaks of the call; it may be empty.
+    /// `request_id` identifies the call in the node's log. It may be empty.
     pub(crate) fn to_status(&self, request_id: &str) -> Status {
         self.with_remedy(self.remedy(), request_id)
     }
 
-    /// The same for a workload, which may not run what people are advised to.
+    /// Like [`Self::to_status`], but hides remedies that name a CLI command, which a workload is not allowed to run.
     pub(crate) fn to_status_of_workload(&self, request_id: &str) -> Status {
         let remedy = self.remedy();
-        let is_for_people = remedy.contains("`revolve ");
-        self.with_remedy(if is_for_people { FOR_PEOPLE } else { remedy }, request_id)
+        let names_cli_command = remedy.contains("`revolve ");
+        self.with_remedy(if names_cli_command { FOR_PEOPLE } else { remedy }, request_id)
     }
 
     fn with_remedy(&self, remedy: &str, request_id: &str) -> Status {
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_carries_its_code_and_what_to_do() {
+    fn every_refusal_carries_its_code_and_remedy() {
         for code in Code::ALL {
             let status = CallError::refused(*code, "no").to_status("");
             let info = status.get_details_error_info().unwrap();
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_safe_to_repeat_and_what_is_not_have_different_codes() {
+    fn retryable_and_ambiguous_failures_have_different_codes() {
         let status = |error: ConsensusError| CallError::from(error).to_status("");
         assert_eq!(status(ConsensusError::NoLeader).code(), tonic::Code::Unavailable);
         assert_eq!(status(ConsensusError::OutcomeUnknown).code(), tonic::Code::Unknown);

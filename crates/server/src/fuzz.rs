@@ -1,17 +1,17 @@
-//! Functions for the fuzz targets in `fuzz/`. Each must return for any text. The tests below run them for a short time.
+//! Entry points for the fuzz targets in `fuzz/`. Each must return for any input. The tests below run them briefly.
 
 use secrecy::ExposeSecret as _;
 
 use crate::{auth::bearer_token::BearerToken, config::Config, join::JoinToken, restore::consumer_file};
 
-/// Panics when a token has two forms.
+/// Panics if the token parses but does not round-trip to the same text.
 pub fn bearer(text: &str) {
     if let Ok(bearer) = BearerToken::parse(text) {
         assert_eq!(bearer.to_text().expose_secret(), text, "a token has one form");
     }
 }
 
-/// Panics when a token has two forms.
+/// Panics if the token parses but does not round-trip to the same text.
 pub fn join_token(text: &str) {
     if let Ok(token) = JoinToken::parse(text) {
         assert_eq!(token.to_text().expose_secret(), text, "a join token has one form");
@@ -20,7 +20,7 @@ pub fn join_token(text: &str) {
 
 pub fn key_set(text: &str) {
     if let Some(keys) = crate::auth::key_set::KeySet::parse(text.as_bytes()) {
-        assert!(!keys.refresh_after.is_zero(), "an endpoint could make nodes ask without a pause");
+        assert!(!keys.refresh_after.is_zero(), "an endpoint could make nodes poll it without a pause");
     }
 }
 
@@ -32,13 +32,13 @@ pub fn config(text: &str) {
 
 /// Panics when the record holds an event after its last revision.
 pub fn consumer_file(text: &str) {
-    if let Ok(seen) = consumer_file::read_from(text.as_bytes()) {
-        assert!(seen.events().all(|event| (1..=seen.revision()).contains(&event.revision)));
-        assert!(seen.complete_up_to(0) <= seen.revision());
+    if let Ok(record) = consumer_file::read_from(text.as_bytes()) {
+        assert!(record.events().all(|event| (1..=record.revision()).contains(&event.revision)));
+        assert!(record.complete_up_to(0) <= record.revision());
     }
 }
 
-/// Panics when a time of the audit page ends before it begins.
+/// Panics if a period parsed for the audit page does not end after it starts.
 pub fn period(text: &str) {
     let (now, zone) = (model::time::Time(1_800_000_000_000), jiff::tz::TimeZone::UTC);
     if let Ok(period) = crate::dashboard::Period::parse(text, now, &zone) {
@@ -53,7 +53,7 @@ pub fn scim_filter(text: &str) {
     }
 }
 
-/// Panics when a text passes for a receipt of a key that has signed none.
+/// Panics if the text verifies as a receipt against a key that never signed one.
 pub fn task_receipt(text: &str) {
     let mut keys = crate::evidence::task_receipt::TrustedKeys::default();
     let set =
@@ -71,34 +71,34 @@ mod tests {
 
     #[test]
     fn tokens_of_any_content_are_read_or_refused() {
-        let whole = BearerToken::generate("ci.deploy-1".parse().unwrap()).to_text();
-        survives_text(INPUTS, &[whole.expose_secret(), "rvlt_a.", "rvlt_é.AAAA"], bearer);
+        let valid = BearerToken::generate("ci.deploy-1".parse().unwrap()).to_text();
+        survives_text(INPUTS, &[valid.expose_secret(), "rvlt_a.", "rvlt_é.AAAA"], bearer);
     }
 
     #[test]
     fn join_tokens_of_any_content_are_read_or_refused() {
         let pinned = JoinToken::generate("rack.7".parse().unwrap(), Some([7; 32])).to_text();
         let plain = JoinToken::generate("rack.7".parse().unwrap(), None).to_text();
-        let whole = [pinned.expose_secret(), plain.expose_secret(), "rvj_a.", "rvj_é.AAAA.-"];
-        survives_text(INPUTS, &whole, join_token);
+        let valid = [pinned.expose_secret(), plain.expose_secret(), "rvj_a.", "rvj_é.AAAA.-"];
+        survives_text(INPUTS, &valid, join_token);
     }
 
     #[test]
     fn scim_filters_of_any_content_are_read_or_refused() {
-        let whole = r#"userName eq "é\"\u00e9" and active ne true or externalId pr"#;
-        survives_text(INPUTS, &[whole], scim_filter);
+        let valid = r#"userName eq "é\"\u00e9" and active ne true or externalId pr"#;
+        survives_text(INPUTS, &[valid], scim_filter);
     }
 
     #[test]
     fn key_sets_of_any_content_are_read_or_refused() {
-        let whole = r#"{"spiffe_refresh_hint": 0, "keys": [{"use": "x509-svid", "kty": "EC", "x5c": ["MAA="]},
+        let valid = r#"{"spiffe_refresh_hint": 0, "keys": [{"use": "x509-svid", "kty": "EC", "x5c": ["MAA="]},
             {"use": "jwt-svid", "kty": "OKP", "crv": "Ed25519", "kid": "one", "x": "AA"}]}"#;
-        survives_text(INPUTS, &[whole], key_set);
+        survives_text(INPUTS, &[valid], key_set);
     }
 
     #[test]
     fn configurations_of_any_content_are_read_or_refused() {
-        let whole = r#"
+        let valid = r#"
             node = 1
             data = "data"
             root_key_file = "root.key"
@@ -115,7 +115,7 @@ mod tests {
             [limits]
             schedule_floor_ms = 60000
         "#;
-        survives_text(INPUTS / 4, &[whole], config);
+        survives_text(INPUTS / 4, &[valid], config);
     }
 
     #[test]
@@ -123,7 +123,7 @@ mod tests {
         let event = r#"{"type":"event","revision":1,"at":"2026-09-21T14:13:20.123Z","kind":"credential-revoked","credential":"orders-db","version":2,"target":"pg","reasonCode":"hold","revocation":"rev-4","deadline":null}"#;
         let grant = r#"{"type":"event","revision":2,"kind":"grant-ended","grant":"bg-3","target":"pg","reasonCode":"break-glass-ended"}"#;
         let snapshot = r#"{"type":"snapshot","revision":3,"versions":[{"credential":"orders-db","version":3,"state":"active"}]}"#;
-        let whole = [event, grant, snapshot, r#"{"type":"heartbeat","revision":4}"#].join("\n");
-        survives_text(INPUTS, &[&whole[..], event, grant], super::consumer_file);
+        let valid = [event, grant, snapshot, r#"{"type":"heartbeat","revision":4}"#].join("\n");
+        survives_text(INPUTS, &[&valid[..], event, grant], super::consumer_file);
     }
 }

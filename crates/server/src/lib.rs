@@ -1,5 +1,5 @@
-//! A Revolve node: configuration, authentication, services, reconcilers and dashboard. It authorizes calls and audits refusals. The
-//! `model` crate makes the decisions, and `workers` acts on targets.
+//! A Revolve node: configuration, authentication, services, reconcilers and dashboard. It authorizes calls and audits
+//! refusals. The `model` crate makes the decisions, and `workers` acts on targets.
 
 mod auth;
 mod boot;
@@ -41,7 +41,7 @@ pub mod backup {
     };
 }
 
-/// Access to the data folder of a stopped node.
+/// Access to the data directory of a stopped node.
 pub mod offline {
     pub use cluster::{Part, examine};
 }

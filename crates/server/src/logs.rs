@@ -1,5 +1,5 @@
-//! The last log lines of this process, for a debug bundle. We log no secrets, but a library or a target may, so that
-//! everything that looks like one is removed from each line.
+//! Keeps the most recent log lines of this process for a debug bundle. Revolve logs no secrets, but a library or a
+//! target might, so anything that looks like a secret is redacted from each line.
 
 use std::{
     collections::VecDeque,
@@ -9,15 +9,15 @@ use std::{
 
 use regex::{Captures, Regex};
 
-/// The oldest lines go first.
+/// The oldest lines are dropped above this size.
 const MAX_BYTES: usize = 4 << 20;
-/// Longer lines are cut.
+/// Longer lines are truncated.
 const MAX_LINE_BYTES: usize = 16 << 10;
 const REDACTED: &str = "[redacted]";
 
 static RING: Ring = Ring { buffer: Mutex::new(Lines { lines: VecDeque::new(), bytes: 0 }) };
 
-/// The log writes to it as well.
+/// Returns the process-wide buffer, which receives a copy of the log output.
 #[must_use]
 pub fn ring() -> &'static Ring {
     &RING
@@ -66,7 +66,7 @@ impl io::Write for &Ring {
     }
 }
 
-/// Removes everything that looks like a secret. It removes too much rather than too little.
+/// Redacts anything that looks like a secret, erring on the side of removing too much.
 #[must_use]
 pub fn redacted(text: &str) -> String {
     let mut text = text.to_owned();
@@ -75,14 +75,14 @@ pub fn redacted(text: &str) -> String {
             text = pattern.replace_all(&text, replacement.as_str()).into_owned();
         }
     }
-    let encoded = |found: &Captures<'_>| {
+    let redact_if_random = |found: &Captures<'_>| {
         let found = &found[0];
         if looks_random(found) { REDACTED.to_owned() } else { found.to_owned() }
     };
-    ENCODED.replace_all(&text, encoded).into_owned()
+    ENCODED.replace_all(&text, redact_if_random).into_owned()
 }
 
-/// What secrets look like, and what stays of them.
+/// Patterns that match secrets, each with its replacement.
 static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
     let patterns = [
         // Our own tokens. The name may stay.
@@ -90,7 +90,7 @@ static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
         (r"(?i)\b(bearer|basic)\s+[^\s,;}]+", "$1 "),
         // URLs with a user name and password.
         (r"([A-Za-z][A-Za-z0-9+.-]*://)[^/\s@]+@", "${1}"),
-        // Values with a telling name, as `name=value`, `name: value` and `"name":"value"`.
+        // Values whose name suggests a secret, as `name=value`, `name: value` and `"name":"value"`.
         (
             r#"(?i)([\w-]*(?:passw(?:or)?d|passphrase|secret|api[_-]?key|private[_-]?key|access[_-]?key(?:[_-]id)?|root[_-]?key|authorization|scram)[\w-]*\\?["']?\s*[=:]\s*)(?:\\?"[^"\\]*\\?"|\\?'[^'\\]*\\?'|[^\s,;}&\)]+)"#,
             "$1",
@@ -101,16 +101,16 @@ static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
         (r"\b(AKIA|ASIA)[0-9A-Z]{16}\b", ""),
     ];
     let compiled = patterns.map(|(pattern, kept)| {
-        (Regex::new(pattern).expect("a pattern that is tested below"), format!("{kept}{REDACTED}"))
+        (Regex::new(pattern).expect("the pattern is valid"), format!("{kept}{REDACTED}"))
     });
     compiled.into()
 });
 
 /// Long runs of letters and digits, such as keys and generated passwords.
 static ENCODED: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"[A-Za-z0-9+/_=-]{32,}").expect("a pattern that is tested below"));
+    LazyLock::new(|| Regex::new(r"[A-Za-z0-9+/_=-]{32,}").expect("the pattern is valid"));
 
-/// Whether upper case, lower case and digits are all mixed. They are not in hexadecimal digests, names and paths.
+/// Whether the text mixes upper case, lower case and digits. Hexadecimal digests, names and paths do not.
 fn looks_random(text: &str) -> bool {
     let has = |kind: fn(&char) -> bool| text.chars().filter(kind).count() >= 3;
     has(char::is_ascii_uppercase) && has(char::is_ascii_lowercase) && has(char::is_ascii_digit)
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_looks_like_a_secret_is_taken_out_and_the_rest_stays() {
+    fn secrets_are_redacted_and_other_text_is_kept() {
         let cases = [
             ("token rvlt_ci.q83vEjRWeJA was refused", "token rvlt_ci[redacted] was refused"),
             ("authorization: Bearer abc.def", "authorization: [redacted] [redacted]"),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_lines_are_kept_and_no_more_than_there_is_room_for() {
+    fn the_newest_lines_are_kept_up_to_the_size_limit() {
         let ring = Ring { buffer: Mutex::new(Lines { lines: VecDeque::new(), bytes: 0 }) };
         let long = "x".repeat(2 * MAX_LINE_BYTES);
         for n in 0..2 * MAX_BYTES / MAX_LINE_BYTES {

@@ -1,4 +1,5 @@
-//! A cluster without consensus, with the real model and a clock that moves with every command.
+//! Test fixtures: a fake cluster without consensus that runs the real model, and whose clock advances with every
+//! command.
 
 use std::{
     collections::BTreeMap,
@@ -136,7 +137,7 @@ impl Operations for FakeCluster {
             if to == NodeId(1) {
                 Ok(())
             } else {
-                Err(NodeOperationError::Refused(format!("`{to}` is no voter")))
+                Err(NodeOperationError::Refused(format!("`{to}` is not a voter")))
             }
         })
     }
@@ -154,12 +155,12 @@ impl Operations for FakeCluster {
         after: u64,
         _: usize,
     ) -> BoxFuture<'_, std::io::Result<Vec<model::ledger::LedgerEntry>>> {
-        let stated = self.stated.lock().unwrap().clone();
-        Box::pin(async move { Ok(stated.into_iter().filter(|entry| entry.sequence > after).collect()) })
+        let entries = self.stated.lock().unwrap().clone();
+        Box::pin(async move { Ok(entries.into_iter().filter(|entry| entry.sequence > after).collect()) })
     }
 }
 
-/// Time passes at once when somebody sleeps.
+/// A runtime whose `sleep` advances the fake clock instead of waiting.
 pub(crate) struct InstantRuntime(pub(crate) Arc<FakeCluster>);
 
 impl Runtime for InstantRuntime {
@@ -199,7 +200,7 @@ impl Node {
         Self::start_with(Limits::default())
     }
 
-    /// One whose cluster is at the newest level.
+    /// Starts a node whose cluster is at the newest feature level.
     pub(crate) fn start_upgraded() -> Self {
         let node = Self::start();
         let raise = model::command::RaiseLevel { to: model::level::Level::NEWEST };
@@ -234,12 +235,12 @@ impl Node {
         node
     }
 
-    /// The token is found by its name, which is also the principal.
+    /// Issues a token. `name` is both its name and its principal.
     pub(crate) fn issue(&self, name: &str, role: Role, consumer: Option<&str>, expires: Option<Time>) {
         self.issue_within(name, role, consumer, expires, &[]);
     }
 
-    /// A token that is limited to some environments.
+    /// Issues a token that is limited to `environments`.
     pub(crate) fn issue_within(
         &self,
         name: &str,
@@ -282,7 +283,7 @@ impl Node {
     }
 }
 
-/// Declares credentials with an adopted first version, of one identity at one target `db`.
+/// Declares the identity `orders`, the target `db`, and one credential with an adopted first version for each name.
 pub(crate) fn declare(cluster: &FakeCluster, keys: &Keyring, names: impl IntoIterator<Item = String>) {
     let put = |command: Command| drop(cluster.apply("test", command).unwrap());
     put(PutIdentity {
@@ -314,7 +315,7 @@ pub(crate) fn declare(cluster: &FakeCluster, keys: &Keyring, names: impl IntoIte
     }
 }
 
-/// Declares a credential of what [`declare`] has made, with this value.
+/// Declares a credential with this value, for the identity and target that [`declare`] creates.
 pub(crate) fn adopt(cluster: &FakeCluster, keys: &Keyring, username: &str, value: &SecretString) {
     let name: CredentialName = username.parse().unwrap();
     let sealed = keys.seal(&cluster.local(), value, &associated::version(&name, 1)).unwrap();

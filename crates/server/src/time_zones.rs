@@ -1,5 +1,5 @@
-//! Time zone rules: those of the operating system when they are newer than the bundled ones. The leader hands new rules to
-//! the cluster, so that all nodes compute the same times.
+//! Time zone rules. A node uses those of the operating system if they are newer than the bundled ones. The leader
+//! replicates new rules to the cluster, so that all nodes compute the same times.
 
 use std::{
     collections::BTreeMap,
@@ -12,13 +12,13 @@ use std::{
 
 use model::{State, command::SetZones, timing::Zones};
 
-/// Where operating systems keep the rules, and the file that begins with their release.
+/// The operating system's directory of rules, and the file whose first line names their release.
 const SYSTEM: &str = "/usr/share/zoneinfo";
 const SYSTEM_RELEASE: &str = "tzdata.zi";
 /// How often the operating system is checked for newer rules.
 const CHECK_PAUSE: Duration = Duration::from_secs(600);
 
-/// The rules in this program.
+/// The rules compiled into this binary.
 #[derive(Clone, Copy, Debug)]
 pub struct BundledTimeZones;
 
@@ -42,7 +42,7 @@ impl Zones for ClusterTimeZones<'_> {
 pub(crate) struct NewestTimeZones(Mutex<Option<(Instant, String)>>);
 
 impl NewestTimeZones {
-    /// Rules for the cluster's schedules that are newer than its own.
+    /// Returns this node's rules for the zones in which the cluster's schedules use an older release.
     pub(crate) fn missing_rules(&self, state: &State) -> Option<SetZones> {
         let release = self.release();
         let is_bundled = release == bundled_release();
@@ -53,9 +53,9 @@ impl NewestTimeZones {
                 fs::read(Path::new(SYSTEM).join(zone)).ok()
             }
         };
-        let behind = state.zones_behind(&release);
+        let outdated = state.zones_behind(&release);
         let rules: BTreeMap<String, Vec<u8>> =
-            behind.filter_map(|zone| Some((zone.to_owned(), read(zone)?))).collect();
+            outdated.filter_map(|zone| Some((zone.to_owned(), read(zone)?))).collect();
         (!rules.is_empty()).then_some(SetZones { release, rules })
     }
 
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_is_read_from_the_first_line_alone() {
+    fn the_release_is_read_from_the_first_line_only() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(SYSTEM_RELEASE);
         for (text, release) in [

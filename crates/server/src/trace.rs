@@ -1,4 +1,5 @@
-//! One span for each call, and its request id: the caller's own from `x-request-id` or `traceparent`, or a new one.
+//! Gives each call a tracing span and a request id. The id comes from the caller's `x-request-id` or `traceparent`
+//! header, or is generated.
 
 use std::sync::{
     LazyLock,
@@ -23,8 +24,8 @@ const MAX_ID_BYTES: usize = 64;
 
 /// Runs the call in its span, and returns the request id to the caller.
 pub(crate) async fn with_span(mut request: Request, next: Next) -> Response {
-    let given = Trace::from_headers(request.headers());
-    let mut id = choose_id(request.headers(), given.as_ref());
+    let caller_trace = Trace::from_headers(request.headers());
+    let mut id = choose_id(request.headers(), caller_trace.as_ref());
     // The id never repeats, so HTTP/2 should not keep it in its header table.
     id.set_sensitive(true);
     request.headers_mut().insert(REQUEST_ID, id.clone());
@@ -35,7 +36,7 @@ pub(crate) async fn with_span(mut request: Request, next: Next) -> Response {
     let mut response = if span.is_disabled() {
         next.run(request).await
     } else {
-        let trace = given.unwrap_or_else(Trace::new);
+        let trace = caller_trace.unwrap_or_else(Trace::new);
         span.record("trace_id", &trace.id);
         ORIGIN.scope(trace.to_text(), next.run(request)).instrument(span).await
     };
@@ -43,7 +44,7 @@ pub(crate) async fn with_span(mut request: Request, next: Next) -> Response {
     response
 }
 
-/// Empty for a call that did not come through [`with_span`].
+/// Returns the request id, which is empty if the call did not pass through [`with_span`].
 pub(crate) fn request_id(metadata: &MetadataMap) -> String {
     metadata.get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned()
 }
@@ -57,16 +58,16 @@ pub(crate) fn note_object(kind: &str, name: &str) {
 }
 
 fn choose_id(headers: &HeaderMap, trace: Option<&Trace>) -> HeaderValue {
-    let is_fit = |id: &&HeaderValue| {
+    let is_valid = |id: &&HeaderValue| {
         let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(byte);
         (1..=MAX_ID_BYTES).contains(&id.len()) && id.as_bytes().iter().all(plain)
     };
-    let given = headers.get(REQUEST_ID).filter(is_fit).cloned();
+    let caller_id = headers.get(REQUEST_ID).filter(is_valid).cloned();
     let text = || trace.map_or_else(new_id, |trace| trace.id.clone());
-    given.unwrap_or_else(|| HeaderValue::try_from(text()).expect("hexadecimal digits and a hyphen"))
+    caller_id.unwrap_or_else(|| HeaderValue::try_from(text()).expect("hexadecimal digits and a hyphen"))
 }
 
-/// Unique among all nodes.
+/// Generates an id that is unique across nodes.
 fn new_id() -> String {
     static PROCESS: LazyLock<u64> = LazyLock::new(rand::random);
     static CALLS: AtomicU64 = AtomicU64::new(0);
@@ -87,8 +88,8 @@ impl Trace {
         }
     }
 
-    /// The caller's trace. Versions after 00 may carry more fields, which are ignored; ff is invalid (W3C Trace Context,
-    /// section 3.2.4).
+    /// Parses the caller's `traceparent` header. Versions after 00 may carry more fields, which are ignored. Version ff
+    /// is invalid (W3C Trace Context, section 3.2.4).
     fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let text = headers.get(TRACEPARENT)?.to_str().ok()?;
         let mut parts = text.split('-');
@@ -97,16 +98,16 @@ impl Trace {
             text.len() == length
                 && text.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
         };
-        let is_set = |text: &str| text.bytes().any(|byte| byte != b'0');
-        let is_known =
+        let is_nonzero = |text: &str| text.bytes().any(|byte| byte != b'0');
+        let is_supported_version =
             if version == "00" { parts.next().is_none() } else { is_hex(version, 2) && version != "ff" };
-        let is_well = is_known
+        let is_valid = is_supported_version
             && is_hex(id, 32)
             && is_hex(parent, 16)
             && is_hex(flags, 2)
-            && is_set(id)
-            && is_set(parent);
-        is_well.then(|| Self { id: id.to_owned(), parent: parent.to_owned() })
+            && is_nonzero(id)
+            && is_nonzero(parent);
+        is_valid.then(|| Self { id: id.to_owned(), parent: parent.to_owned() })
     }
 
     fn to_text(&self) -> String {
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trace_is_taken_over_when_it_is_one() {
+    fn only_a_valid_traceparent_is_adopted() {
         let read = |text: &str| Trace::from_headers(&headers(&[(TRACEPARENT, text)]));
         assert_eq!(read(TRACE).unwrap().to_text(), TRACE);
         for later in [
@@ -134,7 +135,7 @@ mod tests {
         ] {
             assert_eq!(read(later).unwrap().to_text(), TRACE);
         }
-        for not in [
+        for invalid in [
             "",
             "ff-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
             "1-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
@@ -144,24 +145,24 @@ mod tests {
             "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01-more",
             "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7",
         ] {
-            assert_eq!(read(not), None, "{not}");
+            assert_eq!(read(invalid), None, "{invalid}");
         }
         let own = Trace::new();
         assert_eq!(read(&own.to_text()), Some(own));
     }
 
     #[test]
-    fn an_id_is_what_the_caller_says_if_it_is_fit_to_be_printed() {
-        let of = |given: &[(&'static str, &str)]| {
+    fn the_callers_request_id_is_used_if_it_is_safe_to_print() {
+        let id_for = |given: &[(&'static str, &str)]| {
             let headers = headers(given);
             choose_id(&headers, Trace::from_headers(&headers).as_ref()).to_str().unwrap().to_owned()
         };
-        assert_eq!(of(&[(REQUEST_ID, "job-17.a")]), "job-17.a");
-        assert_eq!(of(&[(TRACEPARENT, TRACE)]), "4bf92f3577b34da6a3ce929d0e0e4736");
-        assert_eq!(of(&[(REQUEST_ID, "job-17"), (TRACEPARENT, TRACE)]), "job-17");
-        for unfit in ["", "two words", "a\"b", &"x".repeat(65)] {
-            assert!(of(&[(REQUEST_ID, unfit)]) != unfit, "{unfit}");
+        assert_eq!(id_for(&[(REQUEST_ID, "job-17.a")]), "job-17.a");
+        assert_eq!(id_for(&[(TRACEPARENT, TRACE)]), "4bf92f3577b34da6a3ce929d0e0e4736");
+        assert_eq!(id_for(&[(REQUEST_ID, "job-17"), (TRACEPARENT, TRACE)]), "job-17");
+        for invalid in ["", "two words", "a\"b", &"x".repeat(65)] {
+            assert!(id_for(&[(REQUEST_ID, invalid)]) != invalid, "{invalid}");
         }
-        assert_ne!(of(&[]), of(&[]));
+        assert_ne!(id_for(&[]), id_for(&[]));
     }
 }

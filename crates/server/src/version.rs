@@ -1,4 +1,4 @@
-//! The version that this node reports. The program sets it, so that a new commit does not recompile this crate.
+//! The version that this node reports. The binary sets it, so that a new commit does not recompile this crate.
 
 use std::sync::OnceLock;
 

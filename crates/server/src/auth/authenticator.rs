@@ -30,13 +30,13 @@ use crate::{
     keys::{KeyError, Keyring},
 };
 
-/// The actor in the audit log when nobody could be authenticated.
+/// The actor in the audit log for an unauthenticated caller.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 pub(crate) const NO_TOKEN: &str = "the call carries no token";
 pub(crate) const NOT_BEARER: &str = "`authorization` must read `Bearer <token>`";
 
-/// How many calls with a token that this node does not know may ask the cluster at the same time. They have a limit of their own,
-/// so that a flood of them keeps no known caller out.
+/// Maximum number of concurrent cluster lookups for tokens that this node does not know. The limit is separate, so that
+/// a flood of unknown tokens cannot lock out known callers.
 const UNKNOWN_TOKEN_LOOKUPS: usize = 64;
 /// How soon after its use a token is renewed.
 const RENEWED_WITHIN: Duration = Duration::from_secs(1);
@@ -48,12 +48,12 @@ pub(crate) struct Caller {
     pub(crate) token: TokenName,
     pub(crate) principal: String,
     pub(crate) role: Role,
-    /// The consumer that the token speaks for.
+    /// The consumer that the token acts for.
     pub(crate) consumer: Option<ConsumerName>,
-    /// The identity whose leases the caller may have.
+    /// The identity for which the caller may hold leases.
     pub(crate) identity: Option<IdentityName>,
     pub(crate) expires: Option<Time>,
-    /// Limits what its role allows.
+    /// Further restricts what the role allows.
     pub(crate) scope: Option<Scope>,
     hash: [u8; 32],
 }
@@ -72,7 +72,7 @@ impl Caller {
         }
     }
 
-    /// Fails when the token has expired, was revoked, or was replaced by another of its name.
+    /// Fails if the token has expired, was revoked, or was replaced by another token with the same name.
     pub(crate) fn check_alive(&self, state: &State, now: Time) -> Result<(), CallError> {
         match state.tokens().get(&self.token) {
             Some(token) if token.hash == self.hash && token.is_live(now) => Ok(()),
@@ -81,11 +81,11 @@ impl Caller {
     }
 }
 
-/// The certificate that the connection of a request came with; an extension of the request.
+/// Request extension: the client certificate of the connection.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientCertificate(pub(crate) Chain);
 
-/// Where the connection of a request came from; an extension of the request.
+/// Request extension: the client's IP address.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientAddress(pub(crate) IpAddr);
 
@@ -97,7 +97,7 @@ pub(crate) struct AuthenticationError {
 }
 
 tokio::task_local! {
-    /// Set where the caller was authenticated before the body of the call was read.
+    /// Set if the caller was authenticated before the request body was read.
     pub(crate) static AUTHENTICATED: Result<Caller, AuthenticationError>;
 }
 
@@ -106,7 +106,7 @@ pub(crate) struct Authenticator {
     shared_read: Arc<SharedRead>,
     keys: Arc<Keyring>,
     unknown_lookups: Semaphore,
-    /// Tokens whose renewal by use is not committed yet.
+    /// Tokens that were used and whose renewal is not committed yet.
     used: Mutex<BTreeSet<TokenName>>,
 }
 
@@ -125,7 +125,7 @@ impl Authenticator {
         }
     }
 
-    /// A token for part of what `caller` may do.
+    /// Creates a short-lived token that carries only `scope` of the caller's permissions.
     pub(crate) fn scoped_token(
         &self,
         caller: &Caller,
@@ -145,7 +145,8 @@ impl Authenticator {
         }
     }
 
-    /// Commits the renewals of used tokens, so that no call waits for one. The next use makes up for one that fails.
+    /// Commits the renewals of used tokens in the background, so that no call waits for one. A failed renewal is
+    /// retried on the token's next use.
     pub(crate) async fn renew_used(&self) -> Infallible {
         loop {
             tokio::time::sleep(RENEWED_WITHIN).await;
@@ -154,16 +155,16 @@ impl Authenticator {
                 if let Err(error) =
                     self.consensus.propose("system".to_owned(), RenewToken { name }.into()).await
                 {
-                    tracing::debug!(%error, "a token in use is not renewed yet");
+                    tracing::debug!(%error, "failed to renew a token in use");
                 }
             }
         }
     }
 
-    /// The caller, from `authorization: Bearer …`.
+    /// Authenticates the caller by `authorization: Bearer …`.
     pub(crate) async fn authenticate(&self, metadata: &MetadataMap) -> Result<Caller, AuthenticationError> {
-        if let Ok(found) = AUTHENTICATED.try_with(Clone::clone) {
-            return found;
+        if let Ok(result) = AUTHENTICATED.try_with(Clone::clone) {
+            return result;
         }
         let anonymous = |error| AuthenticationError { actor: ANONYMOUS.to_owned(), error };
         let bearer = bearer_token(metadata).map_err(anonymous)?;
@@ -172,7 +173,7 @@ impl Authenticator {
             Some((caller, false)) => {
                 Err(AuthenticationError { error: dead_token(&caller.token), actor: caller.principal })
             }
-            // The name is only claimed: the audit log must not read as if its holder had called.
+            // The token name is unverified, so the audit log must not attribute the call to the token's holder.
             None => Err(AuthenticationError {
                 actor: format!("{ANONYMOUS} as token/{}", bearer.name()),
                 error: CallError::refused(Code::Unauthenticated, self.unknown_token()),
@@ -180,17 +181,17 @@ impl Authenticator {
         }
     }
 
-    /// The first token comes a moment after the first leader.
+    /// Returns the message for an unknown token. A new cluster gets its first token shortly after its first leader.
     fn unknown_token(&self) -> &'static str {
         if self.consensus.local().tokens().is_empty() {
-            "the cluster is being formed and knows no token yet: try again in a moment"
+            "the cluster is being formed and has no tokens yet: try again in a moment"
         } else {
             "the token is not valid"
         }
     }
 
-    /// Whose token it is, and whether it still works. A token that this node does not know may have been issued a moment ago at
-    /// another node, so the cluster is asked once.
+    /// Returns the token's caller and whether the token is still valid. A token that this node does not know may have
+    /// just been issued on another node, so it is looked up once more with a linearizable read.
     async fn find(&self, bearer: &BearerToken) -> Result<Option<(Caller, bool)>, CallError> {
         let find_in = |state: &State| self.find_in(state, bearer);
         if let Some(caller) = find_in(&self.consensus.local()) {
@@ -213,10 +214,10 @@ impl Authenticator {
 
     pub(super) fn find_in(&self, state: &State, bearer: &BearerToken) -> Option<(Caller, bool)> {
         let (token, now) = (state.tokens().get(bearer.name()), self.consensus.now());
-        let is_own = bearer.matches(token.map(|token| &token.hash));
+        let is_stored_token = bearer.matches(token.map(|token| &token.hash));
         let token = token?;
         let mut caller = Caller::new(token);
-        if !is_own {
+        if !is_stored_token {
             let roots = self.keys.root_keys(state);
             let scoped = roots.iter().find_map(|root| ScopedToken::verify(bearer, &token.hash, root))?;
             caller.scope = Some(scoped.scope);
@@ -254,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_but_one_bearer_token_is_read() {
+    fn exactly_one_bearer_token_is_accepted() {
         let good = BearerToken::generate("ci".parse().unwrap()).to_text();
         let good = secrecy::ExposeSecret::expose_secret(&good);
         let with = |values: &[String]| {

@@ -1,5 +1,5 @@
-//! Bearer tokens: `rvlt_<name>.<secret>`, the secret being 32 random bytes as 43 characters of base64url. The
-//! cluster keeps the SHA-256 of the 32 bytes and nothing else.
+//! Bearer tokens: `rvlt_<name>.<secret>`. The secret is 32 random bytes, encoded as 43 characters of base64url. The
+//! cluster stores only the SHA-256 of those bytes.
 
 use std::fmt;
 
@@ -9,11 +9,11 @@ use model::name::TokenName;
 use secrecy::{ExposeSecret as _, ExposeSecretMut as _, SecretBox, SecretString};
 use sha2::{Digest as _, Sha256};
 
-/// How every token begins, so that scanners of code and logs find one that leaked.
+/// A fixed prefix lets secret scanners find leaked tokens in code and logs.
 const PREFIX: &str = "rvlt_";
 const SECRET_BYTES: usize = 32;
 const SECRET_TEXT_BYTES: usize = 43;
-/// Longest text that can be a token.
+/// Maximum length of a token.
 const TEXT_BYTES: usize = PREFIX.len() + model::caps::NAME_BYTES + 1 + SECRET_TEXT_BYTES;
 
 pub(crate) struct BearerToken {
@@ -21,7 +21,7 @@ pub(crate) struct BearerToken {
     secret: SecretBox<[u8; SECRET_BYTES]>,
 }
 
-/// Says nothing of the text, which may be a secret.
+/// Never includes the input, which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a token: a token looks like `rvlt_<name>.<43 characters>`")]
 pub(crate) struct InvalidTokenError;
@@ -29,7 +29,7 @@ pub(crate) struct InvalidTokenError;
 impl BearerToken {
     pub(crate) fn generate(name: TokenName) -> Self {
         let mut secret = SecretBox::new(Box::new([0; SECRET_BYTES]));
-        aws_lc_rs::rand::fill(secret.expose_secret_mut()).expect("the system's random generator answers");
+        aws_lc_rs::rand::fill(secret.expose_secret_mut()).expect("the system's random generator works");
         Self { name, secret }
     }
 
@@ -74,7 +74,7 @@ impl BearerToken {
         text.into()
     }
 
-    /// Whether `hash` is that of this token. Takes the same time when there is none.
+    /// Whether `hash` is this token's hash. Takes the same time if `hash` is `None`.
     pub(crate) fn matches(&self, hash: Option<&[u8; 32]>) -> bool {
         let equal = verify_slices_are_equal(&self.hash(), hash.unwrap_or(&[0; 32])).is_ok();
         equal && hash.is_some()
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_very_token_matches() {
+    fn a_token_matches_only_its_own_hash() {
         let bearer = bearer();
         let other = BearerToken::generate(bearer.name().clone());
         assert!(!bearer.matches(Some(&other.hash())));

@@ -11,13 +11,13 @@ use zeroize::Zeroizing;
 use super::bearer_token::BearerToken;
 use crate::files::text;
 
-/// What may be kept of the token in memory.
+/// The token without its secret, which is not kept in memory.
 pub(crate) struct BootstrapToken {
     pub(crate) name: TokenName,
     pub(crate) hash: [u8; 32],
 }
 
-/// Says nothing of the file's content.
+/// Never includes the file's content.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use the bootstrap token file `{path}`: {problem}")]
 pub struct BootstrapTokenError {
@@ -26,7 +26,7 @@ pub struct BootstrapTokenError {
 }
 
 impl BootstrapToken {
-    /// Reads the file. It may be missing or empty, because it is better removed once the cluster has a token.
+    /// Returns `None` if the file is missing or empty: it should be removed once the cluster has a token.
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, BootstrapTokenError> {
         let unusable = |problem: String| BootstrapTokenError { path: path.to_owned(), problem };
         let text = Zeroizing::new(match text::read(path) {
@@ -34,7 +34,7 @@ impl BootstrapToken {
             read => read.map_err(|error| unusable(error.to_string()))?,
         });
         if text.trim().is_empty() {
-            tracing::info!(path = %path.display(), "no bootstrap token: only a cluster that has no token yet needs one");
+            tracing::info!(path = %path.display(), "no bootstrap token found; one is needed only until the cluster has a token");
             return Ok(None);
         }
         let bearer = BearerToken::parse(text.trim()).map_err(|error| unusable(error.to_string()))?;
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bootstrap_token_that_was_removed_is_none_and_one_that_is_damaged_is_refused() {
+    fn a_missing_bootstrap_token_is_none_and_a_malformed_one_is_an_error() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("admin.token");
         assert!(BootstrapToken::read(&path).unwrap().is_none());

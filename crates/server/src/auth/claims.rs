@@ -1,4 +1,5 @@
-//! Compares the claims of a JWT with what an identity declares. Nodes decide by it, and `revolve identity explain` shows it.
+//! Compares the claims of a JWT with an identity's declaration. Nodes use it to authenticate workloads, and
+//! `revolve identity explain` shows the comparison.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +17,10 @@ use serde_json::Value;
 pub(super) const LEEWAY_SECONDS: u64 = 60;
 const SPIFFE: &str = "spiffe://";
 
-/// What a JWT says. Nothing here checks its signature.
+/// The claims of a JWT. The signature is not verified here.
 pub struct Claims(Value);
 
-/// One declared value beside the token's.
+/// A declared value and the corresponding value in the token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Comparison {
     pub claim: String,
@@ -38,51 +39,51 @@ pub enum Validity {
 }
 
 impl Claims {
-    /// None when it is not a JWT.
+    /// Returns `None` if `token` is not a JWT.
     #[must_use]
     pub fn read(token: &str) -> Option<Self> {
         decode_header(token).ok()?;
         insecure_decode_claims(token).ok().filter(Value::is_object).map(Self)
     }
 
-    /// The issuer, the audience, and then each declared claim.
+    /// Compares the issuer, the audience, and then each declared claim.
     #[must_use]
-    pub fn compare(&self, by: &Authentication) -> Vec<Comparison> {
-        let one = |name: &str, declared: &str, found: &Value, fits| Comparison {
+    pub fn compare(&self, auth: &Authentication) -> Vec<Comparison> {
+        let comparison = |name: &str, declared: &str, found: &Value, fits| Comparison {
             claim: name.to_owned(),
             declared: declared.to_owned(),
             found: found.clone(),
             fits,
         };
-        let issuer = match trust_domain(self.text("sub")).filter(|_| is_trust_domain(&by.issuer)) {
-            Some(domain) => one("trust domain", &by.issuer, &domain.into(), self.is_of_issuer(by)),
-            None => one("iss", &by.issuer, &self.0["iss"], self.is_of_issuer(by)),
+        let issuer = match trust_domain(self.text("sub")).filter(|_| is_trust_domain(&auth.issuer)) {
+            Some(domain) => comparison("trust domain", &auth.issuer, &domain.into(), self.is_of_issuer(auth)),
+            None => comparison("iss", &auth.issuer, &self.0["iss"], self.is_of_issuer(auth)),
         };
-        let audience = one("aud", &by.audience, &self.0["aud"], self.is_for(by));
-        let declared = by.claims.iter().map(|(name, wanted)| {
+        let audience = comparison("aud", &auth.audience, &self.0["aud"], self.is_for(auth));
+        let declared = auth.claims.iter().map(|(name, expected)| {
             let found = claim(&self.0, name);
-            one(name, wanted, found, is_equal(found, wanted))
+            comparison(name, expected, found, is_equal(found, expected))
         });
         [issuer, audience].into_iter().chain(declared).collect()
     }
 
     /// A JWT-SVID needs no `iss`: it belongs to the trust domain of its `sub`.
     #[must_use]
-    pub fn is_of_issuer(&self, by: &Authentication) -> bool {
-        let issuer = by.issuer.as_str();
+    pub fn is_of_issuer(&self, auth: &Authentication) -> bool {
+        let issuer = auth.issuer.as_str();
         !issuer.is_empty() && (self.text("iss") == issuer || trust_domain(self.text("sub")) == Some(issuer))
     }
 
-    pub(super) fn is_for(&self, by: &Authentication) -> bool {
+    pub(super) fn is_for(&self, auth: &Authentication) -> bool {
         let audience = &self.0["aud"];
-        *audience == by.audience
-            || audience.as_array().is_some_and(|all| all.iter().any(|it| *it == by.audience))
+        *audience == auth.audience
+            || audience.as_array().is_some_and(|all| all.iter().any(|it| *it == auth.audience))
     }
 
-    /// Whether each declared claim has its one value.
+    /// Whether every declared claim has exactly the declared value.
     #[must_use]
-    pub fn has_claims(&self, by: &Authentication) -> bool {
-        by.claims.iter().all(|(name, wanted)| is_equal(claim(&self.0, name), wanted))
+    pub fn has_claims(&self, auth: &Authentication) -> bool {
+        auth.claims.iter().all(|(name, expected)| is_equal(claim(&self.0, name), expected))
     }
 
     #[must_use]
@@ -100,13 +101,13 @@ impl Claims {
         }
     }
 
-    /// Empty when the claim is missing or no string.
+    /// Returns an empty string if the claim is missing or not a string.
     #[must_use]
     pub fn text(&self, name: &str) -> &str {
         self.0[name].as_str().unwrap_or_default()
     }
 
-    /// Every value, by the name that a declaration gives it.
+    /// Flattens the claims, keyed by the name or JSON pointer that a declaration would use.
     #[must_use]
     pub fn by_name(&self) -> BTreeMap<String, Value> {
         let mut found = BTreeMap::new();
@@ -125,7 +126,8 @@ impl Claims {
         found
     }
 
-    /// The claims that a task can be bound to: single values that fit the limits, those that name a run first.
+    /// Returns the claims that a task can be bound to: scalar values within the size limits. Claims that identify a run
+    /// take priority.
     pub(super) fn kept(&self) -> BTreeMap<String, String> {
         let is_plain = |text: &str| text.len() <= caps::CLAIM_BYTES && !text.contains(char::is_control);
         let as_text = |(name, value): (String, Value)| match value {
@@ -145,12 +147,12 @@ impl Claims {
     }
 }
 
-/// A claim by its name or by a JSON pointer; null when it is missing.
+/// Looks up a claim by name or JSON pointer. Returns null if it is missing.
 fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     if name.starts_with('/') { claims.pointer(name).unwrap_or(&Value::Null) } else { &claims[name] }
 }
 
-/// `spiffe://corp` of `spiffe://corp/reports`.
+/// Returns the trust domain of a SPIFFE ID: `spiffe://corp` for `spiffe://corp/reports`.
 pub(super) fn trust_domain(id: &str) -> Option<&str> {
     let name = id.strip_prefix(SPIFFE)?.split('/').next().filter(|name| !name.is_empty())?;
     Some(&id[..SPIFFE.len() + name.len()])
@@ -160,10 +162,12 @@ pub(super) fn is_trust_domain(issuer: &str) -> bool {
     trust_domain(issuer) == Some(issuer)
 }
 
-fn is_equal(found: &Value, wanted: &str) -> bool {
+fn is_equal(found: &Value, expected: &str) -> bool {
     match found {
-        Value::String(text) => text == wanted,
-        Value::Bool(_) | Value::Number(_) => wanted.parse::<Value>().is_ok_and(|wanted| wanted == *found),
+        Value::String(text) => text == expected,
+        Value::Bool(_) | Value::Number(_) => {
+            expected.parse::<Value>().is_ok_and(|expected| expected == *found)
+        }
         Value::Null | Value::Array(_) | Value::Object(_) => false,
     }
 }
@@ -186,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn each_claim_has_to_have_its_one_value() {
+    fn each_claim_must_have_exactly_the_declared_value() {
         let claims = Claims(json!({
             "iss": "https://issuer.example",
             "aud": ["other", "revolve"],
@@ -218,7 +222,7 @@ mod tests {
         ] {
             let claims = Claims(json!({ "sub": subject }));
             assert_eq!(claims.is_of_issuer(&by("spiffe://corp", &[])), expected, "{subject}");
-            assert!(!claims.is_of_issuer(&by("", &[])), "an identity with a certificate takes no token");
+            assert!(!claims.is_of_issuer(&by("", &[])), "an identity with a certificate accepts no JWT");
         }
     }
 
@@ -251,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn times_count_with_a_minute_of_leeway() {
+    fn validity_is_checked_with_a_minute_of_leeway() {
         let at = |claims: Value| Claims(claims).validity(Time(1_000_000));
         assert_eq!(at(json!({ "exp": 940, "nbf": 1_060 })), Validity::Current);
         assert_eq!(at(json!({ "exp": 939 })), Validity::Expired(Time(939_000)));

@@ -1,5 +1,5 @@
-//! Refuses at `apply` what could never let a workload in: an issuer that nodes may not ask, unreadable keys, fields that contradict
-//! each other.
+//! Validates an identity's authentication settings at `apply`. Rejects settings that could never authenticate a
+//! workload: an issuer that nodes may not contact, unreadable keys, or contradictory fields.
 
 use api::FieldError;
 use jsonwebtoken::jwk::JwkSet;
@@ -8,23 +8,24 @@ use provider_sdk::http::guard::Reach;
 
 use super::claims::{is_trust_domain, trust_domain};
 
-/// Fields are named from `authentication` on.
+/// Field paths in errors are relative to `authentication`.
 pub(crate) fn check(identity: &Identity, reach: &Reach) -> Result<(), FieldError> {
-    let Some(by) = &identity.authentication else { return Ok(()) };
-    let from = identity.keys_from.as_deref();
-    let is_vouched_for = !by.certificate.is_empty() && (from.is_some() || !by.authorities.is_empty());
-    if is_vouched_for && !by.certificate.starts_with("spiffe://") {
-        let problem = "is no SPIFFE ID such as `spiffe://corp/reports`, which `authorities` would vouch for";
+    let Some(auth) = &identity.authentication else { return Ok(()) };
+    let source = identity.keys_from.as_deref();
+    let has_external_ca = !auth.certificate.is_empty() && (source.is_some() || !auth.authorities.is_empty());
+    if has_external_ca && !auth.certificate.starts_with("spiffe://") {
+        let problem =
+            "must be a SPIFFE ID such as `spiffe://corp/reports` to be verified against `authorities`";
         return Err(FieldError::new("certificate", problem));
     }
-    match from {
-        Some(from) => check_source(by, from, reach),
-        None if is_vouched_for => tls::verifier_of([by.authorities.as_str()])
+    match source {
+        Some(source) => check_source(auth, source, reach),
+        None if has_external_ca => tls::verifier_of([auth.authorities.as_str()])
             .map(drop)
-            .map_err(|_| FieldError::new("authorities", "holds no certificate of an authority, as PEM")),
-        None if !by.certificate.is_empty() => Ok(()),
-        None if is_trust_domain(&by.issuer) && by.keys.is_empty() => Err(endpoint_missing()),
-        None => check_issuer(&by.issuer, &by.keys, reach),
+            .map_err(|_| FieldError::new("authorities", "contains no PEM-encoded CA certificate")),
+        None if !auth.certificate.is_empty() => Ok(()),
+        None if is_trust_domain(&auth.issuer) && auth.keys.is_empty() => Err(endpoint_missing()),
+        None => check_issuer(&auth.issuer, &auth.keys, reach),
     }
 }
 
@@ -32,44 +33,44 @@ pub(crate) fn check_issuer(issuer: &str, keys: &str, reach: &Reach) -> Result<()
     if keys.is_empty() {
         return reach.check_url(issuer).map_err(|error| FieldError::new("issuer", error));
     }
-    let read = serde_json::from_str::<JwkSet>(keys);
-    read.map(drop).map_err(|_| FieldError::new("keys", r#"is not a JWKS such as {"keys": [...]}"#))
+    let parsed = serde_json::from_str::<JwkSet>(keys);
+    parsed.map(drop).map_err(|_| FieldError::new("keys", r#"is not a JWKS such as {"keys": [...]}"#))
 }
 
-fn check_source(by: &Authentication, from: &KeySource, reach: &Reach) -> Result<(), FieldError> {
-    let KeySource { url, ca_file, token_file, spiffe_id } = from;
-    let is_spiffe = !by.certificate.is_empty() || is_trust_domain(&by.issuer);
+fn check_source(auth: &Authentication, source: &KeySource, reach: &Reach) -> Result<(), FieldError> {
+    let KeySource { url, ca_file, token_file, spiffe_id } = source;
+    let is_spiffe = !auth.certificate.is_empty() || is_trust_domain(&auth.issuer);
     if is_spiffe && url.is_empty() {
         return Err(endpoint_missing());
     }
     let is_relative = |file: &str| !file.is_empty() && !file.starts_with('/');
     let has_id = !spiffe_id.is_empty();
-    let mistakes = [
+    let checks = [
         (
-            !by.keys.is_empty() || !by.authorities.is_empty(),
+            !auth.keys.is_empty() || !auth.authorities.is_empty(),
             "",
-            "replaces `keys` and `authorities`: leave one away",
+            "replaces `keys` and `authorities`: set only one of them",
         ),
         (is_relative(ca_file), ".caFile", "is not an absolute path on the nodes"),
         (is_relative(token_file), ".tokenFile", "is not an absolute path on the nodes"),
-        (!token_file.is_empty() && url.is_empty(), ".url", "is missing: the token goes to no other address"),
+        (!token_file.is_empty() && url.is_empty(), ".url", "is missing: the token is sent only to this URL"),
         (
             has_id && trust_domain(spiffe_id).is_none(),
             ".spiffeId",
-            "is no SPIFFE ID such as `spiffe://corp/spire/server`",
+            "is not a SPIFFE ID such as `spiffe://corp/spire/server`",
         ),
-        (has_id && !url.starts_with("https://"), ".url", "has to be `https` with `spiffeId`"),
+        (has_id && !url.starts_with("https://"), ".url", "must use `https` when `spiffeId` is set"),
         (
             has_id && ca_file.is_empty(),
             ".caFile",
-            "is missing: with `spiffeId` it holds the first bundle, as PEM",
+            "is missing: with `spiffeId` it must contain the initial bundle, as PEM",
         ),
     ];
-    if let Some((_, field, problem)) = mistakes.into_iter().find(|(is_made, ..)| *is_made) {
+    if let Some((_, field, problem)) = checks.into_iter().find(|(is_violated, ..)| *is_violated) {
         return Err(FieldError::new(format!("keysFrom{field}"), problem));
     }
     if url.is_empty() {
-        return check_issuer(&by.issuer, "", reach);
+        return check_issuer(&auth.issuer, "", reach);
     }
     reach.check_url(url).map_err(|error| FieldError::new("keysFrom.url", error))
 }

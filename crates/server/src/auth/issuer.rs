@@ -27,7 +27,7 @@ const WORKLOADS_AT_ONCE: usize = 1_024;
 
 pub(crate) struct Issuers {
     caches: Mutex<BTreeMap<Source, Arc<KeyCache>>>,
-    /// People who sign in.
+    /// Limits concurrent sign-ins of people.
     pub(super) exchanging: Semaphore,
     pub(super) workloads: Semaphore,
 }
@@ -47,7 +47,7 @@ impl Issuers {
         Arc::clone(self.caches().entry(source.clone()).or_default())
     }
 
-    /// Forgets the keys that nothing declares any more, and returns the others.
+    /// Drops the caches of sources that are no longer declared, and returns the remaining ones.
     pub(super) fn retain(&self, declared: &BTreeSet<Source>) -> Vec<(Source, Arc<KeyCache>)> {
         let mut caches = self.caches();
         // A cache that a caller holds may belong to a declaration that is newer than `declared`.
@@ -64,80 +64,84 @@ impl Issuers {
 pub(super) struct TrustedIssuer<'a> {
     pub(super) issuer: &'a str,
     pub(super) audience: &'a str,
-    /// The keys of the issuer (JWKS); read from it when this is empty.
+    /// The issuer's keys as a JWKS. If empty, they are fetched from the issuer.
     pub(super) keys: &'a str,
 }
 
-pub(super) fn refused(why: &str) -> CallError {
-    CallError::refused(Code::InvalidProof, format!("the proof is refused: {why}"))
+pub(super) fn refused(reason: &str) -> CallError {
+    CallError::refused(Code::InvalidProof, format!("the proof is refused: {reason}"))
 }
 
-/// A failure that may pass: the caller is told to ask again.
-pub(super) fn unavailable(why: &str) -> CallError {
-    CallError::refused(Code::ClusterCannot, format!("the proof cannot be checked now: {why}"))
+/// Builds the error for a temporary failure, which the caller should retry.
+pub(super) fn unavailable(reason: &str) -> CallError {
+    CallError::refused(Code::ClusterCannot, format!("the proof cannot be checked now: {reason}"))
 }
 
-/// Checks the signature, the time, the issuer and the audience.
+/// Checks the signature, validity period, issuer and audience.
 pub(super) async fn verify(
     context: &ServiceContext,
     proof: &str,
-    by: TrustedIssuer<'_>,
+    trusted: TrustedIssuer<'_>,
 ) -> Result<(), CallError> {
-    verify_from(context, proof, by, by.keys.is_empty().then(|| Source::discovered(by.issuer))).await
+    verify_from(context, proof, trusted, trusted.keys.is_empty().then(|| Source::discovered(trusted.issuer)))
+        .await
 }
 
-/// The same with the keys of `source`, or else those that `by` holds. Of a trust domain, the caller has to check `sub`.
+/// Like [`verify`], with the keys from `source`, or those in `trusted` if there is no source. If the issuer is a SPIFFE
+/// trust domain, the caller must check `sub`.
 pub(super) async fn verify_from(
     context: &ServiceContext,
     proof: &str,
-    by: TrustedIssuer<'_>,
+    trusted: TrustedIssuer<'_>,
     source: Option<Source>,
 ) -> Result<(), CallError> {
-    let unfit = |error: Error| refused(&in_words(&error, by));
-    let (algorithm, name) = decode_header(proof).map(|header| (header.alg, header.kid)).map_err(unfit)?;
+    let invalid = |error: Error| refused(&in_words(&error, trusted));
+    let (algorithm, key_id) = decode_header(proof).map(|header| (header.alg, header.kid)).map_err(invalid)?;
     if algorithm.family() == AlgorithmFamily::Hmac {
-        return Err(refused("it is signed with a secret that others share"));
+        return Err(refused("it is signed with a shared secret (HMAC), which is not allowed"));
     }
     let keys = match source {
         Some(source) => {
-            let read = KeyReader::new(context, &source).read();
-            context.issuers.cache(&source).get(name.as_deref(), read).await?
+            let fetch = KeyReader::new(context, &source).read();
+            context.issuers.cache(&source).get(key_id.as_deref(), fetch).await?
         }
-        None => KeySet::parse(by.keys.as_bytes())
+        None => KeySet::parse(trusted.keys.as_bytes())
             .map(Arc::new)
             .ok_or_else(|| refused("`authentication.keys` is not a JWKS"))?,
     };
-    let key = keys.find(name.as_deref()).ok_or_else(|| refused("its key is not among the issuer's"))?;
-    let key = DecodingKey::from_jwk(key).map_err(unfit)?;
-    decode::<Value>(proof, &key, &validation(algorithm, by)).map(drop).map_err(unfit)
+    let key = keys
+        .find(key_id.as_deref())
+        .ok_or_else(|| refused("its signing key is not one of the issuer's keys"))?;
+    let key = DecodingKey::from_jwk(key).map_err(invalid)?;
+    decode::<Value>(proof, &key, &validation(algorithm, trusted)).map(drop).map_err(invalid)
 }
 
 /// Explains a JWT error to the caller.
-fn in_words(error: &Error, by: TrustedIssuer<'_>) -> String {
+fn in_words(error: &Error, trusted: TrustedIssuer<'_>) -> String {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is open")]
     match error.kind() {
         ErrorKind::InvalidToken | ErrorKind::Base64(_) | ErrorKind::Json(_) | ErrorKind::Utf8(_) => {
             "it is not a JWT".to_owned()
         }
-        ErrorKind::InvalidSignature => "its signature is not the issuer's".to_owned(),
-        ErrorKind::ExpiredSignature => "its time is over: get a new one".to_owned(),
-        ErrorKind::ImmatureSignature => "its time has not begun: look at the clocks".to_owned(),
-        ErrorKind::InvalidIssuer => format!("it is not of the issuer `{}`", by.issuer),
+        ErrorKind::InvalidSignature => "its signature is invalid".to_owned(),
+        ErrorKind::ExpiredSignature => "it has expired: get a new one".to_owned(),
+        ErrorKind::ImmatureSignature => "it is not valid yet: check the clocks".to_owned(),
+        ErrorKind::InvalidIssuer => format!("it was not issued by `{}`", trusted.issuer),
         ErrorKind::InvalidAudience => {
-            format!("it is for somebody else: its audience has to be `{}`", by.audience)
+            format!("its audience must be `{}`", trusted.audience)
         }
         ErrorKind::MissingRequiredClaim(claim) => format!("it has no claim `{claim}`"),
         _ => error.to_string(),
     }
 }
 
-fn validation(algorithm: Algorithm, by: TrustedIssuer<'_>) -> Validation {
+fn validation(algorithm: Algorithm, trusted: TrustedIssuer<'_>) -> Validation {
     let mut validation = Validation::new(algorithm);
-    validation.set_audience(&[by.audience]);
-    if is_trust_domain(by.issuer) {
+    validation.set_audience(&[trusted.audience]);
+    if is_trust_domain(trusted.issuer) {
         validation.set_required_spec_claims(&["exp", "aud"]);
     } else {
-        validation.set_issuer(&[by.issuer]);
+        validation.set_issuer(&[trusted.issuer]);
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
     }
     validation.validate_nbf = true;

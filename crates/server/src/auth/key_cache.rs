@@ -1,4 +1,4 @@
-//! The keys of one issuer. One read serves all who wait for it, and nobody waits for a key that is known.
+//! Caches the keys of one issuer. Concurrent callers share one fetch, and a caller whose key is cached never waits.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,14 +10,14 @@ use tokio::{
 use super::{issuer::unavailable, key_set::KeySet};
 use crate::error::CallError;
 
-/// How long known keys stay in use while their issuer does not answer.
+/// How long cached keys stay in use while the issuer is unreachable.
 const KEYS_TTL: Duration = Duration::from_secs(12 * 3_600);
-/// Least time between two reads, however many tokens name unknown keys.
+/// Minimum interval between two fetches, no matter how many tokens name unknown keys.
 const PAUSE: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// Shorter than a client waits for its answer.
+/// How long a caller waits for a fetch. Shorter than a client's request timeout.
 const WAIT: Duration = Duration::from_secs(8);
-/// Callers that may wait for one issuer, so that it cannot keep out the workloads of others.
+/// Maximum number of callers waiting for one issuer, so that a slow issuer cannot lock out the workloads of others.
 const WAITING: usize = 512;
 
 pub(super) struct KeyCache {
@@ -28,9 +28,9 @@ pub(super) struct KeyCache {
 #[derive(Default)]
 struct Status {
     keys: Option<(Instant, Arc<KeySet>)>,
-    /// When the last read ended.
+    /// When the last fetch finished.
     ended: Option<Instant>,
-    /// Why it failed.
+    /// The error of the last fetch, if it failed.
     failure: Option<CallError>,
     is_reading: bool,
 }
@@ -47,58 +47,60 @@ impl KeyCache {
         status.keys.as_ref().filter(|(at, _)| at.elapsed() < KEYS_TTL).map(|(_, keys)| Arc::clone(keys))
     }
 
-    /// The known keys if `wanted` is among them, else those of the next read.
+    /// Returns the cached keys if they include `key_id`, and otherwise waits for the next fetch.
     pub(super) async fn get(
         &self,
-        wanted: Option<&str>,
-        read: impl Future<Output = Result<KeySet, CallError>> + Send + 'static,
+        key_id: Option<&str>,
+        fetch: impl Future<Output = Result<KeySet, CallError>> + Send + 'static,
     ) -> Result<Arc<KeySet>, CallError> {
-        // Subscribed first, so that a read that ends just now is not missed.
+        // Subscribe first, so that a fetch that finishes in between is not missed.
         let mut changes = self.status.subscribe();
-        if let Some(keys) = self.known().filter(|keys| keys.find(wanted).is_some()) {
+        if let Some(keys) = self.known().filter(|keys| keys.find(key_id).is_some()) {
             return Ok(keys);
         }
-        let _place = self.waiting.try_acquire().map_err(|_| CallError::Overloaded("waits for an issuer"))?;
-        self.start(read);
-        let late = || unavailable("its issuer does not answer in time");
-        timeout(WAIT, changes.changed()).await.map_err(|_| late())?.map_err(|_| late())?;
+        let _permit =
+            self.waiting.try_acquire().map_err(|_| CallError::Overloaded("calls waiting for an issuer"))?;
+        self.start(fetch);
+        let timed_out = || unavailable("the request to its issuer timed out");
+        timeout(WAIT, changes.changed()).await.map_err(|_| timed_out())?.map_err(|_| timed_out())?;
         let failure = self.status.borrow().failure.clone();
-        failure.map_or_else(|| self.known().ok_or_else(late), Err)
+        failure.map_or_else(|| self.known().ok_or_else(timed_out), Err)
     }
 
     pub(super) fn is_due(&self) -> bool {
         let status = self.status.borrow();
-        let usual = status.keys.as_ref().map_or(RETRY_AFTER, |(_, keys)| keys.refresh_after);
-        let pause = if status.failure.is_some() { usual.min(RETRY_AFTER) } else { usual };
+        let interval = status.keys.as_ref().map_or(RETRY_AFTER, |(_, keys)| keys.refresh_after);
+        let pause = if status.failure.is_some() { interval.min(RETRY_AFTER) } else { interval };
         !status.is_reading && status.ended.is_none_or(|at| at.elapsed() >= pause)
     }
 
-    /// Reads in a task of its own, which outlives a caller who hangs up. Does nothing while a read is under way.
-    pub(super) fn start(&self, read: impl Future<Output = Result<KeySet, CallError>> + Send + 'static) {
-        let mut begin = None;
+    /// Runs `fetch` in its own task, so that it outlives a caller that disconnects. Does nothing if a fetch is already
+    /// running.
+    pub(super) fn start(&self, fetch: impl Future<Output = Result<KeySet, CallError>> + Send + 'static) {
+        let mut start_at = None;
         self.status.send_if_modified(|status| {
             if !std::mem::replace(&mut status.is_reading, true) {
-                begin = Some(status.ended.map_or_else(Instant::now, |at| at + PAUSE));
+                start_at = Some(status.ended.map_or_else(Instant::now, |at| at + PAUSE));
             }
-            // Only the end of a read wakes those who wait.
+            // Wake waiting callers only when a fetch finishes.
             false
         });
-        let Some(begin) = begin else { return };
+        let Some(start_at) = start_at else { return };
         let status = self.status.clone();
         tokio::spawn(async move {
-            sleep_until(begin).await;
-            let read = tokio::spawn(read).await;
-            let read = read.unwrap_or_else(|panic| Err(CallError::Internal(panic.to_string())));
-            status.send_modify(|status| status.finish(read));
+            sleep_until(start_at).await;
+            let joined = tokio::spawn(fetch).await;
+            let result = joined.unwrap_or_else(|panic| Err(CallError::Internal(panic.to_string())));
+            status.send_modify(|status| status.finish(result));
         });
     }
 }
 
 impl Status {
-    fn finish(&mut self, read: Result<KeySet, CallError>) {
+    fn finish(&mut self, result: Result<KeySet, CallError>) {
         let now = Instant::now();
         (self.is_reading, self.ended) = (false, Some(now));
-        match read {
+        match result {
             Ok(keys) => (self.keys, self.failure) = (Some((now, Arc::new(keys))), None),
             Err(error) => self.failure = Some(error),
         }
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_read_serves_all_who_wait_and_their_number_is_limited() {
+    async fn waiters_share_one_fetch_and_their_number_is_limited() {
         let (cache, reads) = (KeyCache::default(), Arc::new(AtomicUsize::new(0)));
         let job = |_| {
             let reads = Arc::clone(&reads);
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_known_key_does_not_wait_for_a_read() {
+    async fn a_cached_key_does_not_wait_for_a_fetch() {
         let cache = knowing("one").await;
         assert!(!cache.is_due());
         pass(&cache, Duration::from_secs(300));
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn known_keys_last_through_an_outage_of_hours_but_not_for_ever() {
+    async fn cached_keys_survive_an_outage_until_their_ttl() {
         let (cache, away) = (knowing("one").await, || ready(Err(unavailable("away"))));
         pass(&cache, KEYS_TTL - RETRY_AFTER * 6);
         assert_eq!(cache.get(Some("two"), away()).await.unwrap_err(), unavailable("away"));
@@ -176,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_key_is_read_after_a_pause_and_a_withdrawn_one_ends() {
+    async fn a_new_key_is_fetched_after_a_pause_and_a_withdrawn_one_is_dropped() {
         let cache = knowing("one").await;
         pass(&cache, PAUSE - Duration::from_millis(100));
         let earliest = cache.status.borrow().ended.unwrap() + PAUSE;
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_goes_on_when_its_caller_hangs_up() {
+    async fn a_fetch_continues_when_its_caller_disconnects() {
         let cache = KeyCache::default();
         assert!(cache.get(Some("one"), ready(keys("one"))).now_or_never().is_none());
         cache.get(Some("one"), pending()).await.unwrap();

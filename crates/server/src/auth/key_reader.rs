@@ -1,4 +1,5 @@
-//! Reads keys by OpenID discovery, from a declared URL, or from a SPIFFE bundle endpoint (SPIFFE Federation, section 5).
+//! Fetches an issuer's keys by OpenID discovery, from a declared URL, or from a SPIFFE bundle endpoint (SPIFFE
+//! Federation, section 5).
 
 use std::{
     fs::{self, File},
@@ -33,10 +34,10 @@ use crate::{config::Config, error::CallError, service::context::ServiceContext};
 
 const READ_WITHIN: Duration = Duration::from_secs(5);
 const MAX_REDIRECTS: usize = 3;
-/// Most that is read of a file of the node.
+/// Maximum number of bytes read from a local file.
 const FILE_BYTES: u64 = 1 << 20;
 
-/// Whose keys are read, and from where.
+/// An issuer and the location of its keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source {
     /// An issuer's URL, or a trust domain.
@@ -49,28 +50,28 @@ impl Source {
         Self { issuer: issuer.to_owned(), from: KeySource::default() }
     }
 
-    /// None when the declaration holds the keys or authorities itself.
+    /// Returns `None` if the declaration contains the keys or CA certificates inline.
     pub(super) fn of(identity: &Identity) -> Option<Self> {
-        let by = identity.authentication.as_ref()?;
+        let auth = identity.authentication.as_ref()?;
         let from = identity.keys_from.as_deref().cloned();
-        if by.certificate.is_empty() {
-            by.keys.is_empty().then(|| Self { issuer: by.issuer.clone(), from: from.unwrap_or_default() })
+        if auth.certificate.is_empty() {
+            auth.keys.is_empty().then(|| Self { issuer: auth.issuer.clone(), from: from.unwrap_or_default() })
         } else {
-            Some(Self { issuer: trust_domain(&by.certificate)?.to_owned(), from: from? })
+            Some(Self { issuer: trust_domain(&auth.certificate)?.to_owned(), from: from? })
         }
     }
 
-    /// Whether the endpoint's own certificate is of the bundle that it serves.
+    /// Whether the endpoint's own certificate belongs to the trust domain whose bundle it serves.
     fn is_self_serving(&self) -> bool {
         trust_domain(&self.from.spiffe_id) == Some(self.issuer.as_str())
     }
 }
 
-/// The files that a node may send and keep when it reads keys.
+/// The local files involved in fetching keys: those that the node may send, and those that it stores.
 #[derive(Clone)]
 pub(crate) struct NodeFiles {
     settings: NodeSettings,
-    /// The folder with the latest bundle of each self-serving endpoint.
+    /// The directory with the latest bundle of each self-serving endpoint.
     bundles: PathBuf,
 }
 
@@ -81,7 +82,7 @@ impl NodeFiles {
     }
 }
 
-/// One read, with all that it needs to outlive the call that caused it.
+/// A single fetch of an issuer's keys. It owns its data, so that it can outlive the call that triggered it.
 pub(super) struct KeyReader {
     source: Source,
     reach: Reach,
@@ -98,8 +99,8 @@ impl KeyReader {
 
     pub(super) async fn read(self) -> Result<KeySet, CallError> {
         let issuer = self.source.issuer.clone();
-        let read = Arc::new(self).fetch().await;
-        read.inspect_err(|error| tracing::warn!(issuer, %error, "cannot read the keys of an issuer"))
+        let result = Arc::new(self).fetch().await;
+        result.inspect_err(|error| tracing::warn!(issuer, %error, "cannot read the keys of an issuer"))
     }
 
     async fn fetch(self: Arc<Self>) -> Result<KeySet, CallError> {
@@ -124,33 +125,36 @@ impl KeyReader {
             keys.sequence.zip(known_sequence).filter(|(served, known)| served < known)
         {
             return Err(unavailable(&format!(
-                "its trust domain serves an outdated bundle: `spiffe_sequence` is {served}, and was {known} before"
+                "its trust domain serves an outdated bundle: `spiffe_sequence` is {served}, but {known} was already seen"
             )));
         }
         if let Some(latest) = latest.filter(|_| !keys.authorities.is_empty()) {
             let (authorities, sequence) = (keys.authorities.clone(), keys.sequence);
             if let Err(error) = blocking(move || latest.write(&authorities, sequence)).await? {
-                tracing::error!(issuer = self.source.issuer, %error, "cannot keep the bundle in the data folder");
+                tracing::error!(issuer = self.source.issuer, %error, "failed to store the bundle in the data directory");
             }
         }
         Ok(keys)
     }
 
-    /// Where the issuer says that its keys are.
+    /// Returns the `jwks_uri` from the issuer's discovery document.
     async fn discover(&self, http: &Http) -> Result<String, CallError> {
         #[derive(Deserialize)]
         struct Metadata {
             jwks_uri: String,
         }
         let url = format!("{}/.well-known/openid-configuration", self.source.issuer.trim_end_matches('/'));
-        let found = self.get(http, &url, None).await?.json::<Metadata>();
-        found.map(|it| it.jwks_uri).map_err(|_| refused("its issuer does not say where its keys are"))
+        let metadata = self.get(http, &url, None).await?.json::<Metadata>();
+        metadata
+            .map(|it| it.jwks_uri)
+            .map_err(|_| refused("its issuer's discovery document has no `jwks_uri`"))
     }
 
     async fn get(&self, http: &Http, url: &str, token: Option<&str>) -> Result<Reply, CallError> {
         let mut url = url.to_owned();
         let mut reply = self.send(http, &url, token).await?;
-        // Only a bundle endpoint may redirect (SPIFFE Federation, section 5.2.1.4). The token is for the declared URL alone.
+        // Only a bundle endpoint may redirect (SPIFFE Federation, section 5.2.1.4). Only the declared URL gets the
+        // token.
         for _ in 0..MAX_REDIRECTS {
             let Some(next) = reply.redirect_from(&url).filter(|_| is_trust_domain(&self.source.issuer))
             else {
@@ -162,25 +166,25 @@ impl KeyReader {
             reply = self.send(http, &next, None).await?;
             url = next;
         }
-        let why = format!("its issuer answers with status {}", reply.status.as_u16());
+        let reason = format!("its issuer responded with status {}", reply.status.as_u16());
         match reply.status.as_u16() {
             200..=299 => Ok(reply),
-            401 | 403 => Err(refused(&format!("{why}: see `keysFrom.tokenFile` of the identity"))),
-            408 | 429 | 500..=599 => Err(unavailable(&why)),
-            _ => Err(refused(&format!("{why}: check `issuer` and `keysFrom.url` of the identity"))),
+            401 | 403 => Err(refused(&format!("{reason}: see `keysFrom.tokenFile` of the identity"))),
+            408 | 429 | 500..=599 => Err(unavailable(&reason)),
+            _ => Err(refused(&format!("{reason}: check `issuer` and `keysFrom.url` of the identity"))),
         }
     }
 
     async fn send(&self, http: &Http, url: &str, token: Option<&str>) -> Result<Reply, CallError> {
         self.reach
             .check_url(url)
-            .map_err(|error| refused(&format!("its issuer cannot be asked: {error}")))?;
+            .map_err(|error| refused(&format!("its issuer may not be contacted: {error}")))?;
         let request = http.request(Method::GET, url);
         let request = match token {
             Some(token) => request.bearer_auth(token),
             None => request,
         };
-        http.send(request).await.map_err(|fault| unavailable(&format!("its issuer does not answer: {fault}")))
+        http.send(request).await.map_err(|fault| unavailable(&format!("its issuer is unreachable: {fault}")))
     }
 
     fn client(&self) -> Result<(Http, Option<LatestBundle>), CallError> {
@@ -192,12 +196,13 @@ impl KeyReader {
         let declared = read_file("caFile", ca_file)?;
         let files = self.files.as_ref().filter(|_| self.source.is_self_serving());
         let latest = files.map(|files| LatestBundle::new(&files.bundles, &self.source, &declared));
-        let kept = latest.as_ref().and_then(LatestBundle::read);
-        let config = tls_config(kept.as_deref().unwrap_or(&declared), spiffe_id)?;
+        let stored = latest.as_ref().and_then(LatestBundle::read);
+        let config = tls_config(stored.as_deref().unwrap_or(&declared), spiffe_id)?;
         Ok((Http::guarded_over(config, self.reach.clone(), READ_WITHIN).map_err(internal)?, latest))
     }
 
-    /// Read anew each time, because Kubernetes replaces it. Only a JWT leaves the node, never a key or a token of this cluster.
+    /// Rereads the token file each time, because Kubernetes rotates it. Only a JWT is ever sent, never a key or a token
+    /// of this cluster.
     fn token(&self) -> Result<Option<Zeroizing<String>>, CallError> {
         let file = &self.source.from.token_file;
         if file.is_empty() {
@@ -210,7 +215,7 @@ impl KeyReader {
         let is_one_word = token.trim().bytes().all(|byte| byte.is_ascii_graphic());
         match Claims::read(token.trim()).filter(|_| is_one_word) {
             Some(_) => Ok(Some(token)),
-            None => Err(refused("`keysFrom.tokenFile` holds no JWT, so the node does not send it")),
+            None => Err(refused("`keysFrom.tokenFile` does not contain a JWT, so the node does not send it")),
         }
     }
 }
@@ -219,10 +224,10 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.map_err(|panic| CallError::Internal(panic.to_string()))
 }
 
-/// The error leaves out the path, because callers without a token read it.
+/// The error omits the path, because unauthenticated callers see it.
 fn read_file(field: &str, path: &str) -> Result<String, CallError> {
     let mut text = String::new();
-    let read = fs::metadata(path).and_then(|found| match found.is_file() {
+    let read = fs::metadata(path).and_then(|metadata| match metadata.is_file() {
         true => File::open(path)?.take(FILE_BYTES).read_to_string(&mut text),
         false => Err(io::Error::other("it is not a regular file")),
     });
@@ -233,7 +238,7 @@ fn tls_config(authorities: &str, spiffe_id: &str) -> Result<ClientConfig, CallEr
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten());
     if roots.is_empty() {
-        return Err(refused("`keysFrom.caFile` holds no certificate of an authority, as PEM"));
+        return Err(refused("`keysFrom.caFile` contains no PEM-encoded CA certificate"));
     }
     if !spiffe_id.is_empty() {
         return tls::spiffe_client_config(roots, spiffe_id)
@@ -241,20 +246,20 @@ fn tls_config(authorities: &str, spiffe_id: &str) -> Result<ClientConfig, CallEr
     }
     let builder = ClientConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()
-        .expect("the provider serves TLS 1.2 and 1.3");
+        .expect("the provider supports TLS 1.2 and 1.3");
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// The authorities that a self-serving endpoint published last. They take the place of `caFile`, whose authority soon expires, until
-/// that file is changed.
+/// The CA certificates that a self-serving endpoint published last, stored on disk. They replace `caFile`, whose CA
+/// soon expires, until that file changes.
 struct LatestBundle {
     path: PathBuf,
-    /// The first line: a digest of the `caFile` that it descends from.
+    /// The first line of the file: the digest of the `caFile` that this bundle replaces.
     origin: String,
 }
 
 impl LatestBundle {
-    /// Begins the line before the authorities. PEM readers skip it.
+    /// Prefix of the line before the certificates. PEM parsers skip that line.
     const SEQUENCE: &str = "spiffe_sequence ";
 
     fn new(folder: &Path, source: &Source, declared: &str) -> Self {
@@ -310,21 +315,21 @@ mod tests {
             reader.token().map_err(|error| error.to_string())
         };
         assert_eq!(token("allowed/token", Some(JWT)).unwrap().unwrap().as_str(), JWT);
-        for (name, text, said) in [
+        for (name, text, expected) in [
             ("token", Some(JWT), "`store_files`"),
-            ("allowed/root.key", Some("c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2U="), "holds no JWT"),
-            ("allowed/admin.token", Some("rvlt_admin.c2VjcmV0"), "holds no JWT"),
-            ("allowed/more", Some(&format!("{JWT}password")), "holds no JWT"),
+            ("allowed/root.key", Some("c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2U="), "not contain a JWT"),
+            ("allowed/admin.token", Some("rvlt_admin.c2VjcmV0"), "not contain a JWT"),
+            ("allowed/more", Some(&format!("{JWT}password")), "not contain a JWT"),
             ("allowed/missing", None, "cannot read `keysFrom.tokenFile`"),
             ("allowed", None, "not a regular file"),
         ] {
             let refusal = token(name, text).unwrap_err();
-            assert!(refusal.contains(said), "{name}: {refusal}");
+            assert!(refusal.contains(expected), "{name}: {refusal}");
         }
     }
 
     #[test]
-    fn the_latest_bundle_counts_until_the_declared_file_changes() {
+    fn the_latest_bundle_is_used_until_the_declared_file_changes() {
         let folder = tempfile::tempdir().unwrap();
         let latest =
             |declared| LatestBundle::new(folder.path(), &Source::discovered("spiffe://corp"), declared);

@@ -1,4 +1,5 @@
-//! What an issuer publishes: a JWKS (RFC 7517), or a SPIFFE bundle, which is a JWKS with authorities and a refresh hint.
+//! The keys that an issuer publishes: a JWKS (RFC 7517), or a SPIFFE bundle, which is a JWKS with CA certificates and a
+//! refresh hint.
 
 use std::time::Duration;
 
@@ -7,17 +8,17 @@ use jsonwebtoken::jwk::Jwk;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Keys are read again after this time, or sooner if a bundle asks for it.
+/// Keys are fetched again after this time, or sooner if the bundle's refresh hint says so.
 const REFRESH_SECONDS: u64 = 300;
 
 #[derive(Debug)]
 pub(crate) struct KeySet {
-    /// Those that sign tokens.
+    /// The keys that sign JWTs.
     keys: Vec<Jwk>,
-    /// Those that issue X.509-SVIDs, as PEM.
+    /// The CA certificates that issue X.509-SVIDs, as PEM.
     pub(super) authorities: String,
     pub(crate) refresh_after: Duration,
-    /// Rises with each change of a bundle.
+    /// Increases with each change of a bundle.
     pub(super) sequence: Option<u64>,
 }
 
@@ -29,7 +30,7 @@ struct Document {
 }
 
 impl KeySet {
-    /// Leaves out keys that are unreadable or for another use, as both specifications ask.
+    /// Skips keys that are unreadable or meant for another use, as both specifications require.
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let Document { keys, spiffe_refresh_hint, spiffe_sequence } = serde_json::from_slice(text).ok()?;
         let authorities = keys.iter().filter(|key| key["use"] == "x509-svid").filter_map(authority).collect();
@@ -45,10 +46,10 @@ impl KeySet {
         })
     }
 
-    /// The key of that name; without a name, the only one there is.
-    pub(super) fn find(&self, name: Option<&str>) -> Option<&Jwk> {
-        match (name, self.keys.as_slice()) {
-            (Some(_), all) => all.iter().find(|key| key.common.key_id.as_deref() == name),
+    /// Finds a key by its id. Without an id, returns the key only if the set has exactly one.
+    pub(super) fn find(&self, id: Option<&str>) -> Option<&Jwk> {
+        match (id, self.keys.as_slice()) {
+            (Some(_), all) => all.iter().find(|key| key.common.key_id.as_deref() == id),
             (None, [only]) => Some(only),
             (None, _) => None,
         }
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_key_serves_its_own_use_and_a_bad_one_spoils_no_other() {
+    fn keys_are_limited_to_their_use_and_invalid_ones_are_skipped() {
         let authority = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert;
         let key = |usage: &str, certificate: &[u8]| {
             let x5c = [BASE64_STANDARD.encode(certificate)];

@@ -13,7 +13,7 @@ macro_rules! actions {
             #[cfg(test)]
             pub(crate) const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// The action as the audit log names it.
+            /// The action's name in the audit log.
             pub(crate) const fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
@@ -28,7 +28,7 @@ macro_rules! actions {
 actions! {
     Apply = "resource.apply": Admin Operator;
     Remove = "resource.remove": Admin Operator;
-    /// Asks a target about itself, with its administrative login.
+    /// Inspects a target, using its administrative login.
     Check = "target.check": Admin Operator;
     TestNotification = "notification.test": Admin Operator;
     Read = "state.read": Admin Operator Approver Auditor;
@@ -41,29 +41,29 @@ actions! {
     /// The model refuses to let anyone decide on their own grant.
     DecideGrant = "breakglass.decide": Admin Approver;
     EndGrant = "breakglass.end": Admin Operator Approver;
-    /// Also lists them, with their arguments.
+    /// Also allows listing approval requests with their arguments.
     DecideApproval = "approval.decide": Admin Approver;
     /// A workload gets leases only for its own identity.
     Lease = "lease.issue": Admin Workload;
     EndLease = "lease.end": Admin Operator Workload;
-    /// A workload declares only for identities that name it in `tasksFrom`.
+    /// A workload can declare tasks only for identities that name it in `tasksFrom`.
     DeclareTask = "task.declare": Admin Operator Workload;
-    /// A workload reads only those of its own identity.
+    /// A workload reads only the receipts of its own identity.
     ReadTaskReceipt = "task.receipt": Admin Operator Approver Auditor Workload;
     RunJob = "job.start": Consumer;
     /// A consumer ends and lists only its own jobs.
     EndJob = "job.end": Admin Operator Consumer;
     ListJobs = "job.list": Admin Operator Approver Auditor Consumer;
-    /// Locks, reviews and risks of identities, owners who leave, and findings.
+    /// Covers identity locks, reviews and risks, departing owners, and findings.
     ManageIdentity = "identity.manage": Admin Operator;
-    /// No token allows it: the caller presents an ID token.
+    /// No role has it: the caller presents an ID token.
     SignIn = "sign-in":;
     CollectDebug = "debug.collect": Admin;
     ChangeCluster = "cluster.change": Admin;
     ManageKeys = "key.manage": Admin;
-    /// No token allows it: a new node proves that it knows a join token or the root key.
+    /// No role has it: a new node proves that it knows a join token or the root key.
     AdmitNode = "node.admit":;
-    /// No token allows it: the caller proves the root key.
+    /// No role has it: the caller proves that it knows the root key.
     RecoverAdmin = "token.recover":;
     SaveBackup = "cluster.snapshot": Admin Backup;
     ConfirmRestore = "cluster.restore.confirm": Admin;
@@ -74,7 +74,7 @@ actions! {
     ListCertificates = "certificate.list": Admin Auditor;
     ReadAudit = "audit.read": Admin Auditor;
     RenewCertificate = "certificate.renew": Admin Operator Approver Auditor Consumer Workload Backup Worker;
-    /// Enrolls, and takes the calls of the network that the token names.
+    /// Lets a remote worker enroll and serve the calls for the network that its token names.
     ServeNetwork = "worker.serve": Worker;
     /// Only for a consumer that is declared as a gate.
     RunGate = "gate.run": Consumer;
@@ -84,7 +84,7 @@ actions! {
     WatchOwnFeed = "feed.watch": Consumer;
     WatchAnyFeed = "feed.observe": Admin Operator Auditor;
     Acknowledge = "feed.acknowledge": Consumer;
-    /// Its own stream of the Shared Signals Framework.
+    /// A consumer manages only its own Shared Signals Framework stream.
     ManageStream = "stream.manage": Consumer;
     /// A consumer reads only the credentials that its subscription covers.
     ReadStatusList = "status-list.read": Admin Operator Approver Auditor Consumer;
@@ -95,7 +95,7 @@ pub(crate) fn check_role(role: Role, action: Action) -> Result<(), CallError> {
         return Ok(());
     }
     let roles = action.roles().iter().map(|role| role.as_str()).collect::<Vec<_>>().join(", ");
-    let message = format!("role `{}` may not ask for {}; allowed: {roles}", role.as_str(), action.as_str());
+    let message = format!("role `{}` may not perform {}; allowed: {roles}", role.as_str(), action.as_str());
     Err(CallError::refused(Code::PermissionDenied, message))
 }
 
@@ -155,7 +155,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_table_of_roles_and_actions_is_this_one() {
+    fn each_role_may_perform_exactly_the_expected_actions() {
         assert_eq!(TABLE.iter().map(|(action, _)| *action).collect::<Vec<_>>(), Action::ALL);
         for (action, row) in TABLE {
             for (role, cell) in Role::ALL.into_iter().zip(row.chars()) {

@@ -23,8 +23,8 @@ use super::{
 };
 use crate::{error::CallError, service::context::ServiceContext};
 
-/// Takes the ID token that a person brings, and issues a token with the role of their groups. `None` where nobody signs in by its
-/// issuer.
+/// Exchanges a person's ID token for a token with the role of their groups. Returns `None` if no sign-in is declared
+/// for the token's issuer and audience.
 pub(crate) async fn sign_in(
     context: &ServiceContext,
     proof: &str,
@@ -37,18 +37,18 @@ pub(crate) async fn sign_in(
     };
     let rows =
         state.sign_ins().values().filter(|row| row.issuer == issuer && is_for(&claims, &row.client_id));
-    // Only the nodes get the ID tokens of other sign-ins.
-    let is_brought = |row: &SignIn| row.offers(Flow::Device) && row.client_secret.is_none();
-    let row = rows.min_by_key(|row| !is_brought(row))?;
-    if !is_brought(row) {
-        let why =
+    // For all other sign-ins, only the nodes ever receive ID tokens.
+    let accepts_client_token = |row: &SignIn| row.offers(Flow::Device) && row.client_secret.is_none();
+    let row = rows.min_by_key(|row| !accepts_client_token(row))?;
+    if !accepts_client_token(row) {
+        let reason =
             format!("sign-in `{}` goes through the nodes: use `revolve login` or the dashboard", row.name);
-        return Some(Err(audited(context, row, refused(&why))));
+        return Some(Err(audited(context, row, refused(&reason))));
     }
     Some(sign_in_at(context, row, proof).await)
 }
 
-/// The same for an ID token of a known sign-in.
+/// Like [`sign_in`], for an ID token of the sign-in `row`.
 pub(crate) async fn sign_in_at(
     context: &ServiceContext,
     row: &SignIn,
@@ -56,14 +56,14 @@ pub(crate) async fn sign_in_at(
 ) -> Result<ExchangedToken, CallError> {
     let signed_in = async {
         let Ok(_permit) = context.issuers.exchanging.try_acquire() else {
-            return Err(CallError::Overloaded("people who sign in"));
+            return Err(CallError::Overloaded("concurrent sign-ins"));
         };
-        let by = TrustedIssuer { issuer: &row.issuer, audience: &row.client_id, keys: &row.keys };
-        verify(context, proof, by).await?;
+        let trusted = TrustedIssuer { issuer: &row.issuer, audience: &row.client_id, keys: &row.keys };
+        verify(context, proof, trusted).await?;
         let claims = insecure_decode_claims(proof).map_err(|_| refused("it is not a JWT"))?;
         let state = context.shared_read.read().await?.state;
-        let wanted = token_for(&state, row, &claims, subject(proof))?;
-        issue(context, format!("sign-in/{}", row.name), wanted).await
+        let spec = token_for(&state, row, &claims, subject(proof))?;
+        issue(context, format!("sign-in/{}", row.name), spec).await
     };
     signed_in.await.map_err(|error| audited(context, row, error))
 }
@@ -89,7 +89,7 @@ fn token_for(state: &State, row: &SignIn, claims: &Value, reason: String) -> Res
         None => (address.to_owned(), state.has_left(address).then(|| address.to_owned())),
     };
     if let Some(name) = left_as {
-        return Err(refused(&format!("`{name}` has left; `revolve owner return` takes that back")));
+        return Err(refused(&format!("`{name}` has left; `revolve owner return` reverses that")));
     }
     let groups = claims::groups(row, claims, &principal)?;
     let role = row.role_of(groups.iter().copied()).ok_or_else(|| {

@@ -7,7 +7,7 @@ use crate::join;
 
 const PRINCIPAL_BYTES: usize = 2 * model::caps::NAME_BYTES;
 
-/// The audit log names principals: they must be printable, and not read as a node or as one of our own names.
+/// Principals appear in the audit log, so they must be printable and must not look like a node or a reserved actor.
 pub(crate) fn check_principal(principal: &str) -> Result<(), FieldError> {
     let printable = principal.chars().all(|c| !c.is_control() && !c.is_whitespace());
     if !printable || principal.is_empty() || principal.len() > PRINCIPAL_BYTES {
@@ -17,7 +17,7 @@ pub(crate) fn check_principal(principal: &str) -> Result<(), FieldError> {
     let reserved = ["system", ANONYMOUS, "several", join::ROOT_KEY_ACTOR].contains(&principal)
         || ["node-", "join-token/", "sign-in/"].iter().any(|prefix| principal.starts_with(prefix));
     if reserved {
-        return Err(FieldError::new("principal", format!("`{principal}` is a name of the cluster itself")));
+        return Err(FieldError::new("principal", format!("`{principal}` is reserved for the cluster")));
     }
     Ok(())
 }
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_acts_in_the_name_of_the_cluster_or_of_nobody() {
+    fn reserved_and_malformed_principals_are_refused() {
         for bad in [
             "system",
             "node-1",

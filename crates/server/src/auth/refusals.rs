@@ -1,5 +1,5 @@
-//! Refusals on their way to the audit log. Equal ones are counted together and committed a few times a second at most, so that a
-//! flood of refused calls does not become a flood of log entries.
+//! Batches refusals for the audit log. Identical refusals are counted together and committed at most a few times per
+//! second, so that a flood of refused calls does not flood the log.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use crate::consensus::Consensus;
 
 /// How long refusals are gathered before they are committed.
 const LINGER: Duration = Duration::from_millis(250);
-/// Most different refusals gathered at a time. Further ones are counted by their code alone.
+/// Maximum number of distinct pending refusals. Further ones are counted by their code only.
 const KINDS: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +29,7 @@ struct Kind {
     code: &'static str,
 }
 
-/// The refusals that are not committed yet, with their number.
+/// The refusals that are not committed yet, with their counts.
 #[derive(Default)]
 pub(crate) struct Refusals {
     pending: Mutex<BTreeMap<Kind, u32>>,
@@ -37,7 +37,7 @@ pub(crate) struct Refusals {
 }
 
 impl Refusals {
-    /// Returns whether it is the first of its kind since the last commit.
+    /// Returns whether this is the first such refusal since the last commit.
     pub(crate) fn record(&self, actor: &str, action: &'static str, object: &str, code: &'static str) -> bool {
         let kind = Kind { actor: printable_actor(actor), action, object: printable(object), code };
         let is_first = self.add(kind, 1);
@@ -45,7 +45,7 @@ impl Refusals {
         is_first
     }
 
-    /// Commits refusals until `shutdown`, and once more then.
+    /// Commits refusals until `shutdown`, then flushes the rest.
     pub(crate) async fn run(&self, consensus: Arc<dyn Consensus>, shutdown: CancellationToken) {
         loop {
             tokio::select! {
@@ -61,13 +61,13 @@ impl Refusals {
         self.commit(&*consensus).await;
     }
 
-    /// What cannot be committed stays pending.
+    /// If the commit fails, the refusals stay pending.
     async fn commit(&self, consensus: &dyn Consensus) {
-        let taken = std::mem::take(&mut *self.pending());
-        if taken.is_empty() {
+        let batch = std::mem::take(&mut *self.pending());
+        if batch.is_empty() {
             return;
         }
-        let refusals = taken.iter().map(|(kind, count)| EdgeRefusal {
+        let refusals = batch.iter().map(|(kind, count)| EdgeRefusal {
             actor: kind.actor.clone(),
             action: kind.action.to_owned(),
             object: kind.object.clone(),
@@ -77,9 +77,9 @@ impl Refusals {
         let command = RecordRefusals { refusals: refusals.collect() }.into();
         let actor = consensus.view().node.to_string();
         if let Err(error) = consensus.propose(actor, command).await {
-            // If it was committed after all they are counted twice, which is better than not at all.
-            tracing::warn!(kinds = taken.len(), "refusals could not be audited yet: {error}");
-            for (kind, count) in taken {
+            // If the proposal was committed after all, they are counted twice, which is better than losing them.
+            tracing::warn!(kinds = batch.len(), "failed to audit refusals, will retry: {error}");
+            for (kind, count) in batch {
                 self.add(kind, count);
             }
             self.wake.notify_one();
@@ -104,14 +104,14 @@ impl Refusals {
     }
 }
 
-/// The principal without control characters, and the token that it came with.
+/// Sanitizes the principal in `actor` and keeps the token name.
 fn printable_actor(actor: &str) -> String {
     let (principal, token) = who(actor);
     let token = token.and_then(|token| token.parse().ok());
     token.map_or_else(|| printable(principal), |token| acting(&printable(principal), &token))
 }
 
-/// Text from outside, shortened and without control characters.
+/// Removes control characters from untrusted text and truncates it.
 fn printable(text: &str) -> String {
     const MAX_BYTES: usize = 4 * caps::NAME_BYTES;
     let mut text: String = text.chars().filter(|c| !c.is_control()).collect();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn alike_refusals_become_one_entry() {
+    async fn identical_refusals_become_one_entry() {
         let consensus = FakeCluster::new();
         let refusals = Refusals::default();
         for _ in 0..1_000 {
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_committed_is_kept() {
+    async fn refusals_stay_pending_when_the_commit_fails() {
         let consensus = FakeCluster::new();
         let refusals = Refusals::default();
         refusals.record("alice", "resource.apply", "", "invalid_request");
@@ -178,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn a_person_and_their_token_stay_apart_and_everything_else_is_printable() {
+    fn sanitizing_an_actor_keeps_principal_and_token_separate() {
         let acting = acting("ada", &"ada-staging".parse().unwrap());
         assert_eq!(who(&printable_actor(&acting)), ("ada", Some("ada-staging")));
         assert_eq!(printable_actor("a\u{1b}da"), "ada");
     }
 
     #[test]
-    fn text_from_outside_is_cut_and_made_printable() {
+    fn untrusted_text_is_truncated_and_sanitized() {
         assert_eq!(printable("a\u{1b}[31mb\nc"), "a[31mbc");
         assert!(printable(&"ä".repeat(10_000)).len() <= 4 * caps::NAME_BYTES);
     }

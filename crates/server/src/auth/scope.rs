@@ -1,7 +1,7 @@
 //! OAuth scopes of Shared Signals receivers, and the short-lived tokens that carry them.
 //!
-//! Such a token looks like any other. It is not stored: its secret is the scope, the expiry, and a MAC over both and the consumer's own
-//! token, under a key derived from the root key.
+//! A scoped token has the same format as any other token, but is not stored. Its secret consists of the scope, the
+//! expiry, and a MAC over both and the consumer's own token, under a key derived from the root key.
 
 use aws_lc_rs::{constant_time::verify_slices_are_equal, hmac};
 use axum::http::Extensions;
@@ -13,10 +13,10 @@ use crate::error::CallError;
 
 /// The key derivation label.
 const PURPOSE: &str = "scoped-tokens";
-/// One byte of scope and seven of milliseconds. The MAC takes the other 24.
+/// One byte for the scope and seven for the expiry in milliseconds. The MAC fills the remaining 24 bytes.
 const CLAIM_BYTES: usize = 8;
 
-/// The wider one includes the other. As an extension of a request, it says which scope is enough.
+/// `Manage` includes `Read`. As a request extension, it gives the scope that the request requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
     Read = 1,
@@ -40,17 +40,20 @@ impl Scope {
     }
 
     /// Ignores unknown scopes, as RFC 6749 section 3.3 allows.
-    pub(crate) fn among(asked: &str) -> Vec<Self> {
-        Self::ALL.into_iter().filter(|scope| asked.split(' ').any(|word| word == scope.as_str())).collect()
+    pub(crate) fn among(requested: &str) -> Vec<Self> {
+        Self::ALL
+            .into_iter()
+            .filter(|scope| requested.split(' ').any(|word| word == scope.as_str()))
+            .collect()
     }
 
-    /// No scope reads a secret.
+    /// Checks that this scope allows `action`. No scope allows reading a secret.
     pub(crate) fn check(self, action: Action, request: &Extensions) -> Result<(), CallError> {
         let manages = matches!(action, Action::ManageStream | Action::Acknowledge).then_some(Self::Manage);
         let reads = (action == Action::ReadStatusList).then_some(Self::Read);
         let remedy = match request.get::<Self>().copied().or(manages).or(reads) {
             Some(needed) if needed <= self => return Ok(()),
-            Some(needed) => format!("ask for `{}`", needed.as_str()),
+            Some(needed) => format!("request the scope `{}`", needed.as_str()),
             None => "use the consumer's own token".to_owned(),
         };
         let message = format!("the token has only the scope `{}`; {remedy}", self.as_str());
@@ -59,12 +62,12 @@ impl Scope {
 }
 
 impl ScopedToken {
-    /// `hash` is that of the consumer's own token, so that this one ends with it.
+    /// `hash` is the hash of the consumer's own token, so the scoped token is valid only as long as that token is.
     pub(super) fn sign(self, name: TokenName, hash: &[u8; 32], root: &RootKey) -> BearerToken {
         BearerToken::with_secret(name, self.secret(hash, root))
     }
 
-    /// Does not look at the expiry.
+    /// Does not check the expiry.
     pub(super) fn verify(bearer: &BearerToken, hash: &[u8; 32], root: &RootKey) -> Option<Self> {
         let mut claims: [u8; CLAIM_BYTES] = *bearer.secret().first_chunk()?;
         let number = std::mem::take(&mut claims[0]);
@@ -90,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scoped_token_holds_unchanged_for_its_own_token_and_root_key_alone() {
+    fn a_scoped_token_verifies_only_unmodified_and_with_its_parent_token_and_root_key() {
         let (root, hash) = (RootKey::generate(), [7; 32]);
         let token = ScopedToken { scope: Scope::Read, expires: Time(1_800_000_000_000) };
         let bearer = token.sign("gate".parse().unwrap(), &hash, &root);

@@ -1,5 +1,5 @@
-//! Exchanges a workload's JWT (from Kubernetes or a pipeline, say) or certificate for a short-lived cluster token (RFC 8693, RFC 8705),
-//! so that the workload stores no secret.
+//! Exchanges a workload's JWT (from Kubernetes or a pipeline, say) or certificate for a short-lived cluster token (RFC
+//! 8693, RFC 8705), so that the workload stores no secret.
 
 pub(crate) mod at_gate;
 
@@ -30,9 +30,9 @@ use super::{
 };
 use crate::{error::CallError, service::context::ServiceContext};
 
-/// Most bytes of what the proof says in the audit log.
+/// Maximum length of a proof's subject in the audit log.
 const SUBJECT_BYTES: usize = 200;
-/// Most characters of a claim in a refusal.
+/// Maximum length of a claim quoted in a refusal.
 const SHOWN_CHARS: usize = 400;
 
 pub(crate) struct ExchangedToken {
@@ -40,12 +40,12 @@ pub(crate) struct ExchangedToken {
     pub(crate) lifetime: Duration,
 }
 
-/// The identities that a proof may be good for.
+/// Restricts the identities that a proof may authenticate.
 #[derive(Clone, Copy)]
 enum Among<'a> {
-    /// Those that the caller names in `field` of its form; all, if it names none.
+    /// The identities that the caller names in the form field `field`, or all if it names none.
     Named { field: &'static str, names: &'a [String] },
-    /// Those that a listener of a gate takes.
+    /// The identities that a gate's listener accepts.
     Listener(&'a [String]),
 }
 
@@ -59,18 +59,18 @@ impl Among<'_> {
         }
     }
 
-    /// They, in the words of a refusal.
+    /// The phrase with which a refusal says that none of these identities matched.
     fn none(self) -> String {
         match self {
             Self::Named { names: [], .. } => "no identity".to_owned(),
-            Self::Named { field, .. } => format!("no identity that `{field}` names"),
+            Self::Named { field, .. } => format!("no identity named in `{field}`"),
             Self::Listener(_) => "no identity of this listener".to_owned(),
         }
     }
 
-    /// The only one; nothing when there is none.
-    fn one_of(self, proven: &[IdentityName]) -> Option<Result<IdentityName, CallError>> {
-        let (first, second) = match proven {
+    /// Returns the single matching identity, `None` if there is no match, and an error if there are several.
+    fn one_of(self, matched: &[IdentityName]) -> Option<Result<IdentityName, CallError>> {
+        let (first, second) = match matched {
             [] => return None,
             [one] => return Some(Ok(one.clone())),
             [first, second, ..] => (first, second),
@@ -79,46 +79,51 @@ impl Among<'_> {
             Self::Named { field, .. } => format!("name one as `{field}`, or with `--identity`"),
             Self::Listener(_) => "name only one of them in `identities` of the listener".to_owned(),
         };
-        Some(Err(refused(&format!("it is that of `{first}` and of `{second}`: {remedy}"))))
+        Some(Err(refused(&format!("it matches both `{first}` and `{second}`: {remedy}"))))
     }
 }
 
-/// Takes the proof of a workload, and issues a token for its identity. `wanted` narrows the identities down, unless it is empty.
+/// Verifies a workload's JWT and issues a token for its identity. If `requested` is not empty, only those identities
+/// are considered.
 pub(crate) async fn exchange(
     context: &ServiceContext,
     proof: &str,
-    wanted: &[String],
+    requested: &[String],
     from: Option<&ClientAddress>,
 ) -> Result<ExchangedToken, CallError> {
-    let _permit =
-        context.issuers.workloads.try_acquire().map_err(|_| CallError::Overloaded("proofs of workloads"))?;
+    let _permit = context
+        .issuers
+        .workloads
+        .try_acquire()
+        .map_err(|_| CallError::Overloaded("concurrent workload token exchanges"))?;
     let state = context.shared_read.read().await?.state;
-    let identity = identify(context, &state, proof, Among::Named { field: "audience", names: wanted }).await;
+    let identity =
+        identify(context, &state, proof, Among::Named { field: "audience", names: requested }).await;
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
     issue(context, identity.to_string(), token_for(&identity, subject(proof), jwt_terms(&state, proof, from)))
         .await
 }
 
-/// The same for the certificate that the connection came with (RFC 8705).
+/// Like [`exchange`], for the client certificate of the connection (RFC 8705).
 pub(crate) async fn exchange_certificate(
     context: &ServiceContext,
     chain: &Chain,
-    wanted: Option<&str>,
+    requested: Option<&str>,
     from: Option<&ClientAddress>,
 ) -> Result<ExchangedToken, CallError> {
     let state = context.shared_read.read().await?.state;
-    let wanted = wanted.map(str::to_owned);
+    let requested = requested.map(str::to_owned);
     let identity =
-        certified(context, &state, chain, Among::Named { field: "client_id", names: wanted.as_slice() });
+        certified(context, &state, chain, Among::Named { field: "client_id", names: requested.as_slice() });
     let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
-    let facts = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
+    let info = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
     let terms = terms(&state, &chain.leaf, BTreeMap::new(), from);
-    issue(context, identity.to_string(), token_for(&identity, format!("certificate {}", facts.serial), terms))
+    issue(context, identity.to_string(), token_for(&identity, format!("certificate {}", info.serial), terms))
         .await
 }
 
 fn jwt_terms(state: &State, proof: &str, from: Option<&ClientAddress>) -> Terms {
-    // Leaves out the signature: an attacker can encode some signatures in a second way.
+    // Omit the signature, because an attacker can re-encode some signatures.
     let signed = proof.rsplit_once('.').map_or(proof, |(signed, _)| signed);
     let claims = Claims::read(proof).map(|claims| claims.kept()).unwrap_or_default();
     terms(state, signed.as_bytes(), claims, from)
@@ -137,7 +142,7 @@ fn terms(
     Terms::Exchanged { proof: Sha256::digest(proof).into(), from, claims }
 }
 
-/// Audits the refusal; the caller gets an OAuth error.
+/// Audits the refusal and discards the gRPC status, because the caller gets an OAuth error.
 fn audit_refusal(context: &ServiceContext, error: &CallError) {
     drop(context.refuse("", ANONYMOUS, Action::Lease, "", error));
 }
@@ -168,9 +173,9 @@ pub(super) struct TokenSpec {
 pub(super) async fn issue(
     context: &ServiceContext,
     actor: String,
-    wanted: TokenSpec,
+    spec: TokenSpec,
 ) -> Result<ExchangedToken, CallError> {
-    let TokenSpec { beginning, principal, role, identity, lasts, reason, terms } = wanted;
+    let TokenSpec { beginning, principal, role, identity, lasts, reason, terms } = spec;
     let expires = context.consensus.now().plus(lasts);
     let name = format!("{beginning}{:013}.{:08x}", expires.0, rand::random::<u32>());
     let bearer = BearerToken::generate(api::parse("name", &name)?);
@@ -192,76 +197,83 @@ pub(super) async fn issue(
     Ok(ExchangedToken { token: bearer.to_text(), lifetime: Duration::from_millis(lasts.0) })
 }
 
-/// The one identity whose certificate it is.
+/// Returns the one identity that the client certificate authenticates.
 fn certified(
     context: &ServiceContext,
     state: &State,
     chain: &Chain,
     among: Among<'_>,
 ) -> Result<IdentityName, CallError> {
-    let facts = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
+    let info = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
     let now = Duration::from_millis(context.consensus.now().0);
-    let is_own = chain.is_vouched_by(&context.tls.authorities_pem(), now);
-    let is_named = |row: &Identity, by: &Authentication| {
+    let is_cluster_issued = chain.is_vouched_by(&context.tls.authorities_pem(), now);
+    let matches_certificate = |row: &Identity, auth: &Authentication| {
         // A valid SVID has exactly one URI.
-        let is_its_svid = facts.uris.as_slice() == [by.certificate.as_str()];
+        let matches_svid = info.uris.as_slice() == [auth.certificate.as_str()];
         let published = || context.issuers.cache(&Source::of(row)?).known();
         if row.keys_from.is_some() {
-            is_its_svid && published().is_some_and(|it| chain.is_vouched_by(&it.authorities, now))
-        } else if by.authorities.is_empty() {
-            is_own && by.certificate == facts.name
+            matches_svid && published().is_some_and(|it| chain.is_vouched_by(&it.authorities, now))
+        } else if auth.authorities.is_empty() {
+            is_cluster_issued && auth.certificate == info.name
         } else {
-            is_its_svid && chain.is_vouched_by(&by.authorities, now)
+            matches_svid && chain.is_vouched_by(&auth.authorities, now)
         }
     };
-    let is_meant = |row: &&Identity| {
+    let is_candidate = |row: &&Identity| {
         among.has(&row.name)
-            && row.authentication.as_ref().is_some_and(|by| !by.certificate.is_empty() && is_named(row, by))
+            && row
+                .authentication
+                .as_ref()
+                .is_some_and(|auth| !auth.certificate.is_empty() && matches_certificate(row, auth))
     };
-    let proven: Vec<_> = state.identities().values().filter(is_meant).map(|row| row.name.clone()).collect();
-    among.one_of(&proven).unwrap_or_else(|| {
+    let matched: Vec<_> =
+        state.identities().values().filter(is_candidate).map(|row| row.name.clone()).collect();
+    among.one_of(&matched).unwrap_or_else(|| {
         let none = if matches!(among, Among::Listener(_)) { among.none() } else { "no identity".to_owned() };
-        let name = shown(facts.uris.first().unwrap_or(&facts.name));
-        Err(refused(&format!("{none} has the certificate of this connection, `{name}`, from its authority")))
+        let name = shown(info.uris.first().unwrap_or(&info.name));
+        Err(refused(&format!("{none} matches the client certificate `{name}` and its issuing CA")))
     })
 }
 
-/// The one identity that the proof is good for.
+/// Returns the one identity that the JWT authenticates.
 async fn identify(
     context: &ServiceContext,
     state: &State,
     proof: &str,
     among: Among<'_>,
 ) -> Result<IdentityName, CallError> {
-    let mut proven = Vec::new();
+    let mut matched = Vec::new();
     let mut failure = None;
     for row in candidates(state, proof, among)? {
         let Some(Authentication { issuer, audience, keys, .. }) = &row.authentication else { continue };
         match verify_from(context, proof, TrustedIssuer { issuer, audience, keys }, Source::of(row)).await {
-            Ok(()) => proven.push(row.name.clone()),
+            Ok(()) => matched.push(row.name.clone()),
             Err(error) => failure = Some(error),
         }
     }
-    among.one_of(&proven).unwrap_or_else(|| Err(failure.unwrap_or_else(|| refused("it fits no identity"))))
+    among
+        .one_of(&matched)
+        .unwrap_or_else(|| Err(failure.unwrap_or_else(|| refused("it matches no identity"))))
 }
 
-/// The identities whose declarations the proof fits, if its signature holds.
+/// Returns the identities whose declarations match the JWT's claims. Does not verify the signature.
 fn candidates<'a>(state: &'a State, proof: &str, among: Among<'_>) -> Result<Vec<&'a Identity>, CallError> {
     if BearerToken::parse(proof).is_ok() {
         return Err(refused(
-            "it is a token of this cluster, which is used as it is: with `--token-file`, without `--proof`",
+            "it is a token of this cluster and needs no exchange: use `--token-file` without `--proof`",
         ));
     }
     let claims = Claims::read(proof).ok_or_else(|| refused("it is not a JWT"))?;
-    let is_meant = |row: &&Identity| {
-        row.authentication.as_ref().is_some_and(|by| claims.is_of_issuer(by) && claims.has_claims(by))
+    let is_candidate = |row: &&Identity| {
+        row.authentication.as_ref().is_some_and(|auth| claims.is_of_issuer(auth) && claims.has_claims(auth))
             && among.has(&row.name)
     };
-    let mut found: Vec<_> = state.identities().values().filter(is_meant).collect();
-    let is_addressed = |row: &&Identity| row.authentication.as_ref().is_some_and(|by| claims.is_for(by));
-    // Otherwise they all stay, and the refusal names the audience that is declared.
-    if found.iter().any(is_addressed) {
-        found.retain(is_addressed);
+    let mut found: Vec<_> = state.identities().values().filter(is_candidate).collect();
+    let matches_audience =
+        |row: &&Identity| row.authentication.as_ref().is_some_and(|auth| claims.is_for(auth));
+    // If no audience matches, keep all candidates, so that the refusal can name the declared audience.
+    if found.iter().any(matches_audience) {
+        found.retain(matches_audience);
     }
     if found.is_empty() {
         let none = among.none();
@@ -269,7 +281,7 @@ fn candidates<'a>(state: &'a State, proof: &str, among: Among<'_>) -> Result<Vec
         let issuer =
             if issuer.is_empty() { "it has no `iss`".into() } else { format!("its `iss` is `{issuer}`") };
         return Err(refused(&format!(
-            "{none} has its issuer and its claims; its `sub` is `{subject}`, and {issuer}; `revolve identity explain` compares them"
+            "{none} matches its issuer and claims; its `sub` is `{subject}`, and {issuer}; `revolve identity explain` compares them"
         )));
     }
     Ok(found)
@@ -279,7 +291,7 @@ fn shown(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(SHOWN_CHARS).collect()
 }
 
-/// Whose proof it was, for the audit log.
+/// Describes the JWT's subject and issuer for the audit log.
 pub(super) fn subject(proof: &str) -> String {
     let claims: Value = insecure_decode_claims(proof).unwrap_or_default();
     let text = |name: &str| claims[name].as_str().unwrap_or_default().to_owned();

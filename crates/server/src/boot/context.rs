@@ -1,4 +1,4 @@
-//! What the parts of a running node share.
+//! The state shared by the components of a running node.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(super) struct NodeContext {
 }
 
 impl NodeContext {
-    /// The actor in the audit log when this node acts by itself.
+    /// The actor in the audit log for this node's own actions.
     pub(super) fn actor(&self) -> String {
         self.node.to_string()
     }
@@ -43,7 +43,7 @@ impl NodeContext {
         Arc::new(RemoteTools { local, relay: Arc::clone(&self.networks) as Arc<dyn Relay> })
     }
 
-    /// Issues and accepts certificates on both ports according to the root keys that are good in `state`.
+    /// Makes both ports issue and accept certificates under the root keys that are not retired in `state`.
     pub(super) fn apply_root_keys(&self, state: &State) -> Result<(), ServerError> {
         let keys = peer_keys(&self.keys.peer_root_keys(state));
         let keys: Vec<&[u8; 32]> = keys.iter().map(|key| &**key).collect();
@@ -52,7 +52,7 @@ impl NodeContext {
     }
 }
 
-/// The keys that the peer port's authorities are derived from, one for each root key.
+/// Derives the key of the peer port's CA from each root key.
 pub(super) fn peer_keys(roots: &[Arc<RootKey>]) -> Vec<Zeroizing<[u8; 32]>> {
     roots.iter().map(|root| root.derive(PEER_TLS)).collect()
 }

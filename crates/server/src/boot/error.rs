@@ -18,7 +18,7 @@ pub enum ServerError {
     Config(#[from] ConfigError),
     #[error(transparent)]
     RootKey(#[from] RootKeyFileError),
-    /// The root keys of this node do not open what the cluster seals.
+    /// This node's root keys cannot decrypt the cluster's secrets.
     #[error("this node refuses to run: {0}")]
     Unfit(String),
     #[error(transparent)]
@@ -33,12 +33,12 @@ pub enum ServerError {
     Join(#[from] JoinError),
     #[error("the node cannot join its cluster")]
     Cluster(#[source] StartError),
-    #[error("stopped to protect what is stored: {0}")]
+    #[error("stopped to protect the stored data: {0}")]
     Fatal(String),
 }
 
 impl ServerError {
-    /// Whether the node was able to run, and refuses to.
+    /// Whether the node refused to run, as opposed to failing.
     #[must_use]
     pub const fn is_refusal(&self) -> bool {
         matches!(self, Self::Unfit(_))
@@ -47,8 +47,8 @@ impl ServerError {
 
 impl From<StartError> for ServerError {
     fn from(error: StartError) -> Self {
-        if let StartError::Unfit(why) = error {
-            return Self::Unfit(why);
+        if let StartError::Unfit(reason) = error {
+            return Self::Unfit(reason);
         }
         Self::Cluster(error)
     }

@@ -1,5 +1,5 @@
-//! Makes the files that a node needs before its first start: root key, admin token, certificates and configuration. Nothing that
-//! exists is overwritten.
+//! Creates the files that a node needs before its first start: root key, admin token, certificates and configuration.
+//! Existing files are never overwritten.
 
 use std::{
     collections::BTreeMap,
@@ -23,21 +23,21 @@ use crate::{
     pki::{IssuedFiles, PkiError, issue_files},
 };
 
-/// The root key, in the folder of the cluster.
+/// File name of the root key in the cluster directory.
 pub const ROOT_KEY_FILE: &str = "root.key";
-/// The first admin token, in the folder of the cluster.
+/// File name of the first admin token in the cluster directory.
 pub const ADMIN_TOKEN_FILE: &str = "admin.token";
-/// The name of the first admin token, and of the certificate beside it.
+/// The name of the first admin token and of the admin certificate.
 const ADMIN: &str = "admin";
 const ADMIN_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3_600);
-/// In the configuration of loopback clusters.
-const PLAIN: &str = "# Plain text, on loopback alone: remove this line to use mutual TLS.\n\
+/// The `[listen]` lines of a loopback cluster.
+const PLAIN: &str = "# Plain text, allowed on loopback only: remove this line to use mutual TLS.\n\
                      client_tls = \"off\"\n";
 
-/// A cluster on this machine.
+/// The layout of a cluster on this host.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Made when it does not exist.
+    /// Created if it does not exist.
     pub folder: PathBuf,
     /// Node 1 first.
     pub nodes: Vec<Addresses>,
@@ -50,7 +50,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Two ports in a row for each of `count` nodes.
+    /// Assigns two consecutive loopback ports to each of `count` nodes.
     #[must_use]
     pub fn loopback(count: u16, first_port: u16) -> Vec<Self> {
         let at = |port: u16| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
@@ -71,7 +71,7 @@ pub enum InitError {
     File { path: PathBuf, source: io::Error },
 }
 
-/// Makes the files of a cluster, and returns their paths. What was made before an error stays.
+/// Creates the files of a cluster and returns their paths. Files created before an error are left in place.
 pub fn init(plan: &Plan) -> Result<Vec<PathBuf>, InitError> {
     let folder = &plan.folder;
     make_for_owner(folder, |error| file_error(folder)(error), || make(plan))
@@ -79,51 +79,51 @@ pub fn init(plan: &Plan) -> Result<Vec<PathBuf>, InitError> {
 
 fn make(plan: &Plan) -> Result<Vec<PathBuf>, InitError> {
     let folder = &plan.folder;
-    let (_, mut made) = make_secrets(folder)?;
+    let (_, mut created) = make_secrets(folder)?;
     for number in 1..=plan.nodes.len() {
         let path = folder.join(format!("node-{number}.toml"));
         write(&path, &configuration(number, &plan.nodes))?;
-        made.push(path);
+        created.push(path);
     }
-    Ok(made)
+    Ok(created)
 }
 
-/// The first node of a cluster that is to grow.
+/// The first node of a cluster that other nodes will join.
 #[derive(Clone, Debug)]
 pub struct FirstNode {
     pub client: SocketAddr,
     pub peer: SocketAddr,
-    /// Where clients reach it, when that is not where it listens.
+    /// The address that clients use, if it differs from the listen address.
     pub advertise: Option<String>,
-    /// Where other nodes will reach it.
+    /// The address that other nodes will use.
     pub peer_address: String,
-    /// Use the root key that is in the folder, for a restore.
+    /// Use the root key that is already in the directory, for a restore.
     pub keep_root_key: bool,
 }
 
-/// Makes the files of the first node, with an admin certificate for its client port, and returns their paths. What was made before an
-/// error stays.
+/// Creates the files of the first node, including an admin certificate for its client port, and returns their paths.
+/// Files created before an error are left in place.
 pub fn init_first_node(folder: &Path, node: &FirstNode) -> Result<Vec<PathBuf>, InitError> {
     make_for_owner(folder, |error| file_error(folder)(error), || make_first_node(folder, node))
 }
 
 fn make_first_node(folder: &Path, node: &FirstNode) -> Result<Vec<PathBuf>, InitError> {
-    let (root, mut made) = if node.keep_root_key {
+    let (root, mut created) = if node.keep_root_key {
         (RootKey::read_from(&folder.join(ROOT_KEY_FILE))?, Vec::new())
     } else {
         make_secrets(folder)?
     };
     let IssuedFiles { ca, certificate, key, .. } =
         issue_files(&root, folder, ADMIN, ADMIN_CERTIFICATE_LIFETIME)?;
-    made.extend([ca, certificate, key]);
+    created.extend([ca, certificate, key]);
     let path = folder.join("node-1.toml");
     let own = Addresses { client: node.client, peer: node.peer };
     let advertise = node.advertise.as_ref();
     let advertise = advertise.map_or_else(String::new, |address| format!("advertise = \"{address}\"\n"));
     let peers = format!("1 = \"{}\"\n", node.peer_address);
     write(&path, &configuration_text(1, own, &advertise, &peers))?;
-    made.push(path);
-    Ok(made)
+    created.push(path);
+    Ok(created)
 }
 
 fn file_error(path: &Path) -> impl FnOnce(io::Error) -> InitError + use<> {
@@ -131,22 +131,22 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> InitError + use<> {
     move |source| InitError::File { path, source }
 }
 
-/// Makes the root key and the first admin token.
+/// Creates the root key and the first admin token.
 fn make_secrets(folder: &Path) -> Result<(RootKey, Vec<PathBuf>), InitError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(file_error(folder))?;
 
     let root_key = folder.join(ROOT_KEY_FILE);
     let root = RootKey::generate_to(&root_key)?;
-    let mut made = vec![root_key];
+    let mut created = vec![root_key];
 
     let bearer = BearerToken::generate(ADMIN.parse::<TokenName>().expect("the name is well formed"));
     let token = folder.join(ADMIN_TOKEN_FILE);
     write(&token, bearer.to_text().expose_secret())?;
-    made.push(token);
-    Ok((root, made))
+    created.push(token);
+    Ok((root, created))
 }
 
-/// Makes a new root key in a file that only its owner may read.
+/// Writes a new root key to a file that only its owner can read.
 pub fn generate_root_key(path: &Path) -> Result<RootKeyId, InitError> {
     let folder = path.parent().unwrap_or(path);
     make_for_owner(folder, |error| file_error(path)(error), || Ok(RootKey::generate_to(path)?.id()))
@@ -156,12 +156,12 @@ fn configuration(number: usize, nodes: &[Addresses]) -> String {
     let own = nodes[number - 1];
     let mut peers = String::new();
     for (peer, addresses) in (1..).zip(nodes) {
-        writeln!(peers, "{peer} = \"{}\"", addresses.peer).expect("writing to a text cannot fail");
+        writeln!(peers, "{peer} = \"{}\"", addresses.peer).expect("writing to a String cannot fail");
     }
     configuration_text(number, own, PLAIN, &peers)
 }
 
-/// `listen` and `peers` are further lines of the sections of these names.
+/// `listen` and `peers` are extra lines for the sections with those names.
 fn configuration_text(number: usize, own: Addresses, listen: &str, peers: &str) -> String {
     format!(
         "# Node {number}. See `revolve help configuration` for every setting.\n\
@@ -184,19 +184,19 @@ fn write(path: &Path, text: &str) -> Result<(), InitError> {
     create_new(path, 0o600, text).map_err(file_error(path))
 }
 
-/// A node that has joined a cluster, as its configuration describes it.
+/// The settings for the configuration file of a node that has joined a cluster.
 #[derive(Clone, Debug)]
 pub struct JoinedLayout {
-    /// The folder of the configuration.
+    /// The directory of the configuration file.
     pub folder: PathBuf,
-    /// The data folder; a relative path begins in `folder`.
+    /// The data directory. A relative path is resolved against `folder`.
     pub data: String,
     pub root_key_file: PathBuf,
     pub client: SocketAddr,
     pub peer: SocketAddr,
-    /// Where clients reach it, when that is not where it listens.
+    /// The address that clients use, if it differs from the listen address.
     pub advertise: Option<String>,
-    /// Where other nodes reach it.
+    /// The address that other nodes use.
     pub peer_address: String,
 }
 
@@ -217,7 +217,7 @@ pub fn write_configuration(layout: &JoinedLayout, assignment: &Assignment) -> io
     .collect();
     let path = layout.folder.join(format!("{}.toml", assignment.node));
     let text = format!(
-        "# {}, let in by the cluster. See `revolve help configuration` for every setting.\n{table}",
+        "# {}, admitted by the cluster. See `revolve help configuration` for every setting.\n{table}",
         assignment.node
     );
     create_whole(&path, &text)?;
@@ -238,14 +238,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_can_be_loaded_and_is_private() {
+    fn the_created_files_can_be_loaded_and_are_private() {
         let folder = tempfile::tempdir().unwrap();
-        let made = init(&plan(folder.path())).unwrap();
-        assert_eq!(made.len(), 5);
-        for path in &made {
+        let created = init(&plan(folder.path())).unwrap();
+        assert_eq!(created.len(), 5);
+        for path in &created {
             assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
         }
-        let config = Config::load(&made[3]).unwrap();
+        let config = Config::load(&created[3]).unwrap();
         assert_eq!((config.node, config.peers.len()), (2, 3));
         assert_eq!(config.listen.client_tls, ClientTls::Off);
         RootKey::read_from(config.root_key_file.as_deref().unwrap()).unwrap();
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_of_one_says_where_it_is_reached() {
+    fn the_first_node_is_configured_with_its_advertised_addresses() {
         let folder = tempfile::tempdir().unwrap();
         let node = FirstNode {
             keep_root_key: false,
@@ -262,11 +262,12 @@ mod tests {
             advertise: Some("one.example:7800".into()),
             peer_address: "one.example:7801".into(),
         };
-        let made = init_first_node(&folder.path().join("cluster"), &node).unwrap();
-        let config = Config::load(made.last().unwrap()).unwrap();
+        let created = init_first_node(&folder.path().join("cluster"), &node).unwrap();
+        let config = Config::load(created.last().unwrap()).unwrap();
         assert_eq!((config.node, config.peers.len()), (1, 1));
         assert_eq!(config.listen.client_tls, ClientTls::Mutual);
-        let names = made.iter().map(|path| path.file_name().unwrap().to_str().unwrap()).collect::<Vec<_>>();
+        let names =
+            created.iter().map(|path| path.file_name().unwrap().to_str().unwrap()).collect::<Vec<_>>();
         assert_eq!(names[2..5], ["ca.pem", "admin.pem", "admin.key"]);
         assert_eq!(config.peers["1"], "one.example:7801");
         assert_eq!(config.listen.advertise.as_deref(), Some("one.example:7800"));
@@ -277,14 +278,14 @@ mod tests {
     fn nothing_is_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let plan = plan(folder.path());
-        let made = init(&plan).unwrap();
-        let before = fs::read(&made[0]).unwrap();
+        let created = init(&plan).unwrap();
+        let before = fs::read(&created[0]).unwrap();
         assert!(init(&plan).is_err());
-        assert_eq!(fs::read(&made[0]).unwrap(), before);
+        assert_eq!(fs::read(&created[0]).unwrap(), before);
     }
 
     #[test]
-    fn what_is_written_is_a_configuration_and_is_never_overwritten() {
+    fn the_configuration_of_a_joined_node_loads_and_is_never_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let layout = JoinedLayout {
             folder: folder.path().to_owned(),

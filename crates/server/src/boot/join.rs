@@ -1,6 +1,6 @@
-//! The first start of a node that has no id: it asks the cluster for one.
+//! Requests a node id from the cluster when a node without one first starts.
 
-use std::{collections::BTreeMap, error::Error, fs, path::Path, time::Duration};
+use std::{collections::BTreeMap, error::Error, fs, io, path::Path, time::Duration};
 
 use api::v1::join_service_client::JoinServiceClient;
 use secrecy::ExposeSecret as _;
@@ -14,17 +14,17 @@ use zeroize::Zeroizing;
 
 use crate::{
     config::{ClientTls, Config, JoinedNode},
-    join::{Assignment, JoinToken, SignedRequest},
-    pki::{TemporaryCertificate, TlsOptions, client_endpoint},
+    join::{Assignment, JoinRequestError, JoinToken, SignedRequest},
+    pki::{EndpointError, TemporaryCertificate, TlsOptions, client_endpoint},
 };
 
-/// Wait before the cluster is asked again.
+/// Pause between rounds of join attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, thiserror::Error)]
-#[error("this node has no number, and was given none: {0}")]
+#[error("failed to get a node id from the cluster: {0}")]
 pub struct JoinError(String);
 
 impl JoinError {
@@ -37,7 +37,24 @@ impl JoinError {
     }
 }
 
-/// The configuration with the node's id and peers in it. A node without an id asks until it is given one, or `shutdown` is
+/// A failed attempt to join through one server. It is logged, and the attempt is retried.
+#[derive(Debug, thiserror::Error)]
+enum JoinAttemptError {
+    #[error("failed to read `join.ca_file`: {0}")]
+    CaFile(io::Error),
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+    #[error("{}", with_causes(.0))]
+    Call(Box<Status>),
+    #[error(transparent)]
+    Response(#[from] JoinRequestError),
+    #[error("the request timed out")]
+    Timeout,
+}
+
+/// Fills in the node's id and peers. A node without an id retries until the cluster assigns one or `shutdown` is
 /// cancelled.
 pub(super) async fn assign_node_id(
     mut config: Config,
@@ -60,7 +77,7 @@ pub(super) async fn assign_node_id(
             let assignment = ask_until_admitted(&config, root, &request, shutdown).await?;
             let joined = JoinedNode { node: assignment.node.0, peers: peers(&assignment, &address) };
             joined.write(&config.data).map_err(file_error)?;
-            tracing::info!(node = %assignment.node, "this node was let in");
+            tracing::info!(node = %assignment.node, "this node was admitted to the cluster");
             joined
         }
     };
@@ -69,7 +86,7 @@ pub(super) async fn assign_node_id(
     Ok(config)
 }
 
-/// The members and the node itself, as `peers` in a configuration.
+/// Returns the members and this node, in the format of the `peers` setting.
 pub(super) fn peers(assignment: &Assignment, own_address: &str) -> BTreeMap<String, String> {
     let own = (assignment.node, own_address.to_owned());
     let all = assignment.peers.clone().into_iter().chain([own]);
@@ -92,15 +109,15 @@ async fn ask_until_admitted(
         for server in &config.join.servers {
             let problem = match ask_server(config, root, server, request).await {
                 Ok(assignment) => return Ok(assignment),
-                Err(problem) => problem,
+                Err(error) => error.to_string(),
             };
             if logged.as_ref() != Some(&problem) {
-                tracing::warn!(server, problem, "this node is not let in yet");
+                tracing::warn!(server, problem, "failed to join the cluster; retrying");
                 logged = Some(problem);
             }
         }
         if shutdown.run_until_cancelled(tokio::time::sleep(RETRY_PAUSE)).await.is_none() {
-            return Err(JoinError::new("it was stopped before the cluster admitted it"));
+            return Err(JoinError::new("the node was stopped before the cluster admitted it"));
         }
     }
 }
@@ -110,17 +127,17 @@ async fn ask_server(
     root: &RootKey,
     server: &str,
     request: &SignedRequest,
-) -> Result<Assignment, String> {
+) -> Result<Assignment, JoinAttemptError> {
     let channel = connect(config, root, server)?;
     let call = async { JoinServiceClient::new(channel).join(request.to_wire()).await };
     match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
-        Ok(Ok(response)) => request.verify(response.get_ref()).map_err(|error| error.to_string()),
-        Ok(Err(status)) => Err(with_causes(&status)),
-        Err(_) => Err("no answer in time".into()),
+        Ok(Ok(response)) => Ok(request.verify(response.get_ref())?),
+        Ok(Err(status)) => Err(JoinAttemptError::Call(Box::new(status))),
+        Err(_) => Err(JoinAttemptError::Timeout),
     }
 }
 
-/// The message of a status, and why the connection failed if it did.
+/// Returns the message of a status followed by its causes, such as a connection error.
 fn with_causes(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut cause = status.source();
@@ -134,16 +151,16 @@ fn with_causes(status: &Status) -> String {
     text
 }
 
-fn connect(config: &Config, root: &RootKey, server: &str) -> Result<Channel, String> {
-    let text = |error: &dyn Error| error.to_string();
-    let ca = config.join.ca_file.as_deref().map(fs::read_to_string).transpose().map_err(|e| text(&e))?;
+fn connect(config: &Config, root: &RootKey, server: &str) -> Result<Channel, JoinAttemptError> {
+    let ca = config.join.ca_file.as_deref().map(fs::read_to_string).transpose();
+    let ca = ca.map_err(JoinAttemptError::CaFile)?;
     let tls = TlsOptions { plain: config.listen.client_tls == ClientTls::Off, ca };
     let (url, certificate) = client_endpoint(root, server, &tls)?;
-    let mut endpoint = Endpoint::from_shared(url).map_err(|e| text(&e))?;
+    let mut endpoint = Endpoint::from_shared(url)?;
     if let Some(TemporaryCertificate { ca, certificate, key }) = certificate {
         let identity = Identity::from_pem(certificate, key.expose_secret());
         let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)).identity(identity);
-        endpoint = endpoint.tls_config(tls).map_err(|e| text(&e))?;
+        endpoint = endpoint.tls_config(tls)?;
     }
     Ok(endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy())
 }

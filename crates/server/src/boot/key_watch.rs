@@ -1,5 +1,5 @@
-//! Reloads the root key files when they change, reports this node's keys to the cluster, and stops the node when it could no longer
-//! decrypt the cluster's secrets.
+//! Reloads the root key files when they change, reports this node's keys to the cluster, and stops the node when it
+//! could no longer decrypt the cluster's secrets.
 
 use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
@@ -15,12 +15,12 @@ use tokio_util::sync::CancellationToken;
 use super::context::NodeContext;
 use crate::keys::root_key_files::RootKeyFiles;
 
-/// How often the files are checked, and what has failed is tried again.
+/// How often the files are checked and a failed announcement is retried.
 const CHECK: Duration = Duration::from_secs(1);
-/// Least time between two reads of the state.
+/// Minimum time between two reads of the state.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
-/// Runs until `shutdown`, or until it has set `unfit` to the reason why the node must end.
+/// Runs until `shutdown`, or until it sets `unfit` to the reason why the node must stop.
 pub(super) async fn run(
     node: Arc<NodeContext>,
     mut files: RootKeyFiles,
@@ -69,16 +69,16 @@ pub(super) async fn run(
 
 fn reissue_certificates(node: &NodeContext, state: &State, ids: &[RootKeyId]) {
     match node.apply_root_keys(state) {
-        Ok(()) => tracing::info!(root_keys = ?ids, "certificates are under these root keys"),
+        Ok(()) => tracing::info!(root_keys = ?ids, "certificates are now issued under these root keys"),
         Err(error) => tracing::error!(
             error = &error as &dyn Error,
             root_keys = ?ids,
-            "certificates cannot be issued under these root keys: keeping the previous ones"
+            "failed to issue certificates under these root keys: keeping the previous ones"
         ),
     }
 }
 
-/// Keeps the keys that it has when the new ones cannot be used.
+/// Keeps the current keys if the new ones are unusable.
 fn reload(node: &NodeContext, files: &mut RootKeyFiles, state: &State) {
     let roots = match files.read() {
         Ok(roots) => roots,
@@ -89,29 +89,30 @@ fn reload(node: &NodeContext, files: &mut RootKeyFiles, state: &State) {
     };
     match node.keys.replace(roots, state) {
         Ok(()) => {
-            tracing::info!(root_keys = ?node.keys.root_key_ids(), "the root key files have changed and were read")
+            tracing::info!(root_keys = ?node.keys.root_key_ids(), "the root key files have changed and were reloaded")
         }
         Err(error) => {
-            tracing::error!(%error, "the root key files hold other keys: keeping the previous keys");
+            tracing::error!(%error, "the keys in the root key files cannot unwrap the data keys: keeping the previous keys");
         }
     }
 }
 
-/// Tells the cluster which root keys this node holds, unless it knows.
+/// Reports the root keys that this node holds, unless the cluster already has that information.
 async fn announce(node: &NodeContext, state: &State) {
     let (id, held) = (node.node, node.keys.root_key_ids());
-    let known = state.root_keys().values().filter(|row| row.holders.contains(&id)).map(|row| row.id);
-    if state.data_key().is_none() || known.collect::<BTreeSet<_>>() == held || !can_announce(node, state) {
+    let announced = state.root_keys().values().filter(|row| row.holders.contains(&id)).map(|row| row.id);
+    if state.data_key().is_none() || announced.collect::<BTreeSet<_>>() == held || !can_announce(node, state)
+    {
         return;
     }
     match node.cluster.propose(node.actor(), AnnounceKeys { node: id, held }.into()).await {
         Ok(Ok(_)) => {}
-        Ok(Err(refusal)) => tracing::warn!(%refusal, "the cluster does not take this node's root keys"),
-        Err(error) => tracing::debug!(%error, "root keys not announced yet"),
+        Ok(Err(refusal)) => tracing::warn!(%refusal, "the cluster refused this node's root keys"),
+        Err(error) => tracing::debug!(%error, "failed to announce the root keys; retrying"),
     }
 }
 
-/// Whether there is a leader, and every member runs this version: an older one would stop at the command.
+/// Whether there is a leader and every member runs this version. An older version would halt on the command.
 fn can_announce(node: &NodeContext, state: &State) -> bool {
     let status = node.cluster.status();
     let is_current = |id| {

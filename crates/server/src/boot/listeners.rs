@@ -9,7 +9,7 @@ use crate::config::Config;
 
 #[derive(Debug)]
 pub struct Listeners {
-    /// Refuses connections until the node can answer, so that clients go on to the next node at once.
+    /// Bound but not listening until the node is ready, so that clients fail over to the next node immediately.
     pub client: TcpSocket,
     pub peer: TcpListener,
 }
@@ -25,10 +25,10 @@ impl Listeners {
     }
 }
 
-/// Takes a port without listening on it yet.
+/// Binds a port without listening on it yet.
 pub fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // Connections that a former process has left in TIME_WAIT do not keep the port taken.
+    // Allow binding while connections of a previous process are still in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     Ok(socket)
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn clients_are_turned_away_until_the_node_listens() {
+    async fn connections_are_refused_until_the_node_listens() {
         let reserved = reserve((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = reserved.local_addr().unwrap();
         let early = TcpStream::connect(address).await.map_err(|error| error.kind());

@@ -1,4 +1,4 @@
-//! Makes, starts and stops a node.
+//! Initializes, starts and stops a node.
 
 mod context;
 mod error;

@@ -1,4 +1,4 @@
-//! Starts and stops a node: its part in the cluster, its reconcilers and its client port.
+//! Starts and stops a node: its cluster member, its reconcilers and its client port.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,13 +40,13 @@ use crate::{
     transport::{grpc, health},
 };
 
-/// Connections that may wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1_024;
-/// How long calls and steps under way may take to end when the node stops.
+/// How long calls and steps in progress get to finish when the node stops.
 const DRAIN: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
 
-/// The root key of a node, not the one that is to replace it.
+/// Reads the node's current root key, ignoring the next one.
 pub fn root_key(config: &Config) -> Result<workers::RootKey, ServerError> {
     Ok(RootKeyFiles::new(config).read()?.into_iter().next().ok_or(ConfigError::NoRootKey)?)
 }
@@ -55,14 +55,14 @@ pub struct Server {
     node: Arc<NodeContext>,
     shutdown: CancellationToken,
     tasks: TaskTracker,
-    /// Why the node must end, once its root keys turn out to be useless.
+    /// Set to the reason why the node must stop if its root keys cannot decrypt the cluster's secrets.
     unfit: watch::Receiver<Option<String>>,
     client_port: JoinHandle<Result<(), ServerError>>,
 }
 
 impl Server {
     /// The node runs until [`Server::stop`] is called or `shutdown` is cancelled.
-    // Boxed, so that it is compiled here and not in every program and test that starts a node.
+    // Boxed, so that it is compiled here and not in every binary and test that starts a node.
     pub fn start(
         config: Config,
         listeners: Listeners,
@@ -78,19 +78,19 @@ impl Server {
     ) -> Result<Self, ServerError> {
         config.check()?;
         config.outbound()?.install();
-        // New files are for this user alone, whatever the shell that started the node says.
+        // Make new files private to this user, regardless of the inherited umask.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
         let mut key_files = RootKeyFiles::new(&config);
         let roots = key_files.read()?;
-        let own = roots.first().ok_or(ConfigError::NoRootKey)?;
-        let config = assign_node_id(config, own, &shutdown).await?;
+        let current_root = roots.first().ok_or(ConfigError::NoRootKey)?;
+        let config = assign_node_id(config, current_root, &shutdown).await?;
         let bootstrap_token = config.bootstrap_token_file.as_deref().map(BootstrapToken::read).transpose()?;
         let keys = Arc::new(Keyring::new(roots));
         let roots = keys.root_keys(&State::default());
         let peer_keys = peer_keys(&roots);
         let peer_keys: Vec<&[u8; 32]> = peer_keys.iter().map(|key| &**key).collect();
         let settings = cluster_settings(&config, &keys)?;
-        // It has a shutdown of its own, because services and workers still commit while they end.
+        // The cluster gets its own shutdown token, because services and workers still commit while they shut down.
         let cluster = Cluster::start(settings, listeners.peer, &peer_keys, CancellationToken::new()).await?;
         let time = cluster.clone();
         let clock = tls::Clock::new(move || Duration::from_millis(time.now().0));
@@ -124,7 +124,7 @@ impl Server {
         &self.node.cluster
     }
 
-    /// Reads the root keys and the certificate files again. Changes nothing when one of them is unusable.
+    /// Reloads the root keys and the certificate files. Changes nothing if any of them is unusable.
     pub fn reload(&self) -> Result<(), ServerError> {
         let (node, state) = (&self.node, self.node.cluster.local());
         let roots = RootKeyFiles::new(&node.config).read()?;
@@ -138,17 +138,17 @@ impl Server {
     pub async fn ended(&mut self) -> Result<(), ServerError> {
         tokio::select! {
             () = self.shutdown.cancelled() => Ok(()),
-            Ok(why) = self.unfit.wait_for(Option::is_some) => Err(ServerError::Unfit(why.clone().unwrap_or_default())),
+            Ok(reason) = self.unfit.wait_for(Option::is_some) => Err(ServerError::Unfit(reason.clone().unwrap_or_default())),
             reason = self.node.cluster.fatal() => Err(ServerError::Fatal(reason)),
             done = &mut self.client_port => done.unwrap_or_else(|panic| Err(ServerError::Fatal(panic.to_string()))),
         }
     }
 
-    /// Ends calls and steps, transfers leadership, and then leaves the cluster's protocol.
+    /// Drains calls and steps, transfers leadership, and then stops the cluster member.
     pub async fn stop(self) {
         self.shutdown.cancel();
         if timeout(DRAIN, self.tasks.wait()).await.is_err() {
-            tracing::warn!("some work was still under way when the node stopped; it will be probed");
+            tracing::warn!("some work was still in progress at shutdown; a probe will determine its outcome");
         }
         self.node.cluster.step_down().await;
         self.client_port.abort();
@@ -195,7 +195,7 @@ fn spawn_reconcilers(
     tasks.spawn(reconcile::worker::run(context, shutdown.clone()));
 }
 
-/// The context of the services, and the tasks that work for them.
+/// Creates the service context and spawns its background tasks.
 fn spawn_services(
     node: &NodeContext,
     tasks: &TaskTracker,
@@ -228,14 +228,14 @@ async fn audit_peer_refusals(cluster: Cluster, refusals: Arc<Refusals>, shutdown
                 refusals.record(ANONYMOUS, "peer.connect", &object, refused.code);
             }
             Err(RecvError::Lagged(missed)) => {
-                tracing::warn!(missed, "refusals on the peer port are not audited")
+                tracing::warn!(missed, "some refusals on the peer port were dropped without being audited")
             }
             Err(RecvError::Closed) => return,
         }
     }
 }
 
-/// Tells the cluster the address and version of this node, until it is committed.
+/// Announces this node's address and version to the cluster, retrying until that is committed.
 async fn announce(node: Arc<NodeContext>, shutdown: CancellationToken) {
     let listen = &node.config.listen;
     let command = AnnounceNode {
@@ -247,9 +247,9 @@ async fn announce(node: Arc<NodeContext>, shutdown: CancellationToken) {
         match node.cluster.propose(node.actor(), command.clone().into()).await {
             Ok(Ok(_)) => return,
             Ok(Err(refusal)) => {
-                return tracing::warn!(%refusal, "the cluster does not take this node's address");
+                return tracing::warn!(%refusal, "the cluster refused this node's address");
             }
-            Err(error) => tracing::debug!(%error, "not announced yet"),
+            Err(error) => tracing::debug!(%error, "failed to announce this node; retrying"),
         }
         shutdown.run_until_cancelled(tokio::time::sleep(ANNOUNCE_RETRY)).await;
     }

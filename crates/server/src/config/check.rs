@@ -12,6 +12,7 @@ use std::{
 use model::name::NodeId;
 
 use super::{ClientTls, Config};
+use crate::files::text::TomlError;
 
 const MAX_CONCURRENT_STEPS: usize = 10_000;
 const CERTIFICATE_LIFETIMES: RangeInclusive<Duration> =
@@ -21,8 +22,8 @@ const CERTIFICATE_LIFETIMES: RangeInclusive<Duration> =
 pub enum ConfigError {
     #[error("cannot read the configuration `{path}`")]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("`{path}` is not a configuration: {message}")]
-    Malformed { path: PathBuf, message: String },
+    #[error("`{path}` is not a configuration: {error}")]
+    Malformed { path: PathBuf, error: TomlError },
     #[error("`{variable}` is not {wanted}")]
     Variable { variable: &'static str, wanted: &'static str },
     #[error("`{0}` under `peers` is not a node number such as `1`")]
@@ -47,7 +48,7 @@ pub enum ConfigError {
     /// Never quotes the value, which may hold a password.
     #[error("`{setting}` is refused: {why}")]
     Refused { setting: &'static str, why: String },
-    #[error("no root key: set `root_key_file`, or REVOLVE_ROOT_KEY; `revolve server init` makes one")]
+    #[error("no root key: set `root_key_file`, or REVOLVE_ROOT_KEY; `revolve server init` creates one")]
     NoRootKey,
 }
 
@@ -89,42 +90,46 @@ impl Config {
         empty.map_or(Ok(()), |(setting, _)| Err(ConfigError::Empty(setting)))
     }
 
-    /// Refuses values with which a node would not work, or would do nothing.
+    /// Rejects values with which a node would not work, or would do nothing.
     fn check_values(&self) -> Result<(), ConfigError> {
-        let wrong = |setting, value: &dyn Display, wanted| {
+        let invalid = |setting, value: &dyn Display, wanted| {
             Err(ConfigError::Setting { setting, value: value.to_string(), wanted })
         };
         let (limits, timing) = (&self.limits, &self.timing);
         if !(1..=MAX_CONCURRENT_STEPS).contains(&limits.concurrent_steps) {
-            return wrong("limits.concurrent_steps", &limits.concurrent_steps, "write 1 to 10000");
+            return invalid("limits.concurrent_steps", &limits.concurrent_steps, "write 1 to 10000");
         }
         if !(1_000..=86_400_000).contains(&limits.watch_every_ms) {
-            return wrong(
+            return invalid(
                 "limits.watch_every_ms",
                 &limits.watch_every_ms,
                 "write 1000 to 86400000, which is a day",
             );
         }
         if limits.snapshot_every_entries == 0 {
-            return wrong("limits.snapshot_every_entries", &0, "write at least 1");
+            return invalid("limits.snapshot_every_entries", &0, "write at least 1");
         }
         if timing.heartbeat_ms == 0 || timing.election_min_ms == 0 || timing.election_max_ms == 0 {
-            return wrong("timing", &"0", "write milliseconds, as many on every node");
+            return invalid(
+                "timing",
+                &"0",
+                "write a positive number of milliseconds, the same on every node",
+            );
         }
         if let Some(address) = self.peers.values().find(|address| !is_address(address)) {
-            return wrong("peers", address, "write HOST:PORT, without a scheme");
+            return invalid("peers", address, "write HOST:PORT, without a scheme");
         }
-        let named = |name: &&String| name.parse::<IpAddr>().is_err() && !is_host(name);
-        if let Some(name) = self.certificates.names.iter().find(named) {
-            return wrong(
+        let is_invalid_name = |name: &&String| name.parse::<IpAddr>().is_err() && !is_host(name);
+        if let Some(name) = self.certificates.names.iter().find(is_invalid_name) {
+            return invalid(
                 "certificates.names",
                 &format_args!("`{name}`"),
-                "write names and addresses alone, as in DNS",
+                "write only DNS names and IP addresses",
             );
         }
         let paths = [Some(&self.data), self.root_key_file.as_ref(), self.bootstrap_token_file.as_ref()];
         if let Some(path) = paths.into_iter().flatten().find(|path| path.iter().any(|part| part == "~")) {
-            return wrong("a path", &path.display(), "write the whole path: `~` is not expanded");
+            return invalid("a path", &path.display(), "write the whole path: `~` is not expanded");
         }
         Ok(())
     }
@@ -137,7 +142,7 @@ fn is_address(text: &str) -> bool {
     port.parse::<u16>().is_ok() && (is_ip || is_host(host))
 }
 
-/// Whether the text is a DNS name, with `*.` in front where it is a wildcard.
+/// Whether the text is a DNS name, optionally with the wildcard prefix `*.`.
 pub(super) fn is_host(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let name = text.strip_prefix("*.").unwrap_or(text);

@@ -1,4 +1,5 @@
-//! The id and peers that the cluster assigned to a joining node. They are stored in its data folder and extend its configuration.
+//! The id and peers that the cluster assigned to a joining node. They are stored in its data directory and extend its
+//! configuration.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +14,7 @@ use crate::files::create_whole;
 #[derive(Deserialize, Serialize)]
 pub(crate) struct JoinedNode {
     pub(crate) node: u64,
-    /// As `peers` in a configuration.
+    /// In the format of the `peers` setting.
     pub(crate) peers: BTreeMap<String, String>,
 }
 

@@ -9,8 +9,8 @@ use super::{Config, ConfigError};
 use crate::files::text;
 
 impl Config {
-    /// Reads and checks a configuration. Relative paths begin in the folder of the file. What differs from node to node may come from
-    /// the environment, so that all nodes can share one file.
+    /// Reads and validates a configuration. Relative paths are resolved against the file's directory. Per-node settings
+    /// can come from the environment, so that all nodes can share one file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Self::load_in(path, |variable| std::env::var(variable).ok())
     }
@@ -21,15 +21,15 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let text =
             text::read(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
-        let mut config: Self = text::from_toml(&text)
-            .map_err(|message| ConfigError::Malformed { path: path.into(), message })?;
+        let mut config: Self =
+            text::from_toml(&text).map_err(|error| ConfigError::Malformed { path: path.into(), error })?;
         config.resolve_paths(path.parent().unwrap_or(Path::new(".")))?;
         config.apply_environment(environment)?;
         config.check()?;
         Ok(config)
     }
 
-    /// Refuses an empty path, which would name `folder` itself, and so the directory that holds the root key.
+    /// Rejects an empty path, which would resolve to `folder` itself, the directory that contains the root key.
     fn resolve_paths(&mut self, folder: &Path) -> Result<(), ConfigError> {
         let optional = [
             ("data", Some(&mut self.data)),
@@ -61,7 +61,7 @@ impl Config {
             let wanted = "a node number such as `1`";
             self.node =
                 number.parse().map_err(|_| ConfigError::Variable { variable: "REVOLVE_NODE", wanted })?;
-            // A node that comes after those that formed the cluster is assigned an id, whatever its ordinal is.
+            // A node that is not one of the founding peers gets its id from the cluster, regardless of its ordinal.
             if !self.join.servers.is_empty() && !self.peers.contains_key(&self.node.to_string()) {
                 (self.node, self.peers) = (0, BTreeMap::new());
             }

@@ -1,4 +1,4 @@
-//! The configuration of a node: a TOML file, which is checked as a whole before anything is opened.
+//! The configuration of a node: a TOML file, which is fully validated before anything is opened.
 
 mod check;
 mod joined_node;
@@ -19,27 +19,29 @@ const SECONDS_PER_HOUR: f64 = 3_600.0;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The node's id, which is unique in the cluster and never reused. `REVOLVE_NODE` overrides it. 0 for one that the cluster
-    /// assigns, see [`Config::join`].
+    /// The node's id, which is unique in the cluster and never reused. `REVOLVE_NODE` overrides it. If 0, the cluster
+    /// assigns one; see [`Config::join`].
     #[serde(default)]
     pub node: u64,
-    /// The folder of the log and the state. `REVOLVE_DATA` overrides it.
+    /// The directory for the log and the state. `REVOLVE_DATA` overrides it.
     pub data: PathBuf,
-    /// Mode 0600, with the same key on every node. `REVOLVE_ROOT_KEY` holds the key where there is no file.
+    /// Must have mode 0600 and contain the same key on every node. If unset, the key is read from `REVOLVE_ROOT_KEY`.
     pub root_key_file: Option<PathBuf>,
-    /// The root key that is to replace the present one; by default `root_key_file` with `.next` behind it. The file may be missing.
-    /// `REVOLVE_NEXT_ROOT_KEY` holds the key where there is no file.
+    /// The root key that will replace the current one. Defaults to `root_key_file` with the suffix `.next`. The file
+    /// may be missing, in which case the key is read from `REVOLVE_NEXT_ROOT_KEY` if that is set.
     pub next_root_key_file: Option<PathBuf>,
-    /// The first admin token, which `revolve server init` makes. The file may be removed once the cluster has a token.
+    /// The first admin token, which `revolve server init` creates. The file may be removed once the cluster has a
+    /// token.
     pub bootstrap_token_file: Option<PathBuf>,
-    /// The programs that targets of kind `exec` may run; without it this node runs none.
+    /// The directory of executables that targets of kind `exec` may run. If unset, this node runs none.
     pub exec_folder: Option<PathBuf>,
-    /// The files, or folders of files, that stores may log in with (`jwt_file`, `kubeconfig`); any that the node can read unless set.
+    /// The files or directories that stores may use to log in (`jwt_file`, `kubeconfig`). If unset, any file that the
+    /// node can read is allowed.
     pub store_files: Option<Vec<PathBuf>>,
-    /// Where people reach the dashboard, for links in notifications; by default `/ui` at the advertised address.
+    /// The dashboard's URL, for links in notifications. Defaults to `/ui` at the advertised address.
     pub dashboard_url: Option<String>,
     pub listen: Listen,
-    /// The peer address, `host:port`, of every node by its id; this node's too.
+    /// The peer address (`host:port`) of every node, including this one, by node id.
     #[serde(default)]
     pub peers: BTreeMap<String, String>,
     #[serde(default)]
@@ -65,13 +67,13 @@ pub struct Config {
 pub struct Listen {
     pub client: SocketAddr,
     pub peer: SocketAddr,
-    /// Where others reach the client port, `host:port`; by default the address that it listens on. `REVOLVE_ADVERTISE` overrides
-    /// it.
+    /// The advertised address (`host:port`) of the client port. Defaults to the listen address. `REVOLVE_ADVERTISE`
+    /// overrides it.
     pub advertise: Option<String>,
     #[serde(default)]
     pub client_tls: ClientTls,
-    /// Where others reach the peer port of a node that joins by itself, `host:port`; by default the address that it listens on.
-    /// `REVOLVE_ADVERTISE_PEER` overrides it.
+    /// The advertised address (`host:port`) of the peer port, for a node that joins automatically. Defaults to the
+    /// listen address. `REVOLVE_ADVERTISE_PEER` overrides it.
     pub advertise_peer: Option<String>,
 }
 
@@ -79,11 +81,12 @@ pub struct Listen {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Join {
-    /// Client ports, `host:port`, that a node without an id asks for one at its first start.
+    /// The client ports (`host:port`) from which a node without an id requests one at its first start.
     pub servers: Vec<String>,
-    /// The join token that it asks with; without one it proves the root key alone.
+    /// The join token for that request. Without one, the node proves only that it holds the root key.
     pub token_file: Option<PathBuf>,
-    /// The CA certificate of client ports with certificates of their own, PEM; otherwise it follows from the root key.
+    /// The CA certificate (PEM) of servers that use custom certificates. By default the CA is derived from the root
+    /// key.
     pub ca_file: Option<PathBuf>,
     /// What new nodes must prove to this one.
     pub admit: Admit,
@@ -95,11 +98,11 @@ pub enum Admit {
     /// A join token and the root key.
     #[default]
     Token,
-    /// The root key alone, for orchestrators that start nodes.
+    /// Only the root key, for nodes that an orchestrator starts.
     RootKey,
 }
 
-/// Who must show a certificate on the client port. Calls need a token in any case.
+/// Which side must present a certificate on the client port. Calls always need a token as well.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientTls {
@@ -107,7 +110,7 @@ pub enum ClientTls {
     #[default]
     Mutual,
     Server,
-    /// Plain text, which is allowed on loopback alone.
+    /// Plain text, which is allowed only on loopback.
     Off,
 }
 
@@ -117,7 +120,7 @@ pub enum ClientTls {
 pub struct Certificates {
     /// May be a fraction. Certificates are renewed when a third of it is left.
     pub lifetime_hours: f64,
-    /// Further names and addresses that clients call this node by.
+    /// Additional host names and IP addresses under which clients reach this node.
     pub names: Vec<String>,
 }
 
@@ -137,12 +140,12 @@ impl Certificates {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
-    /// The chain, PEM.
+    /// The certificate chain, as PEM.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
 }
 
-/// How a node comes back whose data folder was wiped, restored or damaged. It is a learner first in any case.
+/// How a node rejoins after its data directory was wiped, restored or damaged. It always rejoins as a learner.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum Rejoin {
@@ -161,24 +164,25 @@ impl From<Rejoin> for cluster::Rejoin {
     }
 }
 
-/// Equal on all nodes.
+/// Must be the same on all nodes.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timing {
     pub heartbeat_ms: u64,
-    /// A follower campaigns when the leader was silent for between `election_min_ms` + `election_max_ms` and twice `election_max_ms`.
+    /// A follower campaigns when the leader was silent for between `election_min_ms` + `election_max_ms` and twice
+    /// `election_max_ms`.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
 }
 
 impl Default for Timing {
     fn default() -> Self {
-        let usual = cluster::Timing::default();
+        let defaults = cluster::Timing::default();
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Self {
-            heartbeat_ms: ms(usual.heartbeat),
-            election_min_ms: ms(usual.election_min),
-            election_max_ms: ms(usual.election_max),
+            heartbeat_ms: ms(defaults.heartbeat),
+            election_min_ms: ms(defaults.election_min),
+            election_max_ms: ms(defaults.election_max),
         }
     }
 }
@@ -198,24 +202,24 @@ impl From<Timing> for cluster::Timing {
 pub struct Limits {
     /// Shortest interval of a schedule.
     pub schedule_floor_ms: u64,
-    /// Most steps that this node performs at the same time.
+    /// Maximum number of steps that this node performs concurrently.
     pub concurrent_steps: usize,
     /// The log is compacted into a snapshot after this many entries.
     pub snapshot_every_entries: u64,
-    /// Entries that stay in the log nevertheless, for nodes that were away for a short time.
+    /// Entries that stay in the log after compaction, for nodes that were briefly unreachable.
     pub kept_entries: u64,
-    /// How often the leader asks each target for its sessions, logins and rights.
+    /// How often the leader queries each target for its sessions, logins and privileges.
     pub watch_every_ms: u64,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        let usual = cluster::Retention::default();
+        let defaults = cluster::Retention::default();
         Self {
             schedule_floor_ms: timing::PERIOD_FLOOR.0,
             concurrent_steps: 64,
-            snapshot_every_entries: usual.snapshot_every,
-            kept_entries: usual.kept_entries,
+            snapshot_every_entries: defaults.snapshot_every,
+            kept_entries: defaults.kept_entries,
             watch_every_ms: 30_000,
         }
     }
@@ -234,7 +238,8 @@ impl From<Limits> for cluster::Retention {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Webhooks {
-    /// Networks that webhooks may be in beside public addresses. Equal on all nodes, for any of them may lead.
+    /// Networks that webhooks may be in, in addition to public addresses. Must be the same on all nodes, because any of
+    /// them may become the leader.
     pub allow: Vec<Network>,
 }
 
@@ -257,7 +262,8 @@ impl Config {
             .collect()
     }
 
-    /// The settings that may leave the node. Each is named here; of files with keys and tokens only whether they are set.
+    /// Returns an explicit list of the settings that are safe to export. For key and token files it shows only whether
+    /// they are set.
     #[must_use]
     pub fn without_secrets(&self) -> serde_json::Value {
         let Self { node, data, root_key_file, bootstrap_token_file, listen, peers, tls, .. } = self;

@@ -1,4 +1,4 @@
-//! The settings for what leaves a node.
+//! The settings for a node's outbound connections.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -16,23 +16,24 @@ pub struct Outbound {
     pub proxy: Option<String>,
     pub proxy_user: Option<String>,
     pub proxy_password_file: Option<PathBuf>,
-    /// Gives the proxy the names of webhooks and issuers, instead of the addresses that this node has checked.
+    /// Sends the proxy the host names of webhooks and issuers, instead of the addresses that this node has checked.
     pub proxy_resolves_names: bool,
     /// Domains, addresses and networks that are reached directly.
     pub no_proxy: Vec<String>,
-    /// Authorities that are trusted beside the system's, PEM.
+    /// CA certificates (PEM) that are trusted in addition to the system's.
     pub ca_file: Option<PathBuf>,
 }
 
 impl Config {
-    /// The settings as workers take them. Reads their files, so that a node does not start with useless ones.
+    /// Converts the settings for the workers. Reads the files that they name, so that a node does not start with
+    /// unusable ones.
     pub(crate) fn outbound(&self) -> Result<provider_sdk::outbound::Outbound, ConfigError> {
         let outbound = self.parse_outbound()?;
         outbound.check().map_err(|fault| refused("outbound", fault.message))?;
         Ok(outbound)
     }
 
-    /// Reads no file: `revolve health` loads the configuration too, perhaps as another user.
+    /// Reads no files, because `revolve health` also loads the configuration, possibly as another user.
     pub(super) fn parse_outbound(&self) -> Result<provider_sdk::outbound::Outbound, ConfigError> {
         Ok(provider_sdk::outbound::Outbound {
             proxy: self.outbound.proxy()?.map(Arc::new),
@@ -62,20 +63,24 @@ impl Outbound {
             (Some(user), Some(file)) if !user.contains(':') => Some((user.clone(), file.clone())),
             (None, None) => None,
             _ => {
-                let why = "give both a user without `:` and `proxy_password_file`";
-                return Err(refused("outbound.proxy_user", why));
+                let reason = "give both a user without `:` and `proxy_password_file`";
+                return Err(refused("outbound.proxy_user", reason));
             }
         };
         let Some(url) = &self.proxy else {
             if login.is_some() || self.proxy_resolves_names || !self.no_proxy.is_empty() {
-                return Err(refused("outbound.proxy", "it is missing, though other settings are about it"));
+                return Err(refused("outbound.proxy", "it is missing, but other proxy settings are present"));
             }
             return Ok(None);
         };
-        if let Some(wrong) = self.no_proxy.iter().find(|it| it.parse::<Network>().is_err() && !is_host(it)) {
-            return Err(refused("outbound.no_proxy", format!("`{wrong}` is no domain, address or network")));
+        if let Some(invalid) = self.no_proxy.iter().find(|it| it.parse::<Network>().is_err() && !is_host(it))
+        {
+            return Err(refused(
+                "outbound.no_proxy",
+                format!("`{invalid}` is not a domain, address or network"),
+            ));
         }
-        let proxy = Proxy::new(url, &self.no_proxy).map_err(|why| refused("outbound.proxy", why))?;
+        let proxy = Proxy::new(url, &self.no_proxy).map_err(|reason| refused("outbound.proxy", reason))?;
         let proxy = proxy.resolving_names(self.proxy_resolves_names);
         Ok(Some(match login {
             Some((user, file)) => proxy.with_login(user, file),

@@ -26,14 +26,14 @@ const GOOD: &str = r#"
 "#;
 
 #[test]
-fn paths_are_taken_from_the_folder_of_the_file() {
+fn paths_are_relative_to_the_directory_of_the_file() {
     let config = load(GOOD).unwrap();
     assert!(config.data.is_absolute() && config.data.ends_with("data"));
     assert_eq!(config.peer_addresses().unwrap().len(), 1);
 }
 
 #[test]
-fn one_file_serves_all_nodes_where_the_environment_says_which_this_is() {
+fn nodes_can_share_a_file_and_take_their_id_from_the_environment() {
     let shared = GOOD.replace("node = 1", "");
     assert!(matches!(load(&shared), Err(ConfigError::NoNumber)));
     let own = [("REVOLVE_NODE", "1"), ("REVOLVE_DATA", "/srv/r"), ("REVOLVE_ADVERTISE", "r-1.r:7800")];
@@ -47,7 +47,7 @@ fn one_file_serves_all_nodes_where_the_environment_says_which_this_is() {
 }
 
 #[test]
-fn one_file_serves_nodes_that_form_the_cluster_and_those_that_join_it() {
+fn founding_and_joining_nodes_can_share_a_file() {
     let shared = format!("{}\n[join]\nservers = [\"h:1\"]", GOOD.replace("node = 1", ""));
     let first = load_in(&shared, &[("REVOLVE_NODE", "1")]).unwrap();
     assert_eq!((first.node, first.peers.len()), (1, 1));
@@ -61,7 +61,7 @@ fn one_file_serves_nodes_that_form_the_cluster_and_those_that_join_it() {
 #[test]
 fn plaintext_beyond_loopback_is_refused() {
     let open = GOOD.replace("client = \"127.0.0.1:7800\"", "client = \"0.0.0.0:7800\"");
-    assert_eq!(load(&open).unwrap().listen.client_tls, ClientTls::Mutual, "unless something else is said");
+    assert_eq!(load(&open).unwrap().listen.client_tls, ClientTls::Mutual, "the default");
     let plain = |text: &str| text.replace("[listen]", "[listen]\nclient_tls = \"off\"");
     assert!(matches!(load(&plain(&open)), Err(ConfigError::PlaintextBeyondLoopback(_))));
     load(&plain(GOOD)).unwrap();
@@ -70,7 +70,7 @@ fn plaintext_beyond_loopback_is_refused() {
 }
 
 #[test]
-fn a_lifetime_that_makes_no_sense_is_refused() {
+fn an_out_of_range_lifetime_is_refused() {
     for wrong in ["0.0", "-1.0", "1e9", "nan"] {
         let text = format!("{GOOD}\n[certificates]\nlifetime_hours = {wrong}");
         assert!(matches!(load(&text), Err(ConfigError::Lifetime(_))), "{wrong}");
@@ -80,7 +80,7 @@ fn a_lifetime_that_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn a_node_without_a_number_must_know_whom_to_ask() {
+fn a_node_without_an_id_needs_join_servers() {
     let joins = GOOD
         .replace("node = 1", "")
         .replace("[peers]\n    1 = \"127.0.0.1:7801\"", "[join]\n        servers = [\"h:1\"]");
@@ -99,31 +99,34 @@ fn a_node_outside_its_peers_and_an_unknown_field_are_refused() {
 }
 
 #[test]
-fn a_mistake_names_its_line_and_does_not_quote_it() {
+fn a_parse_error_names_its_line_and_does_not_quote_it() {
     let number = GOOD.lines().count() + 2;
     for line in ["proxy_password = \"hunter2\"", "proxy_password = \"hunter2"] {
-        let said =
+        let message =
             load(&format!("{}\n[outbound]\n{line}\n", GOOD.trim_end_matches('\n'))).unwrap_err().to_string();
-        assert!(said.contains(&format!("line {number}")) && said.contains("`proxy_password`"), "{said}");
-        assert!(!said.contains("hunter2"), "{said}");
+        assert!(
+            message.contains(&format!("line {number}")) && message.contains("`proxy_password`"),
+            "{message}"
+        );
+        assert!(!message.contains("hunter2"), "{message}");
     }
 }
 
 #[test]
 fn outbound_settings_that_cannot_work_are_refused_without_showing_a_password() {
     let proxy = "proxy = \"http://proxy.example:3128\"";
-    for (lines, why) in [
+    for (lines, expected) in [
         ("proxy = \"http://ann:hunter2@proxy.example\"".to_owned(), "give `proxy_user`"),
         ("proxy = \"proxy.example:3128\"".to_owned(), "http://HOST:PORT"),
         ("no_proxy = [\"corp.example\"]".to_owned(), "`outbound.proxy` is refused: it is missing"),
-        (format!("{proxy}\nno_proxy = [\"vault:8200\"]"), "`vault:8200` is no domain"),
+        (format!("{proxy}\nno_proxy = [\"vault:8200\"]"), "`vault:8200` is not a domain"),
         (format!("{proxy}\nproxy_user = \"ann\""), "give both"),
         (format!("{proxy}\nproxy_user = \"ann\"\nproxy_password_file = \"gone\""), "/gone`: No such file"),
         ("ca_file = \"/dev/null\"".to_owned(), "no certificate in it"),
     ] {
         let loaded = load(&format!("{GOOD}\n[outbound]\n{lines}"));
         let error = loaded.and_then(|config| config.outbound()).unwrap_err().to_string();
-        assert!(error.contains(why) && !error.contains("hunter2"), "{error}");
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
     load(&format!("{GOOD}\n[outbound]\n{proxy}\nno_proxy = [\".svc\", \"*.corp\", \"fd00::/8\"]")).unwrap();
 }

@@ -15,13 +15,13 @@ pub use view::{ClusterView, Member};
 
 /// Reads and writes of the replicated state.
 pub trait Consensus: Send + Sync + 'static {
-    /// Commits `command` in the name of `actor` and returns the outcome of applying it.
+    /// Commits `command` on behalf of `actor` and returns the outcome of applying it.
     fn propose(&self, actor: String, command: Command) -> BoxFuture<'_, Result<Outcome, ConsensusError>>;
 
-    /// The state with everything that was committed before the call.
+    /// A linearizable read: the state includes everything that was committed before the call.
     fn read(&self) -> BoxFuture<'_, Result<Arc<State>, ConsensusError>>;
 
-    /// The state as this node has it, which may lag behind.
+    /// This node's copy of the state, which may be stale.
     fn local(&self) -> Arc<State>;
 
     /// Changes whenever this node has applied something.
@@ -29,30 +29,30 @@ pub trait Consensus: Send + Sync + 'static {
 
     fn view(&self) -> ClusterView;
 
-    /// The time by which lifetimes are judged: the later of the state's time and this node's clock. So neither a slow clock nor
-    /// an idle cluster keeps anything alive.
+    /// The time against which expiries are checked: the later of the state's time and this node's clock. This way
+    /// neither a slow clock nor an idle cluster delays an expiry.
     fn now(&self) -> Time;
 }
 
-/// What an operator asks of the nodes themselves.
+/// Administrative operations on the cluster's nodes.
 pub trait Operations: Send + Sync + 'static {
-    /// Returns when `to` leads.
+    /// Returns once `to` is the leader.
     fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>>;
 
-    /// Lets `node`, which does not vote, come back as a learner.
+    /// Allows `node`, which is not a voter, to rejoin as a learner.
     fn permit_rejoin(&self, node: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>>;
 
     /// Returns when the change is committed.
     fn change_members(&self, change: MemberChange) -> BoxFuture<'_, Result<(), NodeOperationError>>;
 
-    /// Entries of the ledger after number `after`, about `bytes` of them.
+    /// Reads the ledger entries after sequence number `after`, up to about `bytes` in total.
     fn ledger(&self, after: u64, bytes: usize) -> BoxFuture<'_, io::Result<Vec<LedgerEntry>>>;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     Promote(NodeId),
-    /// Changes nothing, and fails where [`MemberChange::Remove`] would.
+    /// A dry run of [`MemberChange::Remove`].
     CheckRemove(NodeId),
     Remove(NodeId),
 }
@@ -70,14 +70,14 @@ pub enum ConsensusError {
     TooLarge(usize),
     /// Nothing was proposed.
     #[error(
-        "the disk of the leader is full; reads and the feed go on, and writes do when there is room again"
+        "the disk of the leader is full; reads and the feed still work, and writes resume when space is freed"
     )]
     DiskFull,
     /// Nothing was proposed.
     #[error("this node is shutting down")]
     Stopped,
-    /// Nothing was proposed: a node runs an older program that does not know the command.
-    #[error("not every node of the cluster knows this request: {0}")]
+    /// Nothing was proposed: a node runs an older version that does not support the command.
+    #[error("not every node of the cluster supports this request: {0}")]
     Unsupported(String),
 }
 
@@ -136,7 +136,7 @@ impl From<ProposeError> for ConsensusError {
         match error {
             ProposeError::NoLeader => Self::NoLeader,
             ProposeError::Unknown => Self::OutcomeUnknown,
-            ProposeError::Unsupported(why) => Self::Unsupported(why),
+            ProposeError::Unsupported(reason) => Self::Unsupported(reason),
             ProposeError::TooLarge(bytes) => Self::TooLarge(bytes),
             ProposeError::DiskFull => Self::DiskFull,
             ProposeError::Stopped => Self::Stopped,

@@ -1,5 +1,5 @@
-//! Linearizable reads that are shared. One read is under way at a time, and each caller gets the result of a read that began
-//! after it asked.
+//! Batches linearizable reads. Only one read runs at a time, and each caller gets the result of a read that started
+//! after its own call.
 
 use std::{sync::Arc, time::Instant};
 
@@ -25,18 +25,18 @@ impl SharedRead {
         Self { consensus, last: Mutex::new(None) }
     }
 
-    /// A state that holds everything committed before the call.
+    /// Returns a state that includes everything committed before the call.
     pub(crate) async fn read(&self) -> Result<CompleteState, ConsensusError> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let mut last = self.last.lock().await;
-        if let Some((begun, result)) = &*last
-            && *begun > asked
+        if let Some((started_at, result)) = &*last
+            && *started_at > requested_at
         {
             return result.clone();
         }
-        let (begun, at) = (Instant::now(), self.consensus.now());
+        let (started_at, at) = (Instant::now(), self.consensus.now());
         let result = self.consensus.read().await.map(|state| CompleteState { at, state });
-        *last = Some((begun, result.clone()));
+        *last = Some((started_at, result.clone()));
         result
     }
 }

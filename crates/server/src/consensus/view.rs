@@ -9,26 +9,27 @@ use super::readiness;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterView {
-    /// The node that this is the view of.
+    /// The node whose view this is.
     pub node: NodeId,
     pub leader: Option<NodeId>,
     pub is_leader: bool,
-    /// The other nodes that have answered lately. Only the leader knows them.
+    /// The other nodes that responded recently. Only the leader knows them.
     pub reachable: BTreeSet<NodeId>,
     pub term: u64,
     pub last_log: u64,
     pub applied: u64,
-    /// Digest of the state after that entry.
+    /// Digest of the state at `applied`.
     pub digest: Digest,
     pub members: Vec<Member>,
     /// Why this node is not ready; empty when it is.
     pub unready: Vec<String>,
     pub disk_full: bool,
-    /// How far this node's wall clock is off the cluster's time, in milliseconds, while it is not followed.
+    /// The offset of this node's wall clock from the cluster's time in milliseconds, while the wall clock is being
+    /// ignored.
     pub clock_off: Option<i64>,
-    /// When the certificate of the peer port ends.
+    /// When the certificate of the peer port expires.
     pub certificate_expires: Time,
-    /// Whether a change of the voters is under way.
+    /// Whether a change of the voters is in progress.
     pub changing: bool,
 }
 
@@ -37,20 +38,22 @@ pub struct Member {
     pub id: NodeId,
     pub peer_address: String,
     pub voter: bool,
-    /// The UUID of its storage, as the membership has it.
+    /// The UUID of the member's storage, as recorded in the membership.
     pub storage: String,
-    /// The last log entry that it is known to hold. This and the next two are unknown until the leader has said them.
+    /// The last log entry that the member is known to have. This and the next two fields are `None` until the leader
+    /// has reported them.
     pub matched: Option<u64>,
-    /// Time since its last answer to the leader.
+    /// Time since the member last responded to the leader.
     pub silent_for: Option<Duration>,
     pub reachable: Option<bool>,
-    /// The highest feature level that its program knows, while it answers.
+    /// The highest feature level that the member supports. Known only while it responds.
     pub level: Option<Level>,
 }
 
 impl ClusterView {
-    /// Whether `node` answers, as far as this node can tell. The committed state may be out of date: it says nothing while there
-    /// is no leader, and a leader that can commit nothing cannot correct it. So what the leader hears now counts as well.
+    /// Whether `node` is reachable, as far as this node can tell. The committed state alone is not enough: it is
+    /// meaningless while there is no leader, and a leader that cannot commit cannot update it. So the leader's latest
+    /// report counts too.
     #[must_use]
     pub fn reaches(&self, state: &State, node: NodeId) -> bool {
         let is_silent =
@@ -104,7 +107,7 @@ mod tests {
     use crate::{consensus::Consensus as _, testing::FakeCluster};
 
     #[tokio::test]
-    async fn a_leader_that_can_commit_nothing_still_tells_who_is_silent() {
+    async fn a_leader_that_cannot_commit_still_reports_unreachable_nodes() {
         let (cluster, other) = (FakeCluster::new(), NodeId(2));
         let announce = AnnounceNode { id: other, client_address: "b:1".into(), version: "1".into() };
         cluster.apply("test", announce.into()).unwrap();
@@ -120,7 +123,7 @@ mod tests {
         cluster.apply("test", ReportReachable { nodes: [NodeId(1), other].into() }.into()).unwrap();
         let state = cluster.local();
         assert!(view(leads, reachable(Some(true))).reaches(&state, other));
-        assert!(view(leads, reachable(None)).reaches(&state, other), "the leader has not said yet");
+        assert!(view(leads, reachable(None)).reaches(&state, other), "the leader has not reported yet");
         assert!(!view(leads, reachable(Some(false))).reaches(&state, other), "committed, and silent since");
         assert!(!view(None, reachable(None)).reaches(&state, other));
         assert!(view(None, reachable(None)).reaches(&state, NodeId(1)), "itself");

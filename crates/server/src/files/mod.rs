@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-/// Writes a file that must not exist. Its text ends with a line end, whether `text` does or not.
+/// Creates a file that must not exist yet. Appends a newline if `text` does not end with one.
 pub(crate) fn create_new(path: &Path, mode: u32, text: &str) -> io::Result<()> {
     let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
     file.write_all(text.as_bytes())?;
@@ -20,7 +20,7 @@ pub(crate) fn create_new(path: &Path, mode: u32, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Writes a file that must not exist, with mode 0600. After a power cut it is whole or not there.
+/// Atomically creates a file that must not exist yet, with mode 0600. After a power loss it is complete or absent.
 pub(crate) fn create_whole(path: &Path, text: &str) -> io::Result<()> {
     let temporary = path.with_extension("new");
     let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;

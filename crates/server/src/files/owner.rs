@@ -1,5 +1,4 @@
-//! Ownership of files that root makes in the folder of a service: they belong to the service, which could not open them
-//! otherwise.
+//! Changes the owner of files that root creates in a service's directory. The service could not open them otherwise.
 
 use std::{
     collections::BTreeSet,
@@ -17,25 +16,25 @@ use rustix::{
 
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::RDONLY).union(OFlags::CLOEXEC);
 
-/// Runs `make`, which makes files in `folder`. When root does that, new files are given to the owner of the folder, or of
-/// the nearest folder above it that exists. `failed` turns a problem with that into an error.
+/// Runs `create`, which creates files in `folder`. When running as root, transfers the new files to the owner of
+/// `folder`, or of its nearest existing ancestor. `map_error` converts an error from that transfer.
 pub fn make_for_owner<T, E>(
     folder: &Path,
-    failed: impl Fn(io::Error) -> E,
-    make: impl FnOnce() -> Result<T, E>,
+    map_error: impl Fn(io::Error) -> E,
+    create: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
-    let there = folder.ancestors().find(|level| level.is_dir()).unwrap_or(Path::new("."));
-    let Some(foreign) = ForeignFolder::open(there).map_err(&failed)? else { return make() };
-    let before = foreign.names().map_err(&failed)?;
-    let made = make();
-    // Also after a failure, so that the service can try again.
-    let given = foreign.give_all_except(&before);
-    let made = made?;
-    given.map_err(failed)?;
-    Ok(made)
+    let existing = folder.ancestors().find(|level| level.is_dir()).unwrap_or(Path::new("."));
+    let Some(foreign) = ForeignFolder::open(existing).map_err(&map_error)? else { return create() };
+    let before = foreign.names().map_err(&map_error)?;
+    let created = create();
+    // Change the owner even after a failure, so that the service can retry.
+    let chowned = foreign.give_all_except(&before);
+    let created = created?;
+    chowned.map_err(map_error)?;
+    Ok(created)
 }
 
-/// Gives everything in `folder` to its owner, when this process runs as root.
+/// When running as root, transfers everything in `folder` to the directory's owner.
 pub fn give_to_owner(folder: &Path) -> io::Result<()> {
     match ForeignFolder::open(folder)? {
         Some(foreign) => foreign.give_all_except(&BTreeSet::new()),
@@ -43,8 +42,8 @@ pub fn give_to_owner(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// A folder of somebody else in which root works. It stays open, and links in it are not followed, so that its owner is
-/// given nothing that lies elsewhere.
+/// Another user's directory in which root works. It is held open and symlinks are not followed, so that its owner never
+/// receives files outside of it.
 struct ForeignFolder {
     folder: OwnedFd,
     owner: (Uid, Gid),
@@ -57,8 +56,8 @@ impl ForeignFolder {
         }
         let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
         let folder = openat(CWD, folder, FOLDER, Mode::empty())?;
-        let facts = fstat(&folder)?;
-        let owner = (Uid::from_raw(facts.st_uid), Gid::from_raw(facts.st_gid));
+        let stat = fstat(&folder)?;
+        let owner = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
         Ok((!owner.0.is_root()).then_some(Self { folder, owner }))
     }
 
@@ -99,7 +98,7 @@ mod tests {
 
     use super::*;
 
-    /// A folder of a service with a file in it, and the owners of both. Without root everything keeps its owner.
+    /// Creates a service's directory with one file, and returns the owners of both. Without root, no owner is changed.
     fn service() -> (tempfile::TempDir, PathBuf, [(u32, u32); 2]) {
         let place = tempfile::tempdir().unwrap();
         let folder = place.path().join("service");
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_root_makes_belongs_to_the_owner_of_the_folder_it_is_made_in() {
+    fn files_created_by_root_belong_to_the_owner_of_the_directory() {
         let (_place, folder, [service, root]) = service();
         make(&folder).unwrap();
         make(&folder.join("a/b")).unwrap();
@@ -139,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_link_leads_to_stays_whose_it_is() {
+    fn the_target_of_a_symlink_keeps_its_owner() {
         let (place, folder, [service, root]) = service();
         let elsewhere = place.path().join("elsewhere");
         make(&elsewhere).unwrap();
@@ -150,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_before_a_failure_is_given_too() {
+    fn files_created_before_a_failure_are_transferred_too() {
         let (_place, folder, [service, _]) = service();
         let make = || {
             fs::write(folder.join("half"), "")?;

@@ -4,15 +4,26 @@ use std::{fs, io, path::Path};
 
 use serde::de::DeserializeOwned;
 
+/// A TOML error. It never quotes the offending line, which may contain a misplaced password.
+#[derive(Debug, thiserror::Error)]
+pub enum TomlError {
+    #[error("line {line}, `{key}`: {message}")]
+    AtKey { line: usize, key: String, message: String },
+    #[error("line {line}: {message}")]
+    AtLine { line: usize, message: String },
+    #[error("{message}")]
+    Unlocated { message: String },
+}
+
 pub fn read(path: &Path) -> io::Result<String> {
     decode(fs::read(path)?)
 }
 
-/// The error names the line that is no text.
+/// For invalid UTF-8, the error names the line.
 pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let utf16 = |rest: &[u8], word: fn([u8; 2]) -> u16| {
         let words: Vec<u16> = rest.as_chunks::<2>().0.iter().map(|pair| word(*pair)).collect();
-        String::from_utf16(&words).map_err(|_| invalid("it is cut short, or no UTF-16: save it as UTF-8"))
+        String::from_utf16(&words).map_err(|_| invalid("it is truncated or invalid UTF-16: save it as UTF-8"))
     };
     match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
@@ -26,20 +37,22 @@ pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
     }
 }
 
-/// The error names the line and its key, and never quotes the line: people put passwords where they do not belong.
-pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, TomlError> {
     toml::from_str(text).map_err(|error| {
+        let message = error.message().to_owned();
         let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
-            return error.message().to_owned();
+            return TomlError::Unlocated { message };
         };
-        let line = before.rsplit('\n').next().unwrap_or_default();
-        let key = line.split_once('=').map(|(key, _)| format!(", `{}`", key.trim())).unwrap_or_default();
-        format!("line {}{key}: {}", before.matches('\n').count() + 1, error.message())
+        let line = before.matches('\n').count() + 1;
+        match before.rsplit('\n').next().unwrap_or_default().split_once('=') {
+            Some((key, _)) => TomlError::AtKey { line, key: key.trim().to_owned(), message },
+            None => TomlError::AtLine { line, message },
+        }
     })
 }
 
-fn invalid(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]
@@ -47,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn all_supported_encodings_decode_to_the_same_text() {
         let text = "name: žluť\r\nnext: 1\n";
         let words = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
         for saved in [

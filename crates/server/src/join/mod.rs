@@ -1,5 +1,5 @@
-//! How a new node proves that it may join. It proves that it knows the join token and the root key, and sends neither. The cluster
-//! proves in turn that it holds the same root key.
+//! How a new node proves that it may join. It proves that it knows the join token and the root key, and sends neither.
+//! The cluster proves in turn that it holds the same root key.
 
 mod proof;
 mod recovery;
@@ -23,7 +23,7 @@ pub(crate) fn token_actor(name: &impl Display) -> String {
     format!("join-token/{name}")
 }
 
-/// The UUID of the storage of a new node. Makes the data folder, and fails when a node has run in it.
+/// Creates the data directory of a new node and returns its storage UUID. Fails if a node has already run in it.
 pub fn fresh_storage(data: &Path) -> io::Result<[u8; 16]> {
     cluster::fresh_storage(data)
 }

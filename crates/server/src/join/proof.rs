@@ -9,11 +9,11 @@ const REQUEST: &[u8] = b"revolve join request v1";
 const RESPONSE: &[u8] = b"revolve join answer v1";
 const RECOVERY: &[u8] = b"revolve recover request v1";
 
-/// Fields that are proven together.
+/// A list of fields that one HMAC authenticates.
 pub(crate) struct Statement(Vec<u8>);
 
 impl Statement {
-    /// Proven by the holder of the join token.
+    /// The statement that is authenticated with the join token.
     pub(crate) fn of_token(request: &v1::JoinRequest) -> Self {
         Self(Vec::new())
             .field(REQUEST)
@@ -24,12 +24,13 @@ impl Statement {
             .field(request.token.as_bytes())
     }
 
-    /// Proven by the holder of the root key.
+    /// The statement that is authenticated with the root key.
     pub(crate) fn of_request(request: &v1::JoinRequest) -> Self {
         Self::of_token(request).field(&request.token_proof)
     }
 
-    /// Proven by the cluster. It holds the proof of the request, so that it answers no other.
+    /// The statement that the cluster authenticates. It includes the request's proof, which binds the response to that
+    /// request.
     pub(crate) fn of_response(request: &v1::JoinRequest, response: &v1::JoinResponse) -> Self {
         let statement =
             Self(Vec::new()).field(RESPONSE).field(&request.proof).field(&response.node.to_be_bytes());
@@ -43,7 +44,7 @@ impl Statement {
         texts.into_iter().fold(Self(Vec::new()).field(RECOVERY).field(&request.hash), Self::field)
     }
 
-    /// The length comes first, so that no two lists of fields read the same.
+    /// Appends a length-prefixed field, so that different field lists never have the same encoding.
     fn field(mut self, field: &[u8]) -> Self {
         self.0.extend_from_slice(&(field.len() as u64).to_be_bytes());
         self.0.extend_from_slice(field);
@@ -54,7 +55,7 @@ impl Statement {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &self.0).as_ref().to_vec()
     }
 
-    /// Takes the same time for any `proof`.
+    /// Compares in constant time.
     pub(crate) fn is_proven(&self, key: &[u8; 32], proof: &[u8]) -> bool {
         verify_slices_are_equal(&self.proof(key), proof).is_ok()
     }
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_over_every_field_and_needs_the_key() {
+    fn a_proof_covers_every_field_and_needs_the_key() {
         let (key, plain) = ([3; 32], request());
         let proof = Statement::of_token(&plain).proof(&key);
         assert!(Statement::of_token(&plain).is_proven(&key, &proof));
@@ -98,16 +99,16 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_to_one_request() {
+    fn a_response_is_bound_to_its_request() {
         let key = [3; 32];
         let mut first = request();
         first.proof = Statement::of_request(&first).proof(&key);
-        let answer = v1::JoinResponse { node: 4, peers: [(1, "a:1".to_owned())].into(), proof: Vec::new() };
-        let proof = Statement::of_response(&first, &answer).proof(&key);
-        assert!(Statement::of_response(&first, &answer).is_proven(&key, &proof));
+        let response = v1::JoinResponse { node: 4, peers: [(1, "a:1".to_owned())].into(), proof: Vec::new() };
+        let proof = Statement::of_response(&first, &response).proof(&key);
+        assert!(Statement::of_response(&first, &response).is_proven(&key, &proof));
         let second = v1::JoinRequest { proof: vec![0; 32], ..first.clone() };
-        assert!(!Statement::of_response(&second, &answer).is_proven(&key, &proof));
-        let other = v1::JoinResponse { node: 5, ..answer };
+        assert!(!Statement::of_response(&second, &response).is_proven(&key, &proof));
+        let other = v1::JoinResponse { node: 5, ..response };
         assert!(!Statement::of_response(&first, &other).is_proven(&key, &proof));
     }
 }

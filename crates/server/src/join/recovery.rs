@@ -7,7 +7,7 @@ use workers::RootKey;
 use super::{JOIN_KEY_PURPOSE, Statement};
 use crate::auth::bearer_token::BearerToken;
 
-/// A new token, and the request that makes the cluster accept it.
+/// Generates a token, and the request that registers it with the cluster.
 #[must_use]
 pub fn recovery_request(
     root: &RootKey,

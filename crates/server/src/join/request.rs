@@ -1,4 +1,4 @@
-//! The request of a new node, and the check of its response.
+//! Builds a new node's join request and verifies the response.
 
 use std::collections::BTreeMap;
 
@@ -26,13 +26,13 @@ pub struct Assignment {
 pub enum JoinRequestError {
     #[error("`{0}` is not an address such as `node-4.example:7801` at which the other nodes reach this one")]
     Address(String),
-    #[error("the root key is not that of the cluster that has given the join token")]
+    #[error("the root key does not belong to the cluster that issued the join token")]
     OtherRootKey,
     #[error("the root key cannot be used: {0}")]
     RootKey(String),
-    #[error("the server does not hold the same root key: it is another cluster, or none")]
+    #[error("the server does not hold the same root key: it belongs to another cluster, or is not a node")]
     OtherCluster,
-    #[error("the answer names no member")]
+    #[error("the response lists no members")]
     NoMembers,
 }
 
@@ -55,7 +55,7 @@ impl SignedRequest {
             }
         }
         let mut nonce = vec![0; NONCE_BYTES];
-        aws_lc_rs::rand::fill(&mut nonce).expect("the system's random generator answers");
+        aws_lc_rs::rand::fill(&mut nonce).expect("the system's random generator works");
         let key = root.derive(JOIN_KEY_PURPOSE);
         let mut request = v1::JoinRequest {
             nonce,
@@ -77,7 +77,7 @@ impl SignedRequest {
         self.request.clone()
     }
 
-    /// Checks that the response comes from a cluster with the same root key, and answers this request.
+    /// Checks that the response comes from a cluster with the same root key, and belongs to this request.
     pub fn verify(&self, response: &v1::JoinResponse) -> Result<Assignment, JoinRequestError> {
         if !Statement::of_response(&self.request, response).is_proven(&self.key, &response.proof) {
             return Err(JoinRequestError::OtherCluster);

@@ -1,6 +1,7 @@
-//! Join tokens: `rvj_<name>.<secret>.<authority>`. The secret is 32 random bytes as 43 characters of base64url; the cluster stores
-//! only its SHA-256. The authority is the SHA-256 of the client port's CA public key in the same form, or `-` for a plain text port.
-//! It follows from the root key, so that a new node finds out by itself that it has another one.
+//! Join tokens: `rvj_<name>.<secret>.<authority>`. The secret is 32 random bytes as 43 characters of base64url; the
+//! cluster stores only its SHA-256. The authority is the SHA-256 of the client port's CA public key in the same form,
+//! or `-` for a plain text port. The CA is derived from the root key, so a new node can detect locally that it has the
+//! wrong root key.
 
 use std::fmt;
 
@@ -9,13 +10,13 @@ use model::name::JoinTokenName;
 use secrecy::{ExposeSecret as _, ExposeSecretMut as _, SecretBox, SecretString};
 use sha2::{Digest as _, Sha256};
 
-/// How every join token begins, so that scanners of code and logs find one that leaked.
+/// A fixed prefix lets secret scanners find leaked join tokens in code and logs.
 const PREFIX: &str = "rvj_";
 const BYTES: usize = 32;
 const ENCODED_BYTES: usize = 43;
 /// Stands for a client port without a certificate.
 const PLAIN: &str = "-";
-/// Longest text that can be a join token.
+/// Maximum length of a join token.
 const TEXT_BYTES: usize = PREFIX.len() + model::caps::NAME_BYTES + 2 * (1 + ENCODED_BYTES);
 
 pub struct JoinToken {
@@ -24,7 +25,7 @@ pub struct JoinToken {
     authority: Option<[u8; BYTES]>,
 }
 
-/// Says nothing of the text, which may be a secret.
+/// Never includes the input, which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a join token: one looks like `rvj_<name>.<43 characters>.<43 characters or ->`")]
 pub struct InvalidJoinTokenError;
@@ -33,7 +34,7 @@ impl JoinToken {
     #[must_use]
     pub fn generate(name: JoinTokenName, authority: Option<[u8; BYTES]>) -> Self {
         let mut secret = SecretBox::new(Box::new([0; BYTES]));
-        aws_lc_rs::rand::fill(secret.expose_secret_mut()).expect("the system's random generator answers");
+        aws_lc_rs::rand::fill(secret.expose_secret_mut()).expect("the system's random generator works");
         Self { name, secret, authority }
     }
 
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is_a_join_token() {
+    fn malformed_join_tokens_are_rejected() {
         let token = JoinToken::generate("a".parse().unwrap(), Some([7; BYTES])).to_text();
         let text = token.expose_secret();
         for at in 0..text.len() {

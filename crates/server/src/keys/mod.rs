@@ -25,9 +25,9 @@ const FIRST_DATA_KEY: u32 = 1;
 #[derive(Debug)]
 pub struct Keyring {
     roots: Mutex<Vec<Arc<RootKey>>>,
-    /// Those that were unwrapped already, by their id.
+    /// Cache of unwrapped data keys, by id.
     data_keys: Mutex<BTreeMap<u32, Arc<DataKey>>>,
-    /// Those that were opened already, by their id.
+    /// Cache of decrypted signing keys, by id.
     signing: Mutex<BTreeMap<u32, Arc<rsa::OpenedKey>>>,
 }
 
@@ -35,11 +35,11 @@ pub struct Keyring {
 pub enum KeyError {
     #[error("the cluster has no data key yet")]
     NotYet,
-    #[error("data key {0} is not there any more")]
+    #[error("data key {0} no longer exists")]
     Gone(u32),
-    #[error("the cluster has no key to sign with yet: it makes one when a consumer needs it")]
+    #[error("the cluster has no signing key yet: it creates one when a consumer needs it")]
     NoSigningKey,
-    #[error("the key to sign with is damaged")]
+    #[error("the signing key is damaged")]
     DamagedSigningKey,
     #[error(
         "data key {data_key} is wrapped by root key {}, and this node holds {held}",
@@ -56,7 +56,7 @@ pub enum KeyError {
 }
 
 impl KeyError {
-    /// The error and what to do about it, in one line.
+    /// Formats the error and its remedy on one line.
     pub(crate) fn with_remedy(&self) -> String {
         format!("{self}; {}", self.remedy())
     }
@@ -64,8 +64,8 @@ impl KeyError {
     const fn remedy(&self) -> &'static str {
         match self {
             Self::WrongRootKey { .. } => {
-                "set `root_key_file` to the file with that root key; if it is lost, restore it from where it is kept \
-                 apart from the data: without it nothing that the cluster holds sealed can be opened"
+                "set `root_key_file` to the file with that root key; if it is lost, restore it from its separate \
+                 backup: without it none of the cluster's sealed secrets can be decrypted"
             }
             Self::NotYet | Self::Gone(_) | Self::NoSigningKey | Self::DamagedSigningKey | Self::Seal(_) => {
                 "see the keys with `revolve key status`"
@@ -73,7 +73,7 @@ impl KeyError {
         }
     }
 
-    /// Whether another node may be able to do it, or this one a little later.
+    /// Whether the operation may succeed on another node, or on this one a little later.
     pub(crate) const fn may_work_elsewhere(&self) -> bool {
         matches!(self, Self::NotYet | Self::Gone(_) | Self::NoSigningKey | Self::WrongRootKey { .. })
     }
@@ -98,15 +98,16 @@ impl Keyring {
     /// The root keys that are not retired: the active one first, then the others in the order of the configuration.
     #[must_use]
     pub fn root_keys(&self, state: &State) -> Vec<Arc<RootKey>> {
-        let standing = |root: &Arc<RootKey>| state.root_keys().get(&root.id()).map(|row| row.state);
+        let key_state = |root: &Arc<RootKey>| state.root_keys().get(&root.id()).map(|row| row.state);
         let mut roots = self.roots().clone();
-        roots.retain(|root| standing(root) != Some(RootKeyState::Retired));
-        roots.sort_by_key(|root| standing(root) != Some(RootKeyState::Active));
+        roots.retain(|root| key_state(root) != Some(RootKeyState::Retired));
+        roots.sort_by_key(|root| key_state(root) != Some(RootKeyState::Active));
         roots
     }
 
-    /// The same for the peer port, where a root key that is being replaced comes first until that is finished. A node that
-    /// holds no other key must still be reached, to learn that it is of no use.
+    /// Like [`Self::root_keys`], for the peer port: a root key that is being replaced stays first until the replacement
+    /// is finished. A node that holds only that key must remain reachable, so that it learns that its key no longer
+    /// works.
     #[must_use]
     pub fn peer_root_keys(&self, state: &State) -> Vec<Arc<RootKey>> {
         let leaving = state.leaving_root_key().map(|row| row.id);
@@ -115,7 +116,7 @@ impl Keyring {
         roots
     }
 
-    /// Keeps the present root keys when the new ones do not open what `state` holds.
+    /// Replaces the root keys. Keeps the current ones if the new ones cannot unwrap the data keys in `state`.
     pub fn replace(&self, roots: Vec<RootKey>, state: &State) -> Result<(), KeyError> {
         let roots: Vec<Arc<RootKey>> = roots.into_iter().map(Arc::new).collect();
         check(&roots, state)?;
@@ -132,7 +133,7 @@ impl Keyring {
         self.unwrapped(state.data_key().ok_or(KeyError::NotYet)?)
     }
 
-    /// `associated` names the place where the secret is stored: it opens nowhere else.
+    /// `associated` identifies where the secret is stored. The secret cannot be opened with any other value.
     pub fn seal(
         &self,
         state: &State,
@@ -150,9 +151,9 @@ impl Keyring {
         associated: &[u8],
     ) -> Result<SecretString, KeyError> {
         let needed = DataKey::needed(sealed)?;
-        let named = state.data_keys().values().find(|row| row.id == needed);
-        let named = named.filter(|row| row.state != DataKeyState::Destroyed).ok_or(KeyError::Gone(needed))?;
-        Ok(self.unwrapped(named)?.open(sealed, associated)?)
+        let row = state.data_keys().values().find(|row| row.id == needed);
+        let row = row.filter(|row| row.state != DataKeyState::Destroyed).ok_or(KeyError::Gone(needed))?;
+        Ok(self.unwrapped(row)?.open(sealed, associated)?)
     }
 
     /// Seals the secret at `place` again, under the active data key.
@@ -161,7 +162,7 @@ impl Keyring {
         self.seal(state, &self.open(state, sealed, &associated)?, &associated)
     }
 
-    /// A new data key, wrapped by the same root key as the active one.
+    /// Generates a data key, wrapped by the same root key as the active one.
     pub fn new_data_key(&self, state: &State, reason: String) -> Result<AddDataKey, KeyError> {
         let last = state.data_keys().values().next_back();
         let id = last.map_or(FIRST_DATA_KEY, |last| last.id.saturating_add(1));
@@ -178,7 +179,7 @@ impl Keyring {
         Ok(unwrap(&self.roots(), state.data_key().ok_or(KeyError::NotYet)?)?.1.id())
     }
 
-    /// All data keys, wrapped by the root key `to`. `nodes` are those that must hold it.
+    /// Rewraps all data keys with the root key `to`. `nodes` are the nodes that must hold that key.
     pub fn rewrap(
         &self,
         state: &State,
@@ -194,16 +195,16 @@ impl Keyring {
             wanted: Some(to),
             held: ids_of(&roots),
         })?;
-        let living = state.data_keys().values().filter(|row| row.state != DataKeyState::Destroyed);
-        let keys = living.map(|row| Ok((row.id, unwrap(&roots, row)?.0.wrap(new))));
+        let live_keys = state.data_keys().values().filter(|row| row.state != DataKeyState::Destroyed);
+        let keys = live_keys.map(|row| Ok((row.id, unwrap(&roots, row)?.0.wrap(new))));
         Ok(RewrapDataKeys { from, to, keys: keys.collect::<Result<_, KeyError>>()?, nodes, reason })
     }
 
     /// Drops the data keys that are destroyed in `state`.
     pub(crate) fn forget_destroyed(&self, state: &State) {
-        let living = state.data_keys().values().filter(|row| row.state != DataKeyState::Destroyed);
-        let living: BTreeSet<u32> = living.map(|row| row.id).collect();
-        self.data_keys().retain(|id, _| living.contains(id));
+        let live_keys = state.data_keys().values().filter(|row| row.state != DataKeyState::Destroyed);
+        let live_keys: BTreeSet<u32> = live_keys.map(|row| row.id).collect();
+        self.data_keys().retain(|id, _| live_keys.contains(id));
     }
 
     fn unwrapped(&self, row: &Row) -> Result<Arc<DataKey>, KeyError> {
@@ -226,23 +227,24 @@ impl Keyring {
 
 fn check(roots: &[Arc<RootKey>], state: &State) -> Result<(), KeyError> {
     let rows = state.data_keys();
-    let mut living = rows.values().filter(|row| row.state != DataKeyState::Destroyed);
-    living.try_for_each(|row| unwrap(roots, row).map(drop))
+    let mut live_keys = rows.values().filter(|row| row.state != DataKeyState::Destroyed);
+    live_keys.try_for_each(|row| unwrap(roots, row).map(drop))
 }
 
-/// Returns the root key as well that has unwrapped it.
+/// Unwraps a data key, and also returns the root key that unwrapped it.
 fn unwrap(roots: &[Arc<RootKey>], row: &Row) -> Result<(DataKey, Arc<RootKey>), KeyError> {
-    let fitting = roots.iter().filter(|root| row.root.is_none_or(|wanted| root.id() == wanted));
-    let opened = fitting.map(|root| Ok((DataKey::unwrap(row.id, &row.wrapped, root)?, Arc::clone(root))));
-    let wrong = || KeyError::WrongRootKey { data_key: row.id, wanted: row.root, held: ids_of(roots) };
-    let mut tried = opened.collect::<Vec<Result<_, SealError>>>();
-    match tried.iter().position(Result::is_ok) {
-        Some(place) => Ok(tried.swap_remove(place)?),
+    let candidates = roots.iter().filter(|root| row.root.is_none_or(|wanted| root.id() == wanted));
+    let opened = candidates.map(|root| Ok((DataKey::unwrap(row.id, &row.wrapped, root)?, Arc::clone(root))));
+    let wrong_root_key =
+        || KeyError::WrongRootKey { data_key: row.id, wanted: row.root, held: ids_of(roots) };
+    let mut results = opened.collect::<Vec<Result<_, SealError>>>();
+    match results.iter().position(Result::is_ok) {
+        Some(index) => Ok(results.swap_remove(index)?),
         // The root key is the right one, so the data key was altered.
         None if row.root.is_some() => {
-            Err(tried.into_iter().find_map(Result::err).map_or_else(wrong, Into::into))
+            Err(results.into_iter().find_map(Result::err).map_or_else(wrong_root_key, Into::into))
         }
-        None => Err(wrong()),
+        None => Err(wrong_root_key()),
     }
 }
 

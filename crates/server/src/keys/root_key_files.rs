@@ -1,5 +1,5 @@
-//! The files of this node's root key and of the one that is to replace it. They are read again when they change, so that a
-//! root key is replaced without a restart.
+//! The files of this node's current and next root key. They are reloaded when they change, so that a root key can be
+//! replaced without a restart.
 
 use std::{
     fs, io,
@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use crate::config::{Config, ConfigError};
 
-/// The variables that hold the keys where there are no files.
+/// The environment variables that hold the keys if there are no files.
 const OWN_VARIABLE: &str = "REVOLVE_ROOT_KEY";
 const NEXT_VARIABLE: &str = "REVOLVE_NEXT_ROOT_KEY";
 
@@ -35,16 +35,17 @@ pub enum RootKeyFileError {
 
 impl RootKeyFiles {
     pub(crate) fn new(config: &Config) -> Self {
-        let beside = |own: &PathBuf| {
+        let with_next_suffix = |own: &PathBuf| {
             let mut name = own.clone().into_os_string();
             name.push(".next");
             PathBuf::from(name)
         };
-        let next = config.next_root_key_file.clone().or_else(|| config.root_key_file.as_ref().map(beside));
+        let next =
+            config.next_root_key_file.clone().or_else(|| config.root_key_file.as_ref().map(with_next_suffix));
         Self { own: config.root_key_file.clone(), next, last_read: [None, None] }
     }
 
-    /// This node's own key first, then the next one if there is one.
+    /// Returns the current key, followed by the next one if there is one.
     pub(crate) fn read(&mut self) -> Result<Vec<RootKey>, RootKeyFileError> {
         self.last_read = self.stamps();
         let own = match (&self.own, std::env::var(OWN_VARIABLE)) {
@@ -77,8 +78,8 @@ fn exists(path: &Path) -> bool {
 }
 
 fn stamp(path: &Path) -> Option<FileStamp> {
-    let about = fs::metadata(path).ok()?;
-    Some((about.dev(), about.ino(), about.len(), about.ctime(), about.ctime_nsec()))
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.dev(), metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))
 }
 
 #[cfg(test)]
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_key_may_come_later_and_take_the_place_of_the_first() {
+    fn the_next_key_can_be_added_later_and_replace_the_current_one() {
         let folder = tempfile::tempdir().unwrap();
         let (own, next) = (folder.path().join("root.key"), folder.path().join("root.key.next"));
         let mut files = files(folder.path());
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_next_key_that_cannot_be_used_is_an_error_and_not_left_out() {
+    fn an_unusable_next_key_is_an_error() {
         let folder = tempfile::tempdir().unwrap();
         RootKey::generate_to(&folder.path().join("root.key")).unwrap();
         fs::create_dir(folder.path().join("root.key.next")).unwrap();

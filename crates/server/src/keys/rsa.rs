@@ -1,5 +1,5 @@
-//! Signatures with RSA, for receivers that know nothing else. The key cannot be derived from the root key as the other one is: it is
-//! kept in the state, sealed.
+//! RSA signatures, for receivers that support nothing else. Unlike the Ed25519 key, an RSA key cannot be derived from
+//! the root key, so it is stored sealed in the state.
 
 use std::sync::{Arc, PoisonError};
 
@@ -27,25 +27,25 @@ use zeroize::Zeroizing;
 use super::{KeyError, Keyring, signing::compact};
 
 pub(super) struct OpenedKey {
-    /// The digest of the blob that it was sealed in.
+    /// The digest of the ciphertext that this key was decrypted from.
     sealed: [u8; 32],
     pair: KeyPair,
-    /// What the keys of webhooks are derived from.
+    /// The key material from which webhook keys are derived.
     pub(super) derivation: hkdf::Prk,
 }
 
 impl Keyring {
-    /// The next key, of 2048 bits, with its id.
+    /// Generates the next signing key (2048 bits), and returns its id and the sealed key.
     pub(crate) async fn new_signing_key(&self, state: &State) -> Result<(u32, Ciphertext), KeyError> {
         let pair = tokio::task::spawn_blocking(|| KeyPair::generate(KeySize::Rsa2048)).await;
-        let pair = pair.map_err(|_| KeyError::NoSigningKey)?.expect("the system's random generator answers");
-        let der: Pkcs8V1Der<'_> = pair.as_der().expect("a new key can be written");
+        let pair = pair.map_err(|_| KeyError::NoSigningKey)?.expect("the system's random generator works");
+        let der: Pkcs8V1Der<'_> = pair.as_der().expect("a new key can be serialized");
         let text = SecretString::from(STANDARD.encode(der.as_ref()));
         let id = state.next_signing_key();
         Ok((id, self.seal(state, &text, &associated::signing_key(id))?))
     }
 
-    /// Signs `claims` as a compact JWS with RS256 (RFC 7518). The same claims give the same text.
+    /// Signs `claims` as a compact JWS with RS256 (RFC 7518). The output is deterministic.
     pub(crate) fn sign_rsa(
         &self,
         state: &State,
@@ -54,8 +54,8 @@ impl Keyring {
     ) -> Result<String, KeyError> {
         let opened = self.signing_key(state, state.active_signing_key().ok_or(KeyError::NoSigningKey)?)?;
         let key = &opened.pair;
-        let head = json!({ "alg": "RS256", "typ": media_type, "kid": id(key) });
-        Ok(compact(&head, claims, |signed| {
+        let header = json!({ "alg": "RS256", "typ": media_type, "kid": id(key) });
+        Ok(compact(&header, claims, |signed| {
             let mut signature = vec![0; key.public_modulus_len()];
             key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), signed, &mut signature)
                 .expect("the key is long enough for the digest");
@@ -68,7 +68,7 @@ impl Keyring {
         let key = match self.signing_key(state, number) {
             Ok(key) => key,
             Err(error) => {
-                tracing::warn!(%error, "the public key of shared signals cannot be shown");
+                tracing::warn!(%error, "failed to load the public key for shared signals");
                 return None;
             }
         };
@@ -122,7 +122,7 @@ mod tests {
     use crate::{consensus::Consensus as _, testing::Node};
 
     #[tokio::test]
-    async fn the_key_outlives_its_data_key_and_every_node_signs_the_same() {
+    async fn the_key_outlives_its_data_key_and_every_node_signs_identically() {
         let Node { cluster, context, .. } = Node::start();
         let keys = &context.keys;
         let claims = json!({ "jti": "event-7" });

@@ -1,4 +1,4 @@
-//! Signatures that anybody can check. The key follows from the root key, so every node has it and nothing has to be kept.
+//! Publicly verifiable signatures. The key is derived from the root key, so every node has it and it is never stored.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -23,16 +23,17 @@ impl Keyring {
     ) -> Result<String, KeyError> {
         let roots = self.root_keys(state);
         let key = key_pair(roots.first().ok_or(KeyError::NotYet)?);
-        let head = json!({ "alg": "EdDSA", "typ": media_type, "kid": id(&key) });
-        Ok(compact(&head, claims, |signed| key.sign(signed).as_ref().to_vec()))
+        let header = json!({ "alg": "EdDSA", "typ": media_type, "kid": id(&key) });
+        Ok(compact(&header, claims, |signed| key.sign(signed).as_ref().to_vec()))
     }
 
-    /// What signs entries of the ledger, under the active root key.
+    /// Returns the signer for ledger entries, under the active root key.
     pub(crate) fn ledger_signer(&self, state: &State) -> Result<LedgerSigner, KeyError> {
         Ok(LedgerSigner(key_pair(self.root_keys(state).first().ok_or(KeyError::NotYet)?)))
     }
 
-    /// The public keys as a JWK set (RFC 7517): one for each root key, also while one is being replaced, and the one that signs with RSA.
+    /// Returns the public keys as a JWK set (RFC 7517): one for each root key, including one that is being replaced,
+    /// and the published RSA keys.
     pub(crate) fn verification_keys(&self, state: &State) -> Value {
         let keys = self.root_keys(state).into_iter().map(|root| jwk(&key_pair(&root)));
         let rsa = state.published_signing_keys().filter_map(|number| self.rsa_key(state, number));
@@ -53,10 +54,14 @@ impl LedgerSigner {
 }
 
 /// A compact JWS (RFC 7515).
-pub(super) fn compact(head: &Value, claims: &impl Serialize, sign: impl FnOnce(&[u8]) -> Vec<u8>) -> String {
+pub(super) fn compact(
+    header: &Value,
+    claims: &impl Serialize,
+    sign: impl FnOnce(&[u8]) -> Vec<u8>,
+) -> String {
     let claims = serde_json::to_vec(claims).expect("plain data can be written as JSON");
-    let [head, claims] = [head.to_string().into_bytes(), claims].map(|part| URL_SAFE_NO_PAD.encode(part));
-    let signed = format!("{head}.{claims}");
+    let [header, claims] = [header.to_string().into_bytes(), claims].map(|part| URL_SAFE_NO_PAD.encode(part));
+    let signed = format!("{header}.{claims}");
     let signature = URL_SAFE_NO_PAD.encode(sign(signed.as_bytes()));
     format!("{signed}.{signature}")
 }
@@ -86,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_signed_is_checked_with_the_published_key_of_its_id() {
+    fn a_signature_verifies_with_the_published_key_of_its_id() {
         let keys = Keyring::new(vec![RootKey::generate(), RootKey::generate()]);
         let state = State::default();
         let signed = keys.sign(&state, "test+jwt", &json!({ "revision": 7 })).unwrap();

@@ -72,7 +72,7 @@ fn a_secret_opens_before_during_and_after_its_key_is_replaced() {
     assert_eq!(opened(&keys, &state).unwrap(), "hunter2");
     let gone = keys.open(&state, &sealed, &place().associated());
     assert!(matches!(gone, Err(KeyError::Gone(1))));
-    // A call that read the state earlier still gets its answer.
+    // A call that read the state earlier can still open the secret.
     assert_eq!(opened(&keys, &before).unwrap(), "hunter2");
 }
 
@@ -97,7 +97,7 @@ fn a_root_key_is_replaced_and_the_former_one_opens_nothing() {
     apply(&mut state, rewrap);
     assert_eq!((ids(&keys, &state), keys.active_root_key(&state).unwrap()), (vec![new_id, old_id], new_id));
     let shown = keys.peer_root_keys(&state)[0].id();
-    assert_eq!(shown, old_id, "peers' certificates stay under the former key until it is given up");
+    assert_eq!(shown, old_id, "peers' certificates stay under the former key until it is retired");
     assert_eq!(opened(&keys, &state).unwrap(), "hunter2");
     let refused = former.check(&state).unwrap_err();
     let message = refused.to_string();
@@ -107,12 +107,12 @@ fn a_root_key_is_replaced_and_the_former_one_opens_nothing() {
     let finish =
         model::command::FinishRootKey { id: old_id, nodes: [NodeId(1)].into(), reason: "test".into() };
     apply(&mut state, finish);
-    assert_eq!(ids(&keys, &state), [new_id], "peers are not known by a retired key");
+    assert_eq!(ids(&keys, &state), [new_id], "a retired key does not authenticate peers");
     assert_eq!(keys.peer_root_keys(&state)[0].id(), new_id);
 }
 
 #[test]
-fn keys_that_do_not_open_what_there_is_are_not_taken() {
+fn root_keys_that_cannot_unwrap_the_data_keys_are_rejected() {
     let [old, new] = roots();
     let keys = Keyring::new(vec![old]);
     let mut state = State::default();
@@ -127,7 +127,7 @@ fn keys_that_do_not_open_what_there_is_are_not_taken() {
 }
 
 #[test]
-fn an_altered_data_key_is_not_called_a_wrong_root_key() {
+fn an_altered_data_key_is_not_reported_as_a_wrong_root_key() {
     let keys = Keyring::new(vec![RootKey::generate()]);
     let mut state = State::default();
     let mut altered = added(&keys, &state);

@@ -1,5 +1,6 @@
-//! The Ed25519 keys of webhooks. They are derived from the signing key, and so replaced with it. Each consumer has its own, so that one
-//! partner cannot pass its messages on to another as the cluster's.
+//! The Ed25519 keys that sign webhooks. They are derived from the signing key, and so are rotated with it. Each
+//! consumer has its own key, so that one partner cannot replay its messages to another as if they came from the
+//! cluster.
 
 use aws_lc_rs::{
     hkdf,
@@ -16,7 +17,7 @@ use super::{KeyError, Keyring, signing::jwk};
 const PURPOSE: &[u8] = b"revolve/webhook/";
 
 impl Keyring {
-    /// One for each published signing key, the oldest first. All of them sign.
+    /// Returns one key for each published signing key, oldest first. Messages are signed with all of them.
     pub(crate) fn webhook_keys(
         &self,
         state: &State,
@@ -32,17 +33,17 @@ impl Keyring {
         state.published_signing_keys().map(derive).collect()
     }
 
-    /// The public keys as a JWK set. The member `whpk` has each as Standard Webhooks writes it.
+    /// Returns the public keys as a JWK set. The member `whpk` holds each key in the Standard Webhooks format.
     pub(crate) fn webhook_verification_keys(
         &self,
         state: &State,
         consumer: &ConsumerName,
     ) -> Result<Value, KeyError> {
-        let shown = |key: &Ed25519KeyPair| {
-            let mut shown = jwk(key);
-            shown["whpk"] = format!("whpk_{}", STANDARD.encode(key.public_key())).into();
-            shown
+        let to_jwk = |key: &Ed25519KeyPair| {
+            let mut value = jwk(key);
+            value["whpk"] = format!("whpk_{}", STANDARD.encode(key.public_key())).into();
+            value
         };
-        Ok(json!({ "keys": self.webhook_keys(state, consumer)?.iter().map(shown).collect::<Vec<_>>() }))
+        Ok(json!({ "keys": self.webhook_keys(state, consumer)?.iter().map(to_jwk).collect::<Vec<_>>() }))
     }
 }

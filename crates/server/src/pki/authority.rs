@@ -13,13 +13,13 @@ pub(crate) fn authority(root: &RootKey) -> Result<Authority, TlsError> {
     Authority::derive(&root.derive(PURPOSE), Kind::Client)
 }
 
-/// The name in the certificate that the node with this configuration issues itself; none while it has no id.
+/// Returns the name in the self-issued certificate of the configured node, or `None` while the node has no id.
 #[must_use]
 pub fn server_certificate_name(config: &Config) -> Option<String> {
     config.node_id().map(server_name)
 }
 
-/// The name in the certificate of a node's client port, beside its addresses.
+/// The name in the certificate of a node's client port, in addition to its addresses.
 pub(crate) fn server_name(node: NodeId) -> String {
     format!("{node}.client.revolve")
 }

@@ -1,5 +1,5 @@
-//! Client certificates that the holder of the root key makes without asking the cluster: in files for the first operator, and
-//! for ten minutes for a few calls.
+//! Client certificates that the holder of the root key issues without contacting the cluster: certificate files for the
+//! first operator, and ten-minute certificates for a few calls.
 
 use std::{
     io,
@@ -38,8 +38,8 @@ pub fn temporary_certificate(root: &RootKey, name: &str) -> Result<TemporaryCert
     Ok(TemporaryCertificate { ca: authority.pem().to_owned(), certificate, key })
 }
 
-/// One certificate for each root key of this configuration, to be tried in turn: while a root key is replaced, the cluster may
-/// accept those of either.
+/// Issues one certificate for each configured root key. Try them in turn: while a root key is being replaced, the
+/// cluster may accept either.
 pub fn temporary_certificates(config: &Config, name: &str) -> Result<Vec<TemporaryCertificate>, PkiError> {
     let roots = RootKeyFiles::new(config).read()?;
     let mut certificates =
@@ -70,7 +70,7 @@ pub enum PkiError {
     File { path: PathBuf, source: io::Error },
 }
 
-/// Writes `ca.pem`, `NAME.pem` and `NAME.key` into `folder`. A `ca.pem` that exists stays; the others must not exist.
+/// Writes `ca.pem`, `NAME.pem` and `NAME.key` into `folder`. An existing `ca.pem` is kept; the others must not exist.
 pub fn issue_files(
     root: &RootKey,
     folder: &Path,
@@ -115,21 +115,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_made_fits_together_is_private_and_is_not_overwritten() {
+    fn issued_files_match_are_private_and_are_not_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let root = RootKey::generate();
         let hour = Duration::from_secs(3_600);
-        let made = issue_files(&root, folder.path(), "admin", hour).unwrap();
-        let mode = std::fs::metadata(&made.key).unwrap().permissions().mode();
+        let first = issue_files(&root, folder.path(), "admin", hour).unwrap();
+        let mode = std::fs::metadata(&first.key).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        tls::Files { certificate: made.certificate.clone(), key: made.key.clone() }.load().unwrap();
+        tls::Files { certificate: first.certificate.clone(), key: first.key.clone() }.load().unwrap();
         assert!(matches!(issue_files(&root, folder.path(), "admin", hour), Err(PkiError::File { .. })));
         let second = issue_files(&root, folder.path(), "ops", hour).unwrap();
-        assert!(second.ca == made.ca && second.serial != made.serial);
+        assert!(second.ca == first.ca && second.serial != first.serial);
     }
 
     #[test]
-    fn a_pass_is_of_the_authority_and_shows_no_key() {
+    fn a_temporary_certificate_has_the_cluster_ca_and_hides_its_key_in_debug() {
         let root = RootKey::generate();
         let temporary_certificate = temporary_certificate(&root, "joiner").unwrap();
         // The signature differs each time, but the certified key stays the same.

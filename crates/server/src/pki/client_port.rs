@@ -1,4 +1,4 @@
-//! TLS of the client port: the certificate that it shows, the client certificates that it accepts, and those that it issues.
+//! TLS on the client port: its server certificate, and the client certificates that it accepts and issues.
 
 use std::{
     borrow::Borrow,
@@ -34,29 +34,29 @@ use crate::{
     consensus::Consensus,
 };
 
-/// gRPC, and what browsers and Prometheus speak.
+/// `h2` for gRPC, and `http/1.1` for browsers and Prometheus.
 const ALPN: [&str; 2] = ["h2", "http/1.1"];
-/// Longest wait before the expiry is checked again: the clock may be corrected.
+/// Maximum wait between expiry checks, because the clock may be corrected.
 const EXPIRY_CHECK: Duration = Duration::from_secs(1);
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
 /// How often certificate files are checked for changes.
 const FILES_CHECK: Duration = Duration::from_secs(1);
 
-/// Clones share everything.
+/// Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct ClientPortTls(Arc<Inner>);
 
 struct Inner {
     leaf: Leaf,
     clock: Clock,
-    /// One for each root key; the first one issues.
+    /// One CA for each root key. The first one issues certificates.
     authorities: Mutex<Vec<Authority>>,
     own: Own,
-    /// The operator's own certificate, where the configuration names one.
+    /// The operator's own certificate, if one is configured.
     files: Option<Files>,
     trust: Trust,
     connections: Connections,
-    /// None where the port speaks plain text.
+    /// `None` if the port uses plain text.
     config: Option<Arc<ServerConfig>>,
     is_mutual: bool,
     throttle: Throttle,
@@ -109,7 +109,7 @@ impl ClientPortTls {
         })))
     }
 
-    /// Open connections stay. Nothing changes when `roots` is empty.
+    /// Leaves open connections untouched. Fails without changing anything if `roots` is empty.
     pub(crate) fn set_root_keys<K: Borrow<RootKey>>(&self, roots: &[K]) -> Result<(), TlsError> {
         let authorities = derive(roots)?;
         self.0.trust.replace(&authorities)?;
@@ -122,7 +122,7 @@ impl ClientPortTls {
         self.authorities().iter().map(Authority::pem).collect()
     }
 
-    /// The fingerprint that a join token carries; none where the port speaks plain text.
+    /// The CA fingerprint that a join token carries, or `None` if the port uses plain text.
     pub(crate) fn authority_fingerprint(&self) -> Option<[u8; 32]> {
         self.0.config.as_ref()?;
         self.authorities().first().map(Authority::fingerprint)
@@ -149,18 +149,19 @@ impl ClientPortTls {
         authority(root)?.sign(request, &leaf, serial, &self.0.clock)
     }
 
-    /// When the server certificate expires; none where the port speaks plain text.
+    /// When the server certificate expires, or `None` if the port uses plain text.
     pub(crate) fn expires(&self) -> Option<Time> {
         let end = Time(u64::try_from(self.0.own.facts().not_after.as_millis()).unwrap_or(u64::MAX));
         self.0.config.as_ref().map(|_| end)
     }
 
-    /// How long the certificates are good that this node issues itself.
+    /// The lifetime of the certificates that this node issues to itself.
     pub(crate) fn lifetime(&self) -> Span {
         Span(u64::try_from(self.0.leaf.lifetime.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// The connections whose handshake succeeds. Gives the listener back where the port speaks plain text.
+    /// Returns a stream of the connections whose handshake succeeds. Returns the listener as the error if the port uses
+    /// plain text.
     pub(crate) fn incoming(
         &self,
         listener: TcpListener,
@@ -169,7 +170,7 @@ impl ClientPortTls {
     ) -> Result<ReceiverStream<std::io::Result<AcceptedConnection>>, TcpListener> {
         let Some(config) = &self.0.config else { return Err(listener) };
         let tls = self.clone();
-        let accepting = AcceptOptions {
+        let options = AcceptOptions {
             config: Arc::clone(config),
             connections: self.0.connections.clone(),
             refused: Arc::new(move |from: SocketAddr, refusal| {
@@ -181,7 +182,7 @@ impl ClientPortTls {
             }),
             shutdown,
         };
-        Ok(accept(listener, accepting))
+        Ok(accept(listener, options))
     }
 
     /// Renews the server certificate before it expires, or reloads its files when they change, until `shutdown`.
@@ -204,7 +205,7 @@ impl ClientPortTls {
                     }
                     Err(error) => {
                         let error = &error as &dyn Error;
-                        tracing::error!(error, "the certificate of the client port cannot be renewed");
+                        tracing::error!(error, "failed to renew the certificate of the client port");
                         RENEWAL_RETRY
                     }
                 }
@@ -224,7 +225,7 @@ impl ClientPortTls {
             if stamp == loaded || stamp.is_none() {
                 continue;
             }
-            // Files that are half written fail, and change once more.
+            // Partly written files fail to load, but their stamp changes again when the write completes.
             loaded = stamp;
             match self.reload_files() {
                 Ok(()) => {
@@ -255,23 +256,23 @@ impl ClientPortTls {
         self.0.own.replace(issued.certified()?)
     }
 
-    /// Refuses client certificates that are revoked in `state`, and cuts their connections.
+    /// Refuses client certificates that are revoked in `state`, and closes their connections.
     pub(crate) fn apply_revocations(&self, state: &State) {
         let serials: BTreeSet<String> = state.revoked_serials().map(ToString::to_string).collect();
-        let cut = self.0.connections.revoke(serials, BTreeSet::new());
-        if cut > 0 {
-            tracing::warn!(connections = cut, "connections with a revoked certificate were cut");
+        let closed = self.0.connections.revoke(serials, BTreeSet::new());
+        if closed > 0 {
+            tracing::warn!(connections = closed, "connections with a revoked certificate were closed");
         }
     }
 
-    /// Applies new revocations, and cuts connections whose certificate has expired, until `shutdown`.
+    /// Applies new revocations, and closes connections whose certificate has expired, until `shutdown`.
     pub(crate) async fn watch_revocations(self, consensus: Arc<dyn Consensus>, shutdown: CancellationToken) {
         let version = || consensus.local().certificates().digest();
         let apply = || self.apply_revocations(&consensus.local());
         self.0.connections.keep_good(&self.0.clock, consensus.watch(), version, apply, shutdown).await;
     }
 
-    /// Lets clients of these external authorities (PEM) connect, in place of the former ones.
+    /// Replaces the external CAs (PEM) whose client certificates are accepted.
     pub(crate) fn invite(&self, authorities: &BTreeSet<String>) -> Result<(), TlsError> {
         self.0.trust.invite(&authorities.iter().map(String::as_str).collect::<Vec<_>>())
     }
@@ -292,14 +293,14 @@ fn issuer(authorities: &[Authority]) -> Result<&Authority, TlsError> {
     authorities.first().ok_or(TlsError::NoAuthority)
 }
 
-/// The names and addresses that clients may call this node by.
+/// Returns the host names and addresses under which clients may reach this node.
 fn host_names(config: &Config) -> Vec<String> {
     let mut names = BTreeSet::from([server_name(NodeId(config.node))]);
     let ip = config.listen.client.ip();
     if !ip.is_unspecified() {
         names.insert(ip.to_string());
     }
-    // The peer address too: a node that joins may know no other name.
+    // Include the peer address, because a joining node may know no other name.
     let addresses = [&config.listen.advertise, &config.listen.advertise_peer].into_iter().flatten();
     let addresses = addresses.chain(config.peers.get(&config.node.to_string()));
     let hosts = addresses.filter_map(|address| address.rsplit_once(':'));
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_called_by_all_its_names() {
+    fn the_certificate_covers_all_names_of_the_node() {
         let named = host_names(&config("[certificates]\nnames = [\"lb.example.org\"]"));
         let expected =
             ["127.0.0.1", "db.example.org", "lb.example.org", "localhost", "node-1.client.revolve"];
@@ -339,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn another_root_key_is_shown_at_once_and_both_are_handed_out() {
+    fn a_new_root_key_reissues_the_certificate_and_both_cas_are_published() {
         let (old, new) = (RootKey::generate(), RootKey::generate());
         let port = ClientPortTls::new(&config(""), &[&old], clock()).unwrap();
         let before = port.0.own.facts().serial;

@@ -5,43 +5,54 @@ use std::net::IpAddr;
 use tonic::codegen::http::Uri;
 use workers::RootKey;
 
-use super::{TemporaryCertificate, temporary_certificate};
+use super::{PkiError, TemporaryCertificate, temporary_certificate};
 
 /// The name in the certificate of a node that has no id yet.
 const NEW_NODE: &str = "new-node";
 
 #[derive(Clone, Debug, Default)]
 pub struct TlsOptions {
-    /// Whether a loopback address without a scheme is called in plain text.
+    /// Whether to connect in plain text to a loopback address that has no scheme.
     pub plain: bool,
-    /// The CA certificate of servers with certificates of their own, PEM. Otherwise it follows from the root key.
+    /// The CA certificate (PEM) of servers that use custom certificates. By default the CA is derived from the root
+    /// key.
     pub ca: Option<String>,
 }
 
-/// The URL of a client port, and the certificate to call it with; none for plain text, which is refused beyond loopback. The error
-/// is for people.
+#[derive(Debug, thiserror::Error)]
+pub enum EndpointError {
+    #[error("`{server}` is not an address such as `node-1.example:7800`")]
+    InvalidAddress { server: String },
+    #[error("`{server}` uses plain text, which is allowed only on loopback")]
+    PlaintextBeyondLoopback { server: String },
+    #[error("`{scheme}` is neither `https` nor `http`")]
+    UnsupportedScheme { scheme: String },
+    #[error(transparent)]
+    Certificate(#[from] PkiError),
+}
+
+/// Returns the URL of a client port and the client certificate to connect with. There is no certificate for plain
+/// text, which is allowed only on loopback.
 pub fn client_endpoint(
     root: &RootKey,
     server: &str,
     tls: &TlsOptions,
-) -> Result<(String, Option<TemporaryCertificate>), String> {
+) -> Result<(String, Option<TemporaryCertificate>), EndpointError> {
     let (scheme, address) = server.split_once("://").unwrap_or(("", server));
     let uri: Uri = format!("https://{address}")
         .parse()
-        .map_err(|_| format!("`{server}` is not an address such as `node-1.example:7800`"))?;
+        .map_err(|_| EndpointError::InvalidAddress { server: server.to_owned() })?;
     let is_loopback = is_loopback(uri.host());
     match scheme {
-        "http" if !is_loopback => {
-            Err(format!("`{server}` would be asked in plain text, which is for loopback alone"))
-        }
+        "http" if !is_loopback => Err(EndpointError::PlaintextBeyondLoopback { server: server.to_owned() }),
         "http" => Ok((server.to_owned(), None)),
         "" if tls.plain && is_loopback => Ok((format!("http://{address}"), None)),
         "" | "https" => {
-            let mut certificate = temporary_certificate(root, NEW_NODE).map_err(|error| error.to_string())?;
+            let mut certificate = temporary_certificate(root, NEW_NODE)?;
             certificate.ca = tls.ca.clone().unwrap_or(certificate.ca);
             Ok((format!("https://{address}"), Some(certificate)))
         }
-        other => Err(format!("`{other}` is neither `https` nor `http`")),
+        other => Err(EndpointError::UnsupportedScheme { scheme: other.to_owned() }),
     }
 }
 
@@ -55,11 +66,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_text_is_for_loopback_and_only_where_it_is_asked_for() {
+    fn plain_text_is_used_only_on_loopback_and_on_request() {
         let (root, plain) = (RootKey::generate(), TlsOptions { plain: true, ca: None });
         let url = |server: &str, tls: &TlsOptions| {
             client_endpoint(&root, server, tls)
                 .map(|(url, temporary_certificate)| (url, temporary_certificate.is_some()))
+                .map_err(|error| error.to_string())
         };
         let tls = |url: &str| Ok((url.to_owned(), true));
         let open = |url: &str| Ok((url.to_owned(), false));
@@ -67,7 +79,7 @@ mod tests {
         assert_eq!(url("127.0.0.1:7800", &plain), open("http://127.0.0.1:7800"));
         assert_eq!(url("node-1.example:7800", &plain), tls("https://node-1.example:7800"));
         assert_eq!(url("http://[::1]:7800", &TlsOptions::default()), open("http://[::1]:7800"));
-        assert!(url("http://node-1.example:7800", &plain).unwrap_err().contains("for loopback alone"));
+        assert!(url("http://node-1.example:7800", &plain).unwrap_err().contains("only on loopback"));
         assert!(url("ftp://localhost:1", &plain).is_err() && url("a b", &plain).is_err());
         let own = TlsOptions { plain: false, ca: Some("theirs".into()) };
         assert_eq!(client_endpoint(&root, "n:1", &own).unwrap().1.unwrap().ca, "theirs");

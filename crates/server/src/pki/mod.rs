@@ -10,4 +10,4 @@ pub(crate) use authority::{authority, server_name};
 pub use client_certificate::{
     IssuedFiles, PkiError, TemporaryCertificate, issue_files, temporary_certificate, temporary_certificates,
 };
-pub use endpoint::{TlsOptions, client_endpoint};
+pub use endpoint::{EndpointError, TlsOptions, client_endpoint};

@@ -1,4 +1,5 @@
-//! The secrets with which Revolve logs in at targets and stores: as declared, or with the value of a credential that rotates them.
+//! Resolves the secrets with which Revolve logs in to targets and stores: either the declared ones, or the value of the
+//! credential that rotates them.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,7 +26,7 @@ use workers::{
 
 use super::task::{Secrets, TaskError, open, opened};
 
-/// How often a step is repeated that was refused while Revolve's own password may have changed.
+/// How many times a refused step is retried, because Revolve's own password may have just changed.
 const REFUSALS_RETRIED: u32 = 2;
 
 pub(crate) fn of_target(
@@ -40,8 +41,9 @@ pub(crate) fn of_target(
     }
 }
 
-/// The credential that rotates a target's administrative login. It may be declared for another target at the same server.
-/// Such a target must have been declared with the same user and secret, which shows that it is entitled to the login.
+/// Finds the credential that rotates a target's administrative login. It may be declared for another target on the same
+/// server. In that case both targets must be declared with the same user and secret, which proves that this target is
+/// entitled to the login.
 fn admin_credential<'a>(
     state: &'a State,
     secrets: &dyn Secrets,
@@ -74,7 +76,7 @@ fn has_same_declared_secret(
     Ok(!one.is_empty() && aws_lc_rs::constant_time::verify_slices_are_equal(one, other).is_ok())
 }
 
-/// Says for each other target with the same administrative user whether it follows the rotation of `credential`.
+/// Reports, for each other target with the same administrative user, whether it follows the rotation of `credential`.
 pub(crate) fn shared_admin_obstacles(
     state: &State,
     secrets: &dyn Secrets,
@@ -107,7 +109,7 @@ fn declared(state: &State, secrets: &dyn Secrets, target: &Target) -> Result<Opt
     Ok(opened.transpose()?.map(Material::from_text))
 }
 
-/// As a JSON object.
+/// Returns a store's access secrets as a JSON object.
 pub(super) fn of_store(
     state: &State,
     secrets: &dyn Secrets,
@@ -124,21 +126,22 @@ pub(super) fn of_store(
         with_version(state, secrets, fields.map(Material::new), own, versions(state, own).first().copied())?;
     Ok(access.map(|access| {
         let fields: BTreeMap<_, _> = access.iter().map(|(name, it)| (name, it.expose_secret())).collect();
-        serde_json::to_string(&fields).expect("texts can be written as JSON").into()
+        serde_json::to_string(&fields).expect("strings serialize to JSON").into()
     }))
 }
 
-/// Performs a step. While the target's administrative password changes, only a login shows which one is valid.
+/// Performs a step. While the target's administrative password is being rotated, test logins determine which version is
+/// valid.
 pub(super) async fn perform(
     state: &State,
     secrets: &dyn Secrets,
     mut task: Task,
     tools: &Arc<dyn Tools>,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<StepOutcome, TaskError> {
     let declared_target = task.target.clone();
     let Some(own) = admin_credential(state, secrets, &declared_target)? else {
-        return Ok(workers::perform(task, Arc::clone(tools), within).await);
+        return Ok(workers::perform(task, Arc::clone(tools), timeout).await);
     };
     if task.step == Step::Install
         && matches!(&task.subject, Subject::Rotation(it) if it.credential == own.name)
@@ -147,7 +150,7 @@ pub(super) async fn perform(
         let failure = Failure { class: fault.class, message: fault.message };
         return Ok(StepOutcome::Failed { failure, retry_after: Span::minutes(1) });
     }
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let mut numbers = versions(state, own);
     let is_own_step =
         matches!(&task.subject, Subject::Rotation(it) if it.credential == own.name) && own.rotates_itself();
@@ -155,21 +158,22 @@ pub(super) async fn perform(
         let candidate = own.rotation.and_then(|id| state.rotations().get(&id)?.to);
         numbers.extend(candidate.filter(|number| !numbers.contains(number)));
         let declared = declared(state, secrets, &task.target)?;
-        // The declared secret comes last: with it an operator recovers from a password that somebody has changed.
+        // Try the declared secret last. It lets an operator recover after the password was changed outside Revolve.
         for number in numbers.into_iter().map(Some).chain([None]) {
             let access = with_version(state, secrets, declared.clone(), own, number)?;
             let (Some(material), Some(link)) = (&access, &own.access_for) else { continue };
             let login =
                 Login::new(own.strategy.successor_of(None), SecretString::from(material.get(&link.field)));
             let trial = Trial { target: task.target.clone(), access: access.clone(), login };
-            if workers::try_login(trial, Arc::clone(tools), within / 6).await.0 == Liveness::Live {
+            if workers::try_login(trial, Arc::clone(tools), timeout / 6).await.0 == Liveness::Live {
                 task.access = access;
                 break;
             }
         }
     }
     let may_retry = task.failures < REFUSALS_RETRIED;
-    let mut outcome = workers::perform(task, Arc::clone(tools), within.saturating_sub(begun.elapsed())).await;
+    let mut outcome =
+        workers::perform(task, Arc::clone(tools), timeout.saturating_sub(started.elapsed())).await;
     if let StepOutcome::Failed { failure, retry_after } = &mut outcome
         && failure.class == FailureClass::WrongCredential
         && may_retry
@@ -179,7 +183,7 @@ pub(super) async fn perform(
     Ok(outcome)
 }
 
-/// The versions that may be valid, the more likely one first.
+/// Returns the versions that may be valid, most likely first.
 fn versions(state: &State, own: &Credential) -> Vec<u32> {
     let rotation = own.rotation.and_then(|id| state.rotations().get(&id));
     let order = match rotation.filter(|_| matches!(own.strategy, Strategy::SingleUser { .. })) {

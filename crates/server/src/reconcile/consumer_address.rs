@@ -1,4 +1,4 @@
-//! Applies a credential's own database and consumer address to its target, as the parameters that the target's kind has for them.
+//! Overrides a target's parameters with a credential's own database and consumer address.
 
 use api::FieldError;
 use model::resource::{credential::ConsumerAddress, target::Target};

@@ -1,5 +1,5 @@
-//! Replaces a data key. The leader seals everything under it again, one bounded batch at a time, and then destroys it. It
-//! keeps no state of its own, so that another leader can go on.
+//! Retires a data key. The leader reseals all values under that key in bounded batches, and then destroys it. The loop
+//! keeps no state of its own, so another leader can take over.
 
 use std::time::Duration;
 
@@ -18,24 +18,24 @@ const BATCH_VALUES: usize = 64;
 const BATCH_BYTES: usize = 128 * 1024;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a retired key stays, so that calls that still seal with it can end.
+/// How long a retired key is kept, so that calls that still seal with it can finish.
 const GRACE: Span = Span::seconds(10);
 
-const _: () = assert!(BATCH_VALUES <= caps::RESEALED, "the model takes a batch");
+const _: () = assert!(BATCH_VALUES <= caps::RESEALED, "a batch must fit the model's limit");
 
 pub async fn run(context: Context, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
     let mut cursor = None;
     loop {
-        let leads = changes.borrow_and_update().is_leader;
-        let mut patience = POLL_INTERVAL;
-        if leads {
-            patience = run_once(&context, &mut cursor).await;
+        let is_leader = changes.borrow_and_update().is_leader;
+        let mut max_wait = POLL_INTERVAL;
+        if is_leader {
+            max_wait = run_once(&context, &mut cursor).await;
         }
-        if patience.is_zero() && !shutdown.is_cancelled() {
+        if max_wait.is_zero() && !shutdown.is_cancelled() {
             continue;
         }
-        if !context.wake(&mut changes, patience, &shutdown).await {
+        if !context.wake(&mut changes, max_wait, &shutdown).await {
             return;
         }
     }
@@ -58,7 +58,7 @@ async fn run_once(context: &Context, cursor: &mut Option<Place>) -> Duration {
     }
     let values = batch(context, &state, old.id, cursor);
     if values.is_empty() {
-        // Everything was visited. What is left was added meanwhile, or could not be opened.
+        // The scan is complete. Any remaining values were added in the meantime or could not be opened.
         *cursor = None;
         return POLL_INTERVAL;
     }
@@ -69,14 +69,15 @@ async fn run_once(context: &Context, cursor: &mut Option<Place>) -> Duration {
     })
 }
 
-/// The next values under `key`, sealed again. Moves the cursor past them.
+/// Reseals the next values that are sealed under `key`, and moves the cursor past them.
 fn batch(context: &Context, state: &State, key: u32, cursor: &mut Option<Place>) -> Vec<ResealedValue> {
     let (mut values, mut bytes) = (Vec::new(), 0);
     let after = cursor.clone();
-    for (place, held) in state.sealed_after(after.as_ref()).filter(|(_, held)| held.key() == Some(key)) {
-        if let Some(sealed) = context.executor.reseal(state, &place, held) {
+    for (place, stored) in state.sealed_after(after.as_ref()).filter(|(_, stored)| stored.key() == Some(key))
+    {
+        if let Some(sealed) = context.executor.reseal(state, &place, stored) {
             bytes += sealed.as_bytes().len();
-            values.push(ResealedValue { place: place.clone(), was: held.digest(), sealed });
+            values.push(ResealedValue { place: place.clone(), was: stored.digest(), sealed });
         }
         *cursor = Some(place);
         if values.len() >= BATCH_VALUES || bytes >= BATCH_BYTES {
@@ -86,17 +87,17 @@ fn batch(context: &Context, state: &State, key: u32, cursor: &mut Option<Place>)
     values
 }
 
-/// None when it was not committed.
+/// Returns `None` if the command was refused or not committed.
 async fn propose(context: &Context, command: Command) -> Option<Duration> {
     let action = command.action();
     match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command).await {
         Ok(Ok(_)) => Some(Duration::ZERO),
         Ok(Err(refusal)) => {
-            tracing::info!(action, code = refusal.code.as_str(), %refusal, "not yet");
+            tracing::info!(action, code = refusal.code.as_str(), %refusal, "the command was refused; retrying");
             None
         }
         Err(error) => {
-            tracing::debug!(action, %error, "not proposed; retrying");
+            tracing::debug!(action, %error, "proposal failed; retrying");
             None
         }
     }
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everything_is_sealed_anew_in_bounded_batches_and_then_the_old_key_goes() {
+    async fn all_values_are_resealed_in_bounded_batches_before_the_old_key_is_destroyed() {
         let (cluster, keys) = replaced();
         let shutdown = CancellationToken::new();
         let running = tokio::spawn(run(context(&cluster, &keys), shutdown.clone()));
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_leader_goes_on_where_the_first_one_was() {
+    async fn a_new_leader_resumes_the_work() {
         let (cluster, keys) = replaced();
         let mut cursor = None;
         let first = context(&cluster, &keys);
@@ -209,13 +210,13 @@ mod tests {
         while cluster.local().sealed_under(1) > 0 {
             run_once(&second, &mut fresh).await;
         }
-        // The former leader harms nothing.
+        // The former leader does no harm.
         run_once(&first, &mut cursor).await;
         assert_eq!(cluster.local().sealed_under(2), TARGETS as u64);
     }
 
     #[tokio::test]
-    async fn what_cannot_be_opened_keeps_its_key_alive() {
+    async fn a_value_that_cannot_be_opened_keeps_its_key_alive() {
         let (cluster, keys) = replaced();
         let moved = cluster.local().sealed_at(&place(0)).unwrap().clone();
         let state = cluster.local();

@@ -1,4 +1,4 @@
-//! Performs steps at real targets and stores, and makes the first data key and token.
+//! Performs steps at real targets and stores, and creates the first data key and token.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ use crate::{auth::bootstrap_token::BootstrapToken, keys::Keyring, time_zones::Ne
 
 /// The reason in the audit log.
 const FIRST_DATA_KEY: &str = "the cluster is formed";
-/// How long the removal of a login waits for its measurement. The login is refused by then.
+/// How long the removal of a login waits for its measurement. The target already refuses the login at that point.
 const MEASURE_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct NodeExecutor {
@@ -49,7 +49,7 @@ impl StepExecutor for NodeExecutor {
         if state.data_key().is_none() {
             match self.keys.new_data_key(state, FIRST_DATA_KEY.to_owned()) {
                 Ok(added) => commands.push(added.into()),
-                Err(error) => tracing::error!(%error, "the cluster cannot be given its data key"),
+                Err(error) => tracing::error!(%error, "failed to create the cluster's first data key"),
             }
         }
         if state.tokens().is_empty() {
@@ -68,7 +68,7 @@ impl StepExecutor for NodeExecutor {
 
     fn reseal(&self, state: &State, place: &Place, sealed: &Ciphertext) -> Option<Ciphertext> {
         let resealed = self.keys.reseal(state, place, sealed);
-        // The value stays under its old key, which is kept for that.
+        // On failure the value stays sealed under its old key, which is therefore not destroyed.
         resealed.inspect_err(|error| tracing::error!(%place, %error, "cannot reseal a secret")).ok()
     }
 
@@ -77,11 +77,11 @@ impl StepExecutor for NodeExecutor {
         state: &'a State,
         credential: &'a CredentialName,
         version: u32,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'a, (Liveness, String)> {
         Box::pin(async move {
             match task::login_probe(state, &*self.keys, credential, version) {
-                Ok(trial) => workers::try_login(trial, Arc::clone(&self.tools), within).await,
+                Ok(trial) => workers::try_login(trial, Arc::clone(&self.tools), timeout).await,
                 Err(error) => (Liveness::Unknown, error.to_string_with_causes()),
             }
         })
@@ -91,17 +91,22 @@ impl StepExecutor for NodeExecutor {
         &'a self,
         state: &'a State,
         credential: &'a CredentialName,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'a, StoreLook> {
         Box::pin(async move {
             let row = state.credentials().get(credential).filter(|row| !row.stores.is_empty());
             match row.map(|row| task::publication(state, &*self.keys, row)) {
                 Some(Ok(published)) => {
-                    workers::look_at_stores(published, Arc::clone(&self.tools), within, RepairMode::WhereSafe)
-                        .await
+                    workers::look_at_stores(
+                        published,
+                        Arc::clone(&self.tools),
+                        timeout,
+                        RepairMode::WhereSafe,
+                    )
+                    .await
                 }
                 Some(Err(error)) => {
-                    tracing::info!(%credential, error = error.to_string_with_causes(), "its stores cannot be checked");
+                    tracing::info!(%credential, error = error.to_string_with_causes(), "failed to check the credential's stores");
                     StoreLook::default()
                 }
                 None => StoreLook::default(),
@@ -131,10 +136,10 @@ impl StepExecutor for NodeExecutor {
         &'a self,
         state: &'a State,
         row: &'a Notification,
-        news: FindingChanges,
+        changes: FindingChanges,
         now: Time,
     ) -> BoxFuture<'a, RecordNews> {
-        Box::pin(delivery::tell(state, &*self.keys, row, news, now))
+        Box::pin(delivery::tell(state, &*self.keys, row, changes, now))
     }
 
     fn perform<'a>(
@@ -142,11 +147,11 @@ impl StepExecutor for NodeExecutor {
         state: &'a State,
         work: &'a Work,
         fence: u64,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'a, StepOutcome> {
         Box::pin(async move {
             tracing::debug!(job = %work.job, step = work.step.as_str(), fence, "performing");
-            self.perform_step(state, work, within).await.unwrap_or_else(|error| error.outcome())
+            self.perform_step(state, work, timeout).await.unwrap_or_else(|error| error.outcome())
         })
     }
 }
@@ -156,7 +161,7 @@ impl NodeExecutor {
         &self,
         state: &State,
         work: &Work,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<StepOutcome, TaskError> {
         if former_servers::is_needless(state, work) {
             return Ok(StepOutcome::Done {
@@ -165,10 +170,10 @@ impl NodeExecutor {
         }
         let started = tokio::time::Instant::now();
         let task = task::build(state, &*self.keys, work)?;
-        let endings = former_servers::endings(state, &*self.keys, work, &task)?;
-        let outcome = access::perform(state, &*self.keys, task, &self.tools, within).await?;
-        let left = within.saturating_sub(started.elapsed());
-        Ok(former_servers::end(endings, outcome, work.job, &self.tools, left).await)
+        let former_logins = former_servers::endings(state, &*self.keys, work, &task)?;
+        let outcome = access::perform(state, &*self.keys, task, &self.tools, timeout).await?;
+        let remaining = timeout.saturating_sub(started.elapsed());
+        Ok(former_servers::end(former_logins, outcome, work.job, &self.tools, remaining).await)
     }
 }
 

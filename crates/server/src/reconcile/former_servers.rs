@@ -1,4 +1,5 @@
-//! Extends the proof that a login has ended to the servers that its target named before the address changed.
+//! Invalidates a login, and proves that it is refused, on the servers that its target pointed to before its address
+//! changed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,11 +20,11 @@ use workers::{
 
 use super::task::{Secrets, TaskError, opened};
 
-/// How the name of such a place begins.
+/// Prefix of the place name of a former server.
 const PLACE_PREFIX: &str = "old server ";
 const RETRY_AFTER: Span = Span::seconds(15);
 
-/// One login to end on one former server.
+/// One login to invalidate on one former server.
 pub(super) struct FormerServerLogin {
     /// The version of the credential; 0 for the login of a grant.
     version: u32,
@@ -31,16 +32,16 @@ pub(super) struct FormerServerLogin {
     login: FormerLogin,
 }
 
-/// What a step has to end on former servers. Only the proof does anything there.
+/// Returns the logins that a step must invalidate on former servers. Only `ProveRefused` has any.
 pub(super) fn endings(
     state: &State,
     secrets: &dyn Secrets,
     work: &Work,
     task: &Task,
 ) -> Result<Vec<FormerServerLogin>, TaskError> {
-    let mut endings = Vec::new();
+    let mut logins = Vec::new();
     let mut add = |version: u32, created, login: &Login, survivors: &[Login], role: Option<&String>| {
-        endings.extend(state.former_servers_of(&task.target.name, created).map(|server| FormerServerLogin {
+        logins.extend(state.former_servers_of(&task.target.name, created).map(|server| FormerServerLogin {
             version,
             place: format!("{PLACE_PREFIX}{}", server.address),
             login: FormerLogin {
@@ -58,9 +59,9 @@ pub(super) fn endings(
             for version in state.versions_of(name).filter(|it| it.state.is_live() && it.sealed.is_some()) {
                 survivors.extend(opened(state, secrets, name, version.number)?.map(|it| it.login));
             }
-            for held in &rotation.retiring {
-                if let Some(version) = state.versions().get(&(name.clone(), held.number)) {
-                    add(held.number, version.created, &held.login, &survivors, None);
+            for retiring in &rotation.retiring {
+                if let Some(version) = state.versions().get(&(name.clone(), retiring.number)) {
+                    add(retiring.number, version.created, &retiring.login, &survivors, None);
                 }
             }
         }
@@ -71,7 +72,7 @@ pub(super) fn endings(
         }
         (Subject::Rotation(_) | Subject::Grant(_), _, _) => {}
     }
-    Ok(endings)
+    Ok(logins)
 }
 
 fn trial(task: &Task, server: &FormerServer, login: &Login) -> Trial {
@@ -85,7 +86,8 @@ fn trial(task: &Task, server: &FormerServer, login: &Login) -> Trial {
     Trial { target, access, login: login.clone() }
 }
 
-/// Whether a step would repeat at the current server what is only owed at former ones. That would cut sessions that are in use.
+/// Whether a step would repeat on the current server what is outstanding only on former ones. That would close sessions
+/// that are in use.
 pub(super) fn is_needless(state: &State, work: &Work) -> bool {
     let (Job::Rotation(id), Step::Retire | Step::Sever) = (work.job, work.step) else { return false };
     let Some(rotation) = state.rotations().get(&id) else { return false };
@@ -96,17 +98,17 @@ pub(super) fn is_needless(state: &State, work: &Work) -> bool {
     is_retry && unreached.peek().is_some() && unreached.all(|at| at.place.starts_with(PLACE_PREFIX))
 }
 
-/// Ends the logins, and adds the results to the `outcome` of the proof at the current server.
+/// Invalidates the logins, and merges the results into `outcome`, the result of the proof on the current server.
 pub(super) async fn end(
-    endings: Vec<FormerServerLogin>,
+    logins: Vec<FormerServerLogin>,
     outcome: StepOutcome,
     job: Job,
     tools: &Arc<dyn Tools>,
-    within: Duration,
+    timeout: Duration,
 ) -> StepOutcome {
     let (mut note, mut places) = match &outcome {
-        StepOutcome::Done { note } if !endings.is_empty() => (note.clone(), Vec::new()),
-        StepOutcome::Seen { note, places } if !endings.is_empty() => (note.clone(), places.clone()),
+        StepOutcome::Done { note } if !logins.is_empty() => (note.clone(), Vec::new()),
+        StepOutcome::Seen { note, places } if !logins.is_empty() => (note.clone(), places.clone()),
         StepOutcome::Done { .. }
         | StepOutcome::Seen { .. }
         | StepOutcome::Prepared { .. }
@@ -119,21 +121,21 @@ pub(super) async fn end(
         | StepOutcome::InUse { .. } => return outcome,
     };
     let results =
-        join_all(endings.iter().map(|it| end_at_former_server(it.login.clone(), Arc::clone(tools), within)));
-    for (ending, result) in endings.iter().zip(results.await) {
+        join_all(logins.iter().map(|it| end_at_former_server(it.login.clone(), Arc::clone(tools), timeout)));
+    for (former, result) in logins.iter().zip(results.await) {
         let (found, detail) = match result {
             Ok(refusal) => (PlaceStatus::Refused, refusal),
-            Err(fault) => (PlaceStatus::NotReached, with_advice(ending, &fault)),
+            Err(fault) => (PlaceStatus::NotReached, with_advice(former, &fault)),
         };
         if let (Job::Grant(_), PlaceStatus::NotReached) = (job, found) {
             let failure =
-                Failure { class: FailureClass::Unreachable, message: format!("{}: {detail}", ending.place) };
+                Failure { class: FailureClass::Unreachable, message: format!("{}: {detail}", former.place) };
             return StepOutcome::Failed { failure, retry_after: RETRY_AFTER };
         }
-        note.push_str(&format!("; at {}: {}, {detail}", ending.place, found.as_str()));
+        note.push_str(&format!("; at {}: {}, {detail}", former.place, found.as_str()));
         places.push(Sight {
-            version: ending.version,
-            at: AtPlace { place: ending.place.clone(), found, note: detail },
+            version: former.version,
+            at: AtPlace { place: former.place.clone(), found, note: detail },
         });
     }
     if let Job::Grant(_) = job {
@@ -143,9 +145,9 @@ pub(super) async fn end(
 }
 
 /// The advice comes first, because long notes are truncated.
-fn with_advice(ending: &FormerServerLogin, fault: &Fault) -> String {
+fn with_advice(former: &FormerServerLogin, fault: &Fault) -> String {
     format!(
         "(if it is gone, run `revolve target forget-old-servers {}`) {fault}",
-        ending.login.trial.target.name
+        former.login.trial.target.name
     )
 }

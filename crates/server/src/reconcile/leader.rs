@@ -1,5 +1,5 @@
-//! What the leader alone proposes: the first data key and token, which nodes are reachable, a higher feature level, and a
-//! tick when something is due.
+//! Proposes the commands that only the leader issues: the first data key and token, node reachability, feature level
+//! increases, and a tick when something is due.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Context, SYSTEM_ACTOR};
 use crate::consensus::ClusterView;
 
-/// Reachability changes without a log entry, so that the leader looks at least this often.
+/// Reachability changes without a log entry, so the leader polls at least this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a new cluster waits for absent members to report their level.
 const FOUNDERS_AWAITED: Span = Span::seconds(3);
@@ -23,19 +23,19 @@ const FOUNDERS_AWAITED: Span = Span::seconds(3);
 pub async fn run(context: Context, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
     loop {
-        let leads = changes.borrow_and_update().is_leader;
-        let mut patience = POLL_INTERVAL;
-        if leads {
+        let is_leader = changes.borrow_and_update().is_leader;
+        let mut max_wait = POLL_INTERVAL;
+        if is_leader {
             let view = context.consensus.view();
             // The state shows the commands only once they are applied, which wakes this loop again.
             for command in due_commands(&context, &view) {
                 propose(&context, command).await;
             }
             if let Some(due) = context.consensus.local().next_due() {
-                patience = patience.min(context.runtime.until(due).max(Duration::from_millis(1)));
+                max_wait = max_wait.min(context.runtime.until(due).max(Duration::from_millis(1)));
             }
         }
-        if !context.wake(&mut changes, patience, &shutdown).await {
+        if !context.wake(&mut changes, max_wait, &shutdown).await {
             return;
         }
     }
@@ -58,23 +58,24 @@ fn due_commands(context: &Context, view: &ClusterView) -> Vec<Command> {
     commands
 }
 
-/// A new cluster takes no calls before its level has risen: resources declared earlier would lack what the level adds.
+/// Whether the first token must wait for the feature level to be raised. Resources declared before that would lack what
+/// the level adds.
 fn awaits_level(view: &ClusterView, state: &State, now: Time) -> bool {
     let is_unknown =
         state.level() < Level::NEWEST && view.members.iter().any(|member| member.level.is_none());
-    let is_young = state.data_key().is_none_or(|key| now.since(key.created) < FOUNDERS_AWAITED);
-    is_unknown && is_young || level_raise(view, state).is_some()
+    let is_new_cluster = state.data_key().is_none_or(|key| now.since(key.created) < FOUNDERS_AWAITED);
+    is_unknown && is_new_cluster || level_raise(view, state).is_some()
 }
 
-/// The reachable nodes, when the state has others.
+/// Returns a report of the reachable nodes if they differ from those in the state.
 fn reachability_report(view: &ClusterView, state: &State) -> Option<Command> {
     let nodes: BTreeSet<NodeId> = view.reachable.iter().copied().chain([view.node]).collect();
     let differs = state.nodes().values().any(|node| node.reachable != nodes.contains(&node.id));
     differs.then(|| ReportReachable { nodes }.into())
 }
 
-/// Raises the feature level once every member answers and knows a higher one: a node that is away may come back with an
-/// older program.
+/// Raises the feature level once every member responds and supports a higher one. An unreachable node might come back
+/// with an older version.
 fn level_raise(view: &ClusterView, state: &State) -> Option<Command> {
     let to = view.members.iter().map(|member| member.level).min()??;
     (to > state.level()).then(|| RaiseLevel { to }.into())
@@ -85,9 +86,9 @@ async fn propose(context: &Context, command: Command) {
     match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command).await {
         Ok(Ok(_)) => {}
         Ok(Err(refusal)) => {
-            tracing::warn!(action, code = refusal.code.as_str(), %refusal, "refused to the leader")
+            tracing::warn!(action, code = refusal.code.as_str(), %refusal, "the leader's command was refused")
         }
-        Err(error) => tracing::debug!(action, %error, "not proposed; retrying"),
+        Err(error) => tracing::debug!(action, %error, "proposal failed; retrying"),
     }
 }
 
@@ -99,7 +100,7 @@ mod tests {
     use crate::consensus::Member;
 
     #[test]
-    fn the_level_rises_when_every_member_answers_and_knows_it() {
+    fn the_level_rises_when_every_member_responds_and_supports_it() {
         let raise = |levels: &[Option<u32>], state: &State| {
             let member = |level: &Option<u32>| Member { level: level.map(Level), ..Member::default() };
             level_raise(
@@ -108,12 +109,12 @@ mod tests {
             )
         };
         let mut state = State::default();
-        assert_eq!(raise(&[Some(2), Some(1), Some(2)], &state), None, "one runs an older program");
-        assert_eq!(raise(&[Some(2), None, Some(2)], &state), None, "one may come back with an older program");
+        assert_eq!(raise(&[Some(2), Some(1), Some(2)], &state), None, "one runs an older version");
+        assert_eq!(raise(&[Some(2), None, Some(2)], &state), None, "one may come back with an older version");
         assert_eq!(raise(&[], &state), None);
         let command = raise(&[Some(2), Some(3), Some(2)], &state).unwrap();
         assert_eq!(command, RaiseLevel { to: Level(2) }.into());
         drop(state.apply(&StampedCommand { at: Time(1), actor: SYSTEM_ACTOR.into(), command }));
-        assert_eq!(raise(&[Some(2), Some(2)], &state), None, "it is there");
+        assert_eq!(raise(&[Some(2), Some(2)], &state), None, "already at that level");
     }
 }

@@ -1,6 +1,6 @@
-//! Checks logins at their targets, on the leader: once for every version while a restored cluster is observing, and daily
-//! for versions in use otherwise, because somebody may have changed them at the target. It changes nothing there, and keeps
-//! no state of its own.
+//! Checks logins at their targets, on the leader. While a restored cluster is observing, every version is checked once.
+//! Otherwise the versions in use are checked daily, because they may have been changed at the target. The checks do not
+//! modify the target, and the loop keeps no state of its own.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,24 +17,24 @@ use tokio_util::sync::CancellationToken;
 use super::{Context, SYSTEM_ACTOR};
 use crate::service::pace::aside;
 
-/// Versions of one pass, which is one log entry.
+/// Versions per batch. Each batch is one log entry.
 const BATCH: usize = 64;
-/// Most logins at the same time while the cluster only observes.
+/// Maximum number of concurrent logins while the cluster is observing.
 const AT_ONCE: usize = 8;
-/// The same while other work is done.
+/// Maximum number of concurrent logins in normal operation.
 const AT_ONCE_BESIDE_WORK: usize = 2;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for checking all stores of one credential.
 const STORES_TIMEOUT: Duration = Duration::from_secs(20);
-/// Least time between two passes.
+/// Minimum time between two passes.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
-/// Pause when no version is due.
+/// Pause when no version is due, while the cluster is observing.
 const IDLE: Duration = Duration::from_secs(5);
-/// The same while other work is done: looking for due versions reads all of them.
+/// The same pause in normal operation. It is longer because finding due versions scans all of them.
 const IDLE_BESIDE_WORK: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-const _: () = assert!(BATCH <= caps::LOGIN_CHECKS, "the model takes a batch");
+const _: () = assert!(BATCH <= caps::LOGIN_CHECKS, "a batch must fit the model's limit");
 
 /// The version that was checked last.
 type Cursor = Option<(CredentialName, u32)>;
@@ -43,15 +43,16 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
     let mut cursor = None;
     loop {
-        let leads = changes.borrow_and_update().is_leader;
+        let is_leader = changes.borrow_and_update().is_leader;
         let state = context.consensus.local();
-        if leads && (state.is_observing() || state.level() >= Level::SECOND) {
-            // A pass reads all versions, and its own log entry would wake it again. So it runs by time and not by changes.
-            let rested = async {
-                let rest = check_next(&context, &state, &mut cursor).await;
-                context.runtime.sleep(rest).await;
+        if is_leader && (state.is_observing() || state.level() >= Level::SECOND) {
+            // Run on a timer rather than on changes: a pass scans all versions, and its own log entry would trigger
+            // another.
+            let check_and_pause = async {
+                let pause = check_next(&context, &state, &mut cursor).await;
+                context.runtime.sleep(pause).await;
             };
-            if shutdown.run_until_cancelled(rested).await.is_none() {
+            if shutdown.run_until_cancelled(check_and_pause).await.is_none() {
                 return;
             }
         } else {
@@ -74,29 +75,29 @@ async fn check_next(context: &Context, state: &State, cursor: &mut Cursor) -> Du
         *cursor = None;
         return if state.is_observing() { IDLE } else { IDLE_BESIDE_WORK };
     };
-    let at_once = if state.is_observing() { AT_ONCE } else { AT_ONCE_BESIDE_WORK };
+    let concurrency = if state.is_observing() { AT_ONCE } else { AT_ONCE_BESIDE_WORK };
     let confirmed = current_for_stores(context, state, &due).await;
     let confirmed = confirmed.as_deref();
-    let looks = stream::iter(due).map(|(credential, version)| async move {
+    let checks = stream::iter(due).map(|(credential, version)| async move {
         let (found, note) = context.executor.probe_login(state, &credential, version, LOGIN_TIMEOUT).await;
         let stores = look_at_stores(context, confirmed, &credential, version).await;
         (CheckedLogin { credential, version, found, note }, stores)
     });
-    let looks: Vec<_> = looks.buffer_unordered(at_once).collect().await;
-    let (login_checks, stores): (Vec<_>, Vec<_>) = looks.into_iter().unzip();
-    let found = RecordLoginChecks { login_checks, stores: stores.into_iter().flatten().collect() };
-    match context.consensus.propose(SYSTEM_ACTOR.to_owned(), found.into()).await {
+    let checks: Vec<_> = checks.buffer_unordered(concurrency).collect().await;
+    let (login_checks, stores): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
+    let command = RecordLoginChecks { login_checks, stores: stores.into_iter().flatten().collect() };
+    match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command.into()).await {
         Ok(Ok(_)) => *cursor = Some(last),
         Ok(Err(refusal)) => {
-            tracing::info!(code = refusal.code.as_str(), %refusal, "the login checks are not recorded")
+            tracing::info!(code = refusal.code.as_str(), %refusal, "recording the login checks was refused")
         }
-        Err(error) => tracing::debug!(%error, "the login checks are not recorded; retrying"),
+        Err(error) => tracing::debug!(%error, "failed to record the login checks; retrying"),
     }
     MIN_PAUSE
 }
 
-/// A leader-confirmed state for store checks, so that repairs never write stale values. A restored cluster writes nothing until the
-/// restore is confirmed.
+/// A leader-confirmed state for store checks, so that repairs never write stale values. A restored cluster writes
+/// nothing until the restore is confirmed.
 async fn current_for_stores(
     context: &Context,
     state: &State,
@@ -120,13 +121,13 @@ async fn look_at_stores(
     let is_current =
         |row: &&Credential| row.current == Some(version) && row.rotation.is_none() && !row.stores.is_empty();
     state.credentials().get(credential).filter(is_current)?;
-    let look = context.executor.look_at_stores(state, credential, STORES_TIMEOUT).await;
-    for mended in &look.mended {
+    let result = context.executor.look_at_stores(state, credential, STORES_TIMEOUT).await;
+    for mended in &result.mended {
         tracing::warn!(%credential, mended, "a store did not hold the version in use");
     }
-    let (wrong, mended) = (look.in_words(), look.mended.join("; "));
-    let is_worth_telling = !wrong.is_empty() || !mended.is_empty();
-    is_worth_telling.then(|| CheckedStores { credential: credential.clone(), version, wrong, mended })
+    let (wrong, mended) = (result.in_words(), result.mended.join("; "));
+    let should_report = !wrong.is_empty() || !mended.is_empty();
+    should_report.then(|| CheckedStores { credential: credential.clone(), version, wrong, mended })
 }
 
 #[cfg(test)]

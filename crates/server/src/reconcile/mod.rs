@@ -1,4 +1,5 @@
-//! Reconcilers: loops that compare the state with the desired state and act. Each rereads the state on a change and on a timer.
+//! Reconcilers: loops that compare the state with the desired state and act. Each rereads the state on a change and on
+//! a timer.
 
 pub(crate) mod access;
 pub(crate) mod consumer_address;
@@ -42,12 +43,12 @@ pub(crate) use executor::NodeExecutor;
 use crate::consensus::Consensus;
 use runtime::Runtime;
 
-/// The actor in the audit log when nobody asked.
+/// The actor in the audit log for actions that the cluster takes by itself.
 const SYSTEM_ACTOR: &str = "system";
-/// Least time between two reads of the state.
+/// Minimum time between two reads of the state.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
 
-/// What a node can do outside the cluster. The simulation has its own.
+/// A node's side effects outside the cluster. The simulation has its own implementation.
 pub trait StepExecutor: Send + Sync + 'static {
     /// The commands that a new cluster needs first.
     fn bootstrap_commands(&self, state: &State) -> Vec<Command>;
@@ -57,23 +58,23 @@ pub trait StepExecutor: Send + Sync + 'static {
         None
     }
 
-    /// How many steps this node may take at the target at the same time.
+    /// The maximum number of concurrent steps that this node may perform at the target.
     fn steps_at_once(&self, _target: &Target) -> usize {
         usize::MAX
     }
 
-    /// Seals a value again under the active data key. None when it cannot be opened.
+    /// Reseals a value under the active data key. Returns `None` if it cannot be opened.
     fn reseal(&self, _state: &State, _place: &Place, _sealed: &Ciphertext) -> Option<Ciphertext> {
         None
     }
 
-    /// Tries to log in once, and changes nothing at the target. Returns a reason for people as well.
+    /// Tries to log in once, without changing the target. Also returns a human-readable reason.
     fn probe_login<'a>(
         &'a self,
         _state: &'a State,
         _credential: &'a CredentialName,
         _version: u32,
-        _within: Duration,
+        _timeout: Duration,
     ) -> BoxFuture<'a, (Liveness, String)> {
         Box::pin(async { (Liveness::Unknown, "this node cannot log in anywhere".to_owned()) })
     }
@@ -83,12 +84,13 @@ pub trait StepExecutor: Send + Sync + 'static {
         &'a self,
         _state: &'a State,
         _credential: &'a CredentialName,
-        _within: Duration,
+        _timeout: Duration,
     ) -> BoxFuture<'a, StoreLook> {
         Box::pin(async { StoreLook::default() })
     }
 
-    /// Asks the target what the login of a lease was granted and did. A failure is an answer too, with its cause as the gap.
+    /// Queries the target for the privileges and activity of a lease's login. A failure also yields a measurement,
+    /// which records the cause as its gap.
     fn measure<'a>(&'a self, _state: &'a State, _lease: &'a Grant) -> BoxFuture<'a, Measurement> {
         let usage = Usage::unmeasured("this node cannot ask targets");
         Box::pin(async { Measurement { usage, ..Measurement::default() } })
@@ -99,7 +101,7 @@ pub trait StepExecutor: Send + Sync + 'static {
         &'a self,
         _state: &'a State,
         row: &'a Notification,
-        _news: FindingChanges,
+        _changes: FindingChanges,
         _now: Time,
     ) -> BoxFuture<'a, RecordNews> {
         let failure = Some(("this node cannot tell anybody".to_owned(), Span::minutes(1)));
@@ -113,7 +115,7 @@ pub trait StepExecutor: Send + Sync + 'static {
         state: &'a State,
         work: &'a Work,
         fence: u64,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'a, StepOutcome>;
 }
 
@@ -132,18 +134,18 @@ impl Context {
         self.node.to_string()
     }
 
-    /// Waits for a change or for `longest`, and returns false at shutdown. Changes within [`MIN_PAUSE`] wake it once.
+    /// Waits for a change or for `max_wait`, and returns false at shutdown. Changes within [`MIN_PAUSE`] are coalesced.
     async fn wake(
         &self,
         changes: &mut watch::Receiver<Progress>,
-        longest: Duration,
+        max_wait: Duration,
         shutdown: &CancellationToken,
     ) -> bool {
         tokio::select! {
             biased;
             () = shutdown.cancelled() => false,
             changed = self.change_after_pause(changes) => changed.is_ok(),
-            () = self.runtime.sleep(longest) => true,
+            () = self.runtime.sleep(max_wait) => true,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Tells the cluster which remote workers are connected to this node.
+//! Reports to the cluster which remote workers are connected to this node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use workers::remote::Networks;
 
 use super::Context;
 
-/// A worker that comes and goes writes no more log entries than this allows.
+/// Limits the rate of log entries that a flapping worker can cause.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(context: Context, networks: Arc<Networks>, shutdown: CancellationToken) {
@@ -24,7 +24,7 @@ async fn report(context: &Context, networks: &Networks) {
     let command = ReportWorkers { node: context.node, workers };
     match context.consensus.propose(context.actor(), command.into()).await {
         Ok(Ok(_)) => {}
-        Ok(Err(refusal)) => tracing::warn!(%refusal, "the cluster does not take this node's workers"),
-        Err(error) => tracing::debug!(%error, "the workers are not reported yet"),
+        Ok(Err(refusal)) => tracing::warn!(%refusal, "the cluster refused this node's workers"),
+        Err(error) => tracing::debug!(%error, "failed to report the workers; retrying"),
     }
 }

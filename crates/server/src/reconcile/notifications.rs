@@ -1,5 +1,5 @@
-//! Sends notifications from the leader. The state holds both the findings and what was sent. A delivery is committed after sending, so
-//! a leader change may duplicate a message but never loses one.
+//! Sends notifications from the leader. The state holds both the findings and what was sent. A delivery is committed
+//! after sending, so a leader change may duplicate a message but never loses one.
 
 pub(crate) mod delivery;
 mod round;
@@ -26,7 +26,7 @@ use crate::{consensus::ClusterView, service::pace::aside};
 const GATHER: Duration = Duration::from_secs(3);
 /// Findings also arise with time, such as an overdue event.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a message under way may take when the node stops.
+/// How long a message in flight gets to finish when the node stops.
 const GRACE: Duration = Duration::from_secs(1);
 /// Pause before a delivery record is proposed again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -43,29 +43,29 @@ struct Teller {
 pub async fn run(context: Context, shutdown: CancellationToken) {
     let mut changes = context.consensus.watch();
     let (busy, sends) = (Mutex::default(), TaskTracker::new());
-    let teller = Arc::new(Teller { context, busy, sends, shutdown: shutdown.clone() });
+    let dispatcher = Arc::new(Teller { context, busy, sends, shutdown: shutdown.clone() });
     let mut silent = BTreeMap::new();
     loop {
-        let leads = changes.borrow_and_update().is_leader;
-        let mut patience = POLL_INTERVAL;
-        if leads {
-            patience = teller.look(&mut silent).await;
+        let is_leader = changes.borrow_and_update().is_leader;
+        let mut max_wait = POLL_INTERVAL;
+        if is_leader {
+            max_wait = dispatcher.look(&mut silent).await;
         } else {
             silent.clear();
         }
-        if !teller.context.wake(&mut changes, patience, &shutdown).await {
+        if !dispatcher.context.wake(&mut changes, max_wait, &shutdown).await {
             break;
         }
-        if shutdown.run_until_cancelled(teller.context.runtime.sleep(GATHER)).await.is_none() {
+        if shutdown.run_until_cancelled(dispatcher.context.runtime.sleep(GATHER)).await.is_none() {
             break;
         }
     }
-    teller.sends.close();
-    teller.sends.wait().await;
+    dispatcher.sends.close();
+    dispatcher.sends.wait().await;
 }
 
 impl Teller {
-    /// Begins the messages that are due, and returns how long it may be until there are more.
+    /// Starts sending the messages that are due, and returns how long to wait before checking again.
     async fn look(self: &Arc<Self>, silent: &mut BTreeMap<NodeId, Time>) -> Duration {
         let Context { consensus, runtime, .. } = &self.context;
         let now = consensus.now();
@@ -80,33 +80,34 @@ impl Teller {
             Ok(state) if !state.is_observing() => state,
             Ok(_) | Err(_) => return POLL_INTERVAL,
         };
-        let mut patience = POLL_INTERVAL;
+        let mut max_wait = POLL_INTERVAL;
         for row in state.notifications().values().filter(|row| !busy.contains(&row.name)) {
             if let Some(failure) = row.failure.as_ref().filter(|_| !row.is_ready(now)) {
-                patience = patience.min(runtime.until(failure.not_before));
+                max_wait = max_wait.min(runtime.until(failure.not_before));
                 continue;
             }
-            let news = row.news(aside(|| state.conditions(row, now, silent)), now);
-            if !news.is_empty() {
-                self.start(&state, row.clone(), news);
+            let changes = row.news(aside(|| state.conditions(row, now, silent)), now);
+            if !changes.is_empty() {
+                self.start(&state, row.clone(), changes);
             }
         }
-        patience
+        max_wait
     }
 
-    fn start(self: &Arc<Self>, state: &Arc<State>, row: Notification, news: FindingChanges) {
+    fn start(self: &Arc<Self>, state: &Arc<State>, row: Notification, changes: FindingChanges) {
         self.busy().insert(row.name.clone());
-        let (teller, state) = (Arc::clone(self), Arc::clone(state));
+        let (dispatcher, state) = (Arc::clone(self), Arc::clone(state));
         self.context.runtime.spawn(Box::pin(self.sends.track_future(async move {
-            let record = teller.context.executor.notify(&state, &row, news, teller.context.consensus.now());
+            let record =
+                dispatcher.context.executor.notify(&state, &row, changes, dispatcher.context.consensus.now());
             let record = tokio::select! {
                 record = record => Some(record),
-                () = teller.no_more_time() => None,
+                () = dispatcher.no_more_time() => None,
             };
             for record in record.into_iter().flat_map(apart) {
-                teller.commit(record).await;
+                dispatcher.commit(record).await;
             }
-            teller.busy().remove(&row.name);
+            dispatcher.busy().remove(&row.name);
         })));
     }
 
@@ -117,14 +118,14 @@ impl Teller {
 
     async fn commit(&self, record: RecordNews) {
         if let Some((why, _)) = &record.failure {
-            tracing::warn!(notification = %record.name, why, "a notification could not be sent");
+            tracing::warn!(notification = %record.name, why, "failed to send a notification");
         }
         let command = Command::from(record);
         for _ in 0..COMMIT_ATTEMPTS {
             match self.context.consensus.propose(SYSTEM_ACTOR.to_owned(), command.clone()).await {
                 Ok(Ok(_)) => return,
-                Ok(Err(refusal)) => return tracing::info!(%refusal, "the delivery is not recorded"),
-                Err(error) => tracing::debug!(%error, "the delivery is not recorded yet"),
+                Ok(Err(refusal)) => return tracing::info!(%refusal, "recording the delivery was refused"),
+                Err(error) => tracing::debug!(%error, "failed to record the delivery; retrying"),
             }
             self.context.runtime.sleep(RETRY_PAUSE).await;
         }
@@ -135,7 +136,7 @@ impl Teller {
     }
 }
 
-/// Records what has arrived apart from what has not, so that the audit log names it.
+/// Splits a partly failed delivery into two records, so that the audit log names the findings that were delivered.
 fn apart(mut record: RecordNews) -> Vec<RecordNews> {
     if record.told.is_empty() || record.failure.is_none() {
         return vec![record];
@@ -145,17 +146,18 @@ fn apart(mut record: RecordNews) -> Vec<RecordNews> {
     vec![record, failed]
 }
 
-/// Notes since when the leader does not hear a node. A new leader begins with what it knows.
+/// Tracks since when each node has been unreachable. A new leader starts from the node's last response that it knows
+/// of.
 fn note_silent(silent: &mut BTreeMap<NodeId, Time>, view: &ClusterView, now: Time) {
-    let away = view.members.iter().filter(|it| it.id != view.node && !view.reachable.contains(&it.id));
-    let away: BTreeMap<NodeId, Time> = away
+    let unreachable = view.members.iter().filter(|it| it.id != view.node && !view.reachable.contains(&it.id));
+    let unreachable: BTreeMap<NodeId, Time> = unreachable
         .map(|member| {
             let silence = member.silent_for.map_or(0, |span| u64::try_from(span.as_millis()).unwrap_or(0));
             let since = Time(now.0.saturating_sub(Span(silence).0));
             (member.id, silent.get(&member.id).copied().unwrap_or(since))
         })
         .collect();
-    *silent = away;
+    *silent = unreachable;
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use model::time::{Span, Time};
 
 pub trait Runtime: Send + Sync + 'static {
-    /// This node's best knowledge of the time. It may be corrected.
+    /// This node's best estimate of the time. It may jump when it is corrected.
     fn now(&self) -> Time;
 
     /// Time since the process started, by a monotonic clock.

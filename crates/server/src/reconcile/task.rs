@@ -1,4 +1,4 @@
-//! Turns owed work into a task for the workers: looks up everything that one step needs, and opens its secrets.
+//! Turns pending work into a task for the workers: looks up everything that one step needs, and opens its secrets.
 
 use std::{error::Error as _, sync::Arc};
 
@@ -31,10 +31,10 @@ use workers::{
 use super::{access, consumer_address};
 use crate::keys::{KeyError, Keyring};
 
-/// How much longer than the next overlap a new password is to work.
+/// How long a new password must stay valid beyond the next overlap.
 const SPARE: Span = Span::days(30);
 
-/// Opens what a state holds sealed, and seals what is new.
+/// Opens the sealed secrets of a state, and seals new ones.
 pub trait Secrets: Send + Sync {
     /// Fails when the key is unavailable, or the secret was sealed for another place.
     fn open(&self, state: &State, sealed: &Ciphertext, place: &[u8]) -> Result<SecretString, KeyError>;
@@ -66,7 +66,7 @@ pub enum TaskError {
 }
 
 impl TaskError {
-    /// Whether another node may be able to do it.
+    /// Whether the task may succeed on another node.
     pub(crate) const fn may_work_elsewhere(&self) -> bool {
         match self {
             Self::Gone(_) => false,
@@ -74,7 +74,7 @@ impl TaskError {
         }
     }
 
-    /// The outcome of the step that could not be begun.
+    /// Converts the error to the outcome of the step that could not start.
     #[must_use]
     pub fn outcome(&self) -> StepOutcome {
         let class = if self.may_work_elsewhere() { FailureClass::Retryable } else { FailureClass::Permanent };
@@ -111,7 +111,7 @@ pub(crate) fn login_probe(
     name: &CredentialName,
     number: u32,
 ) -> Result<Trial, TaskError> {
-    let gone = |what: String| TaskError::Gone(what);
+    let gone = |object: String| TaskError::Gone(object);
     let credential = state.credentials().get(name).ok_or_else(|| gone(format!("credential `{name}`")))?;
     let target = target_of(state, credential)?;
     let access = access::of_target(state, secrets, &target)?;
@@ -133,11 +133,11 @@ fn rotation(state: &State, secrets: &dyn Secrets, id: RotationId) -> Result<(Sub
         Some(installed) => Some(installed),
         None => current.map(opened).transpose()?.flatten(),
     };
-    let before = rotation.from.and_then(|from| state.versions().get(&(name.clone(), from)));
+    let previous = rotation.from.and_then(|from| state.versions().get(&(name.clone(), from)));
     let subject = Rotation {
         credential: name.clone(),
         strategy: credential.strategy.clone(),
-        former_user: before.map(|version| version.principal.clone()),
+        former_user: previous.map(|version| version.principal.clone()),
         next_version: state.next_version(name),
         candidate,
         install: install_progress(rotation),
@@ -173,13 +173,14 @@ fn install_progress(rotation: &rotation::Rotation) -> InstallProgress {
     }
 }
 
-/// The principals of the versions whose secrets are kept.
+/// Returns the principals of the versions whose secrets are still stored.
 fn recorded(state: &State, credential: &CredentialName) -> Vec<String> {
     let kept = state.versions_of(credential).filter(|version| version.sealed.is_some());
     kept.map(|version| version.principal.clone()).collect()
 }
 
-/// `None` where the target's values cannot be compared with them: a person issues them, or a rotation is issuing one now.
+/// Like [`recorded`], but `None` if the target's values cannot be compared with the stored ones: a person issues them,
+/// or a rotation is issuing one now.
 pub(crate) fn recorded_for_check(state: &State, credential: &Credential) -> Option<Vec<String>> {
     let is_manual = state.targets().get(&credential.target).is_some_and(|it| it.provider == BY_HAND);
     let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
@@ -208,7 +209,7 @@ fn watched_since(state: &State, rotation: &rotation::Rotation) -> Time {
     publication_event.map_or(rotation.started, |event| event.at)
 }
 
-/// How long each value has to work: from one instant of the schedule to the next, and through the overlap.
+/// Returns how long each value must stay valid: the interval between two scheduled runs, plus the overlap.
 pub(crate) fn lifetime(state: &State, credential: &CredentialName) -> Option<Span> {
     let schedule = state.schedule_of(credential)?;
     let first = schedule.timing.next_after(state.now())?;
@@ -216,7 +217,7 @@ pub(crate) fn lifetime(state: &State, credential: &CredentialName) -> Option<Spa
     Some(Span(second.0 - first.0 + schedule.policy.overlap_max.0))
 }
 
-/// What is needed to ask a target about itself, or about one credential.
+/// Collects the inputs for checking a target, or one credential at it.
 pub(crate) fn check(
     state: &State,
     secrets: &dyn Secrets,
@@ -279,7 +280,7 @@ fn grant(state: &State, secrets: &dyn Secrets, id: GrantId) -> Result<(Subject, 
     Ok((Subject::Grant(subject), find_target(state, &grant.target)?))
 }
 
-/// The secret is empty while the target has yet to issue it. None once the version is destroyed.
+/// Opens a version's secret, which is empty until the target has issued it. Returns `None` if the version is destroyed.
 pub(super) fn opened(
     state: &State,
     secrets: &dyn Secrets,
@@ -315,8 +316,8 @@ fn placements(
     credential.stores.iter().map(place).collect()
 }
 
-/// A stored secret belongs to the credential that it names, unless that was moved or removed. An unknown name may belong to another
-/// cluster.
+/// Decides whether a secret in a store belongs to the credential that it names. It does unless that credential was
+/// moved or removed. An unknown name may belong to another cluster.
 fn claims(state: &State) -> Claims {
     let (credentials, versions) = (state.credentials().clone(), state.versions().clone());
     let stores = state.stores().clone();
@@ -333,7 +334,8 @@ fn claims(state: &State) -> Claims {
     })
 }
 
-/// What the stores of a credential are to hold: the version in use, or the next one, whose secret nobody knows yet.
+/// Returns what a credential's stores should contain: the current version, or else the next one, which has no secret
+/// yet.
 pub(crate) fn publication(
     state: &State,
     secrets: &dyn Secrets,
@@ -358,7 +360,7 @@ pub(crate) fn publication(
         is_written: row.is_some_and(|row| row.verified.is_some()),
         version,
         users: credential.strategy.usernames().into_iter().map(str::to_owned).collect(),
-        former: former.into_iter().flatten().map(|held| held.login).collect(),
+        former: former.into_iter().flatten().map(|version| version.login).collect(),
         stores: placements(state, secrets, credential)?,
     })
 }
@@ -366,7 +368,7 @@ pub(crate) fn publication(
 /// The target of a credential, with the credential's own address for consumers.
 pub(crate) fn target_of(state: &State, credential: &Credential) -> Result<Target, TaskError> {
     let target = find_target(state, &credential.target)?;
-    // A declaration is refused if its kind lacks one of the parameters.
+    // This cannot fail, because a declaration is refused if the target's kind lacks one of the parameters.
     Ok(consumer_address::apply(&target, credential.address.as_deref()).unwrap_or(target))
 }
 

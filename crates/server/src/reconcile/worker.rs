@@ -1,5 +1,5 @@
-//! Performs this node's share of the owed work. `Begin` is committed before the target is touched, and `Finish` after it
-//! with the fencing number that `Begin` has returned.
+//! Performs the pending steps that are assigned to this node. `Begin` is committed before the target is touched.
+//! `Finish` is committed afterwards, with the fencing number that `Begin` returned.
 
 use std::{
     collections::BTreeMap,
@@ -24,14 +24,14 @@ use super::{Context, runtime};
 use crate::consensus::ConsensusError;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Steps beyond all limits, for revocations and for the end of grants.
+/// Extra slots beyond all limits, reserved for revocations and for ending grants.
 const RESERVE: usize = 4;
-/// Pause before a proposal without a leader is repeated.
+/// Pause before a failed proposal is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 struct Worker {
     context: Context,
-    /// The jobs under way in this process, and their targets. A job is not begun twice.
+    /// The jobs running in this process, with their targets, so that no job is started twice.
     busy: Mutex<BTreeMap<Job, Option<TargetName>>>,
     slots: Arc<Semaphore>,
     /// For urgent steps, when all slots are taken or the target has no free one.
@@ -39,7 +39,7 @@ struct Worker {
     freed: Notify,
 }
 
-/// What a step takes up while it is performed. It is given back however the step ends, a panic included.
+/// The slot and the `busy` entry of a running step. Both are released on drop, even after a panic.
 struct Place {
     worker: Arc<Worker>,
     job: Job,
@@ -49,13 +49,13 @@ struct Place {
 impl Drop for Place {
     fn drop(&mut self) {
         self.worker.busy().remove(&self.job);
-        // The woken loop looks for a free slot at once.
+        // Release the slot first, because the woken loop looks for a free one immediately.
         drop(self.slot.take());
         self.worker.freed.notify_one();
     }
 }
 
-/// After `shutdown`, steps under way still end.
+/// Runs until `shutdown`, then waits for the running steps to finish.
 pub async fn run(context: Context, shutdown: CancellationToken) {
     let slots = Arc::new(Semaphore::new(context.concurrent_steps));
     let reserve = Arc::new(Semaphore::new(RESERVE));
@@ -64,10 +64,10 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
     let steps = TaskTracker::new();
     loop {
         changes.borrow_and_update();
-        let patience = worker.run_once(&steps).await;
+        let max_wait = worker.run_once(&steps).await;
         let awake = tokio::select! {
             biased;
-            awake = worker.context.wake(&mut changes, patience, &shutdown) => awake,
+            awake = worker.context.wake(&mut changes, max_wait, &shutdown) => awake,
             () = worker.freed.notified() => !shutdown.is_cancelled(),
         };
         if !awake {
@@ -79,16 +79,16 @@ pub async fn run(context: Context, shutdown: CancellationToken) {
 }
 
 impl Worker {
-    /// Begins owed work, and returns how long it may be until there is more.
+    /// Starts the pending steps, and returns how long to wait before checking again.
     async fn run_once(self: &Arc<Self>, steps: &TaskTracker) -> Duration {
         let Context { node, consensus, executor, runtime, .. } = &self.context;
         let (state, now) = (consensus.local(), runtime.now());
         if !self.orphans(&state).is_empty() {
             self.give_up_orphans().await;
         }
-        let mut at_target: BTreeMap<TargetName, usize> = BTreeMap::new();
+        let mut steps_per_target: BTreeMap<TargetName, usize> = BTreeMap::new();
         for target in self.busy().values().flatten() {
-            *at_target.entry(target.clone()).or_default() += 1;
+            *steps_per_target.entry(target.clone()).or_default() += 1;
         }
         // Finding a limit parses the target's parameters, and hundreds of steps may wait for one target.
         let mut limits = BTreeMap::new();
@@ -99,7 +99,7 @@ impl Worker {
             let target = state.target_of_job(work.job).filter(|_| work.step != Step::Prepare);
             if let Some(target) = target {
                 let limit = *limits.entry(&target.name).or_insert_with(|| executor.steps_at_once(target));
-                let steps = at_target.entry(target.name.clone()).or_default();
+                let steps = steps_per_target.entry(target.name.clone()).or_default();
                 if *steps >= limit {
                     continue;
                 }
@@ -116,8 +116,8 @@ impl Worker {
             let Ok(slot) = Arc::clone(&self.reserve).try_acquire_owned() else { break };
             self.start(steps, work, None, slot);
         }
-        let patience = state.next_work(now).map_or(POLL_INTERVAL, |at| runtime.until(at).min(POLL_INTERVAL));
-        patience.max(Duration::from_millis(1))
+        let max_wait = state.next_work(now).map_or(POLL_INTERVAL, |at| runtime.until(at).min(POLL_INTERVAL));
+        max_wait.max(Duration::from_millis(1))
     }
 
     fn start(
@@ -128,21 +128,21 @@ impl Worker {
         slot: OwnedSemaphorePermit,
     ) {
         self.busy().insert(work.job, target);
-        let place = Place { worker: Arc::clone(self), job: work.job, slot: Some(slot) };
+        let guard = Place { worker: Arc::clone(self), job: work.job, slot: Some(slot) };
         self.context.runtime.spawn(Box::pin(steps.track_future(async move {
-            perform(&place.worker.context, &work).await;
+            perform(&guard.worker.context, &work).await;
         })));
     }
 
-    /// Attempts of this node that the process does not perform: they began before a restart, or the answer to `Begin` was
-    /// lost.
+    /// Returns this node's attempts that this process is not running: they started before a restart, or the response to
+    /// `Begin` was lost.
     fn orphans(&self, state: &State) -> Vec<(Job, Attempt)> {
         let busy = self.busy();
         state.attempts_of(self.context.node).into_iter().filter(|(job, _)| !busy.contains_key(job)).collect()
     }
 
-    /// The outcome of an orphan is unknown. The state must be current, because the local one may still hold an attempt that
-    /// has just ended.
+    /// Finishes orphaned attempts with an unknown outcome. Needs a linearizable read, because the local state may still
+    /// hold an attempt that has just finished.
     async fn give_up_orphans(&self) {
         let Ok(state) = self.context.consensus.read().await else { return };
         for (job, attempt) in self.orphans(&state) {
@@ -157,21 +157,21 @@ impl Worker {
     }
 }
 
-/// The time limit counts from before `Begin` is proposed. So it ends before the model's own, which counts from the commit.
+/// The timeout starts before `Begin` is proposed, so it expires before the model's timeout, which starts at the commit.
 async fn perform(context: &Context, work: &Work) {
     let measured = measure(context, work).await;
-    let allowed = context.runtime.uptime() + runtime::duration(work.timeout);
+    let uptime_deadline = context.runtime.uptime() + runtime::duration(work.timeout);
     if is_mutated(Mutation::EffectBeforeIntent) {
-        drop(act(context, work, 0, allowed).await);
+        drop(act(context, work, 0, uptime_deadline).await);
     }
     if let Some(fence) = begin(context, work, measured).await {
         let deadline = context.runtime.now().plus(work.timeout).plus(caps::ATTEMPT_GRACE);
-        let outcome = act(context, work, fence, allowed).await;
+        let outcome = act(context, work, fence, uptime_deadline).await;
         finish(context, work.job, fence, outcome, deadline).await;
     }
 }
 
-/// What the login of a lease did, if `work` is its first removal. Asking changes nothing, so it needs no intent.
+/// Measures the activity of a lease's login if `work` is its first removal. This is read-only, so it needs no intent.
 async fn measure(context: &Context, work: &Work) -> Option<Box<Measurement>> {
     if work.step != Step::Remove {
         return None;
@@ -181,25 +181,26 @@ async fn measure(context: &Context, work: &Work) -> Option<Box<Measurement>> {
     Some(Box::new(context.executor.measure(&state, lease).await))
 }
 
-/// None when another node has begun it, or it is not owed any more.
+/// Commits the intent and returns its fencing number. Returns `None` if another node has started the step, or it is no
+/// longer pending.
 async fn begin(context: &Context, work: &Work, measured: Option<Box<Measurement>>) -> Option<u64> {
     let command = Begin { job: work.job, step: work.step, node: context.node, measured };
     match context.consensus.propose(context.actor(), command.into()).await {
         Ok(Ok(CommandEffect::Begun { fence })) => Some(fence),
         Ok(Ok(_)) => None,
         Ok(Err(refusal)) => {
-            tracing::debug!(job = %work.job, step = work.step.as_str(), %refusal, "not begun");
+            tracing::debug!(job = %work.job, step = work.step.as_str(), %refusal, "step not started");
             catch_up(context).await;
             None
         }
         Err(error) => {
-            tracing::debug!(job = %work.job, step = work.step.as_str(), %error, "not begun");
+            tracing::debug!(job = %work.job, step = work.step.as_str(), %error, "step not started");
             None
         }
     }
 }
 
-/// Waits until this node knows why its proposal was refused. A node that stays behind must not repeat it again and again.
+/// Waits until the local state reflects why a proposal was refused, so that a lagging node does not keep repeating it.
 async fn catch_up(context: &Context) {
     if let Err(error) = context.consensus.read().await {
         tracing::debug!(%error, "this node is behind");
@@ -207,17 +208,17 @@ async fn catch_up(context: &Context) {
     context.runtime.sleep(RETRY_PAUSE).await;
 }
 
-/// Reads the current state, which includes the intent.
-async fn act(context: &Context, work: &Work, fence: u64, allowed: Duration) -> StepOutcome {
+/// Performs the step against the current state, which includes the intent.
+async fn act(context: &Context, work: &Work, fence: u64, uptime_deadline: Duration) -> StepOutcome {
     let state = match context.consensus.read().await {
         Ok(state) => state,
         Err(error) => return failed(FailureClass::Retryable, error.to_string()),
     };
-    let left = allowed.saturating_sub(context.runtime.uptime());
-    if left.is_zero() {
+    let remaining = uptime_deadline.saturating_sub(context.runtime.uptime());
+    if remaining.is_zero() {
         return failed(FailureClass::Retryable, "no time was left when the intent was committed".to_owned());
     }
-    context.executor.perform(&state, work, fence, left).await.at(state.level())
+    context.executor.perform(&state, work, fence, remaining).await.at(state.level())
 }
 
 /// Repeats the proposal until it is committed or refused. A second commit is refused as stale.
@@ -228,10 +229,10 @@ async fn finish(context: &Context, job: Job, fence: u64, outcome: StepOutcome, d
             Ok(outcome) => return report(job, fence, &outcome),
             Err(ConsensusError::Stopped) => return,
             Err(error) if context.runtime.now() > deadline => {
-                tracing::warn!(%job, fence, %error, "the outcome was not taken in time; a probe will tell");
+                tracing::warn!(%job, fence, %error, "failed to commit the outcome in time; a probe will determine it");
                 return;
             }
-            Err(error) => tracing::debug!(%job, fence, %error, "outcome not taken yet"),
+            Err(error) => tracing::debug!(%job, fence, %error, "failed to commit the outcome; retrying"),
         }
         context.runtime.sleep(RETRY_PAUSE).await;
     }
@@ -279,7 +280,7 @@ mod tests {
         testing::FakeCluster,
     };
 
-    /// Time moves when somebody sleeps.
+    /// A runtime whose clock advances only on `sleep`.
     #[derive(Clone, Default)]
     struct Patient(Arc<AtomicU64>);
 
@@ -368,7 +369,7 @@ mod tests {
         }
     }
 
-    /// A state in which node 1 owes the first step of a rotation.
+    /// Builds a state in which the first step of a rotation is pending on node 1.
     fn owing() -> Arc<State> {
         let cluster = FakeCluster::new();
         let user = "orders_user".to_owned();
@@ -438,7 +439,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_is_behind_does_not_propose_what_was_refused_again_and_again() {
+    async fn a_lagging_node_does_not_keep_repeating_a_refused_proposal() {
         let clock = Patient::default();
         let behind = Arc::new(Behind {
             state: owing(),

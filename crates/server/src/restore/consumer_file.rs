@@ -1,5 +1,5 @@
-//! A consumer's own record of the feed: JSON lines as `revolve feed watch -o json` writes them. Nothing vouches for such a
-//! file, so it is read as untrusted input.
+//! A consumer's own record of the feed: JSON lines as `revolve feed watch -o json` writes them. The file is not
+//! authenticated, so it is read as untrusted input.
 
 use std::{
     fs::File,
@@ -14,7 +14,7 @@ use model::{
 };
 use serde::Deserialize;
 
-/// The longest message of the feed. A longer line is damage.
+/// The maximum size of a feed message. A longer line means that the file is corrupt.
 const LINE_BYTES: u64 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -35,29 +35,29 @@ pub fn read(path: &Path) -> Result<FeedRecord, ConsumerFileError> {
 
 /// Ignores a last line that a crash has cut off: its revision was never stored.
 pub fn read_from(mut source: impl BufRead) -> Result<FeedRecord, ConsumerFileError> {
-    let (mut seen, mut text) = (FeedRecord::default(), Vec::new());
+    let (mut record, mut text) = (FeedRecord::default(), Vec::new());
     for line in 1.. {
         text.clear();
         let length = source.by_ref().take(LINE_BYTES + 1).read_until(b'\n', &mut text)?;
         if length == 0 {
             break;
         }
-        let whole = text.last() == Some(&b'\n');
-        if !whole && length as u64 > LINE_BYTES {
+        let is_complete = text.last() == Some(&b'\n');
+        if !is_complete && length as u64 > LINE_BYTES {
             return Err(ConsumerFileError::LongLine(line));
         }
         if text.trim_ascii().is_empty() {
             continue;
         }
         match serde_json::from_slice::<Line>(&text) {
-            Ok(said) => {
-                said.add_to(&mut seen).map_err(|source| ConsumerFileError::Impossible { line, source })?
+            Ok(parsed) => {
+                parsed.add_to(&mut record).map_err(|source| ConsumerFileError::Impossible { line, source })?
             }
-            Err(source) if !whole && source.is_eof() => {}
+            Err(source) if !is_complete && source.is_eof() => {}
             Err(source) => return Err(ConsumerFileError::Malformed { line, source }),
         }
     }
-    Ok(seen)
+    Ok(record)
 }
 
 /// Unknown fields are ignored.
@@ -113,7 +113,7 @@ enum State {
 }
 
 impl Line {
-    fn add_to(self, seen: &mut FeedRecord) -> Result<(), RecordError> {
+    fn add_to(self, record: &mut FeedRecord) -> Result<(), RecordError> {
         match self {
             Self::Event {
                 revision,
@@ -134,7 +134,7 @@ impl Line {
                     (None, None, Some(Name(id))) => EventSubject::Grant(id),
                     (_, _, _) => return Err(RecordError::Subject(revision)),
                 };
-                seen.add_event(Event {
+                record.add_event(Event {
                     revision,
                     at: at.0,
                     kind: kind.into(),
@@ -148,9 +148,9 @@ impl Line {
             }
             Self::Snapshot { revision, versions } => {
                 let listed = versions.into_iter().map(|it| ((it.credential.0, it.version), it.state.into()));
-                seen.add_snapshot(revision, listed.collect::<RecordedSnapshot>())
+                record.add_snapshot(revision, listed.collect::<RecordedSnapshot>())
             }
-            Self::Heartbeat { revision } => seen.raise_revision(revision),
+            Self::Heartbeat { revision } => record.raise_revision(revision),
         }
     }
 }
@@ -187,7 +187,7 @@ impl<'de, T: std::str::FromStr<Err: std::fmt::Display>> Deserialize<'de> for Nam
     }
 }
 
-/// RFC 3339. 0 where it is null or missing.
+/// An RFC 3339 timestamp, or 0 if it is null or missing.
 struct Instant(Time);
 
 impl Default for Instant {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_as_the_feed_has_told_it() {
+    fn a_record_is_parsed_from_the_feed_output() {
         let snapshot = r#"{"type":"snapshot","revision":9,"versions":[{"credential":"orders-db","version":3,"state":"active"}]}"#;
         let heartbeat = r#"{"type":"heartbeat","revision":12,"at":"2026-09-21T14:13:20.123Z"}"#;
         let seen = read(&[EVENT, "", GRANT, snapshot, heartbeat].join("\n")).unwrap();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_a_crash_cut_off_ends_a_record_and_any_other_damage_is_told_with_its_line() {
+    fn a_truncated_last_line_is_ignored_and_other_damage_is_reported_with_its_line() {
         let seen = read(&format!("{EVENT}\n{}", &GRANT[..40])).unwrap();
         assert_eq!(seen.revision(), 7);
         let torn = read(&format!("{}\n{EVENT}\n", &GRANT[..40])).unwrap_err();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn impossible_values_are_refused() {
         for (from, to) in [
             ("\"revision\":7", "\"revision\":0"),
             ("\"revision\":7", "\"revision\":18446744073709551615"),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_not_held_in_memory() {
+    fn an_endless_line_is_not_held_in_memory() {
         let endless = io::BufReader::new(io::repeat(b'x'));
         assert!(matches!(read_from(endless), Err(ConsumerFileError::LongLine(1))));
     }

@@ -1,4 +1,4 @@
-//! The ledger outside of a cluster: JSON lines as `revolve ledger export` writes them, or the data folder of a node.
+//! The ledger outside of a cluster: JSON lines as `revolve ledger export` writes them, or the data directory of a node.
 
 use std::{
     fs::File,
@@ -15,7 +15,7 @@ use base64::{
 use model::ledger::LedgerEntry;
 use serde::{Deserialize, Serialize};
 
-/// One entry. `previous`, `hash` and `body` are the chain, in base64; the other fields are for people.
+/// One entry. `previous`, `hash` and `body` form the chain, in base64. The other fields are for human readers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Line {
@@ -41,7 +41,7 @@ pub struct Line {
     pub previous: String,
     pub hash: String,
     pub body: String,
-    /// Of the hash, in base64. It covers the entries before too. Older programs wrote none.
+    /// The signature of the hash, in base64. It also covers all earlier entries. Absent in exports from older versions.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub signature: String,
 }
@@ -67,7 +67,7 @@ impl From<v1::LedgerEntry> for Line {
 }
 
 impl Line {
-    /// The chain is not checked yet.
+    /// Decodes the entry. Does not verify the chain.
     fn entry(&self) -> io::Result<LedgerEntry> {
         let bytes = |text: &str| STANDARD.decode(text).map_err(invalid_data);
         let hash = |text: &str| <[u8; 32]>::try_from(bytes(text)?.as_slice()).map_err(invalid_data);
@@ -82,34 +82,38 @@ impl Line {
     }
 
     /// The readable fields must match the chained body. Missing fields are ignored.
-    fn check_said(&self, held: &Self) -> io::Result<()> {
+    fn check_said(&self, decoded: &Self) -> io::Result<()> {
         let texts = [
-            ("actor", &self.actor, &held.actor),
-            ("action", &self.action, &held.action),
-            ("subject", &self.subject, &held.subject),
-            ("statement", &self.statement, &held.statement),
-            ("reasonCode", &self.reason_code, &held.reason_code),
-            ("why", &self.why, &held.why),
+            ("actor", &self.actor, &decoded.actor),
+            ("action", &self.action, &decoded.action),
+            ("subject", &self.subject, &decoded.subject),
+            ("statement", &self.statement, &decoded.statement),
+            ("reasonCode", &self.reason_code, &decoded.reason_code),
+            ("why", &self.why, &decoded.why),
         ];
-        let texts = texts.iter().find(|(_, said, held)| !said.is_empty() && said != held).map(|it| it.0);
-        let numbers = [("atMs", self.at_ms, held.at_ms), ("revision", self.revision, held.revision)];
-        let numbers = numbers.iter().find(|(_, said, held)| *said != 0 && said != held).map(|it| it.0);
+        let texts = texts
+            .iter()
+            .find(|(_, written, decoded)| !written.is_empty() && written != decoded)
+            .map(|it| it.0);
+        let numbers = [("atMs", self.at_ms, decoded.at_ms), ("revision", self.revision, decoded.revision)];
+        let numbers =
+            numbers.iter().find(|(_, written, decoded)| *written != 0 && written != decoded).map(|it| it.0);
         match texts.or(numbers) {
-            // A newer program may have stated what this one cannot read.
-            Some(_) if held.action.is_empty() => Ok(()),
+            // This version may be unable to decode an entry that a newer one wrote.
+            Some(_) if decoded.action.is_empty() => Ok(()),
             Some(field) => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("`{field}` is not what entry {} holds: the line was changed", self.sequence),
+                format!("`{field}` does not match the body of entry {}: the line was changed", self.sequence),
             )),
             None => Ok(()),
         }
     }
 }
 
-/// In order, and with an error where an entry cannot be read.
+/// The entries in order, with an error for each one that cannot be read.
 pub type Entries = Box<dyn Iterator<Item = io::Result<LedgerEntry>>>;
 
-/// Reads a file of lines, the data folder of a node, or its `ledger` folder.
+/// Reads a JSON lines file, a node's data directory, or its `ledger` directory.
 pub fn read(path: &Path) -> io::Result<Entries> {
     if path.is_dir() {
         return Ok(Box::new(cluster::read_ledger(path)?));
@@ -141,40 +145,41 @@ impl std::str::FromStr for PublicKey {
     }
 }
 
-/// What is signed of an entry. No JWS begins so, though the same key signs those.
+/// Returns the bytes that are signed for an entry. The same key signs JWSs, and the prefix cannot start a JWS.
 pub(crate) fn signed_form(hash: &[u8; 32]) -> Vec<u8> {
     [b"revolve-ledger:".as_slice(), hash].concat()
 }
 
-/// Checks that no line leaves anything out, and that `key` has signed the last one. With a sound chain that covers them all.
+/// Checks that no line omits a field and that `key` signed the last one. If the chain is valid, that signature covers
+/// all entries.
 pub fn check_signed(source: impl io::Read, key: &PublicKey) -> io::Result<()> {
-    let wrong = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
+    let invalid = |message: &str| io::Error::new(io::ErrorKind::InvalidData, message);
     let mut lines = read_lines(source, |mut line| {
         let (entry, signature) = (line.entry()?, std::mem::take(&mut line.signature));
         if line != Line::from(api::document::ledger::to_wire(&entry)) {
-            return Err(wrong("it does not say all that the entry holds, or a newer program wrote it"));
+            return Err(invalid("it omits fields of the entry, or a newer version wrote it"));
         }
         Ok((entry.hash, signature))
     });
     let (hash, signature) =
-        lines.try_fold(None, |_, line| line.map(Some))?.ok_or_else(|| wrong("it has no entry"))?;
+        lines.try_fold(None, |_, line| line.map(Some))?.ok_or_else(|| invalid("it has no entry"))?;
     if signature.is_empty() {
-        return Err(wrong("its last entry has no signature"));
+        return Err(invalid("its last entry has no signature"));
     }
     let signature = STANDARD.decode(signature).map_err(invalid_data)?;
     let checked = UnparsedPublicKey::new(&ED25519, key.0).verify(&signed_form(&hash), &signature);
-    checked.map_err(|_| wrong("this key has not signed its last entry"))
+    checked.map_err(|_| invalid("this key has not signed its last entry"))
 }
 
 fn read_lines<T>(
     source: impl io::Read,
-    take: impl Fn(Line) -> io::Result<T>,
+    convert: impl Fn(Line) -> io::Result<T>,
 ) -> impl Iterator<Item = io::Result<T>> {
     let lines = (1..).zip(BufReader::new(source).lines());
-    let is_said =
+    let is_not_blank =
         |(_, line): &(u64, io::Result<String>)| line.as_ref().map_or(true, |line| !trimmed(line).is_empty());
-    lines.filter(is_said).map(move |(number, line)| {
-        let read = || take(serde_json::from_str(trimmed(&line?)).map_err(invalid_data)?);
+    lines.filter(is_not_blank).map(move |(number, line)| {
+        let read = || convert(serde_json::from_str(trimmed(&line?)).map_err(invalid_data)?);
         read().map_err(|error| io::Error::new(error.kind(), format!("line {number}: {error}")))
     })
 }
@@ -183,7 +188,7 @@ fn trimmed(line: &str) -> &str {
     line.trim_start_matches('\u{feff}').trim()
 }
 
-/// Whether there may be a ledger that has no entry yet: a file, or the data folder of a node.
+/// Whether the path could be a ledger without entries: a file, or a node's data directory.
 pub(crate) fn is_ledger(path: &Path) -> bool {
     path.is_file() || path.join("ledger").is_dir()
 }

@@ -1,6 +1,6 @@
-//! Restores a cluster from a backup, offline. The newest ledger and the records of consumers say what was revoked, rotated,
-//! ended or removed since the backup, so that none of it comes back. The result is the data folder of the first node of a
-//! new cluster.
+//! Restores a cluster from a backup, offline. The newest ledger and the consumers' records show what was revoked,
+//! rotated, ended or removed since the backup, so that the restore revives none of it. The result is the data directory
+//! of the first node of a new cluster.
 
 pub mod consumer_file;
 pub mod ledger_file;
@@ -35,17 +35,17 @@ const GAP: u64 = 1_000_000;
 
 pub struct RestorePlan<'a> {
     pub backup: &'a Path,
-    /// Files and data folders that may hold a ledger. The newest one that continues the backup is used.
+    /// Files and data directories that may hold a ledger. The newest one that continues the backup is used.
     pub ledgers: &'a [PathBuf],
-    /// What is dead in these records stays dead, also when the ledger ends before.
+    /// Whatever these records show as invalidated stays invalid, even if the ledger ends earlier.
     pub consumers: &'a [ConsumerRecord],
-    /// A revision that somebody is known to have seen.
+    /// A revision that is known to have been observed.
     pub seen_revision: u64,
     /// The reason for accepting that revocations since the backup may be lost.
     pub accept_loss: Option<String>,
     pub by: String,
     pub at: Time,
-    /// The data folder of the first node, which must be empty.
+    /// The data directory of the first node, which must be empty.
     pub data: PathBuf,
     pub node: NodeId,
     pub address: String,
@@ -72,16 +72,16 @@ pub enum RestoreError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Ledger(#[from] BrokenLedger),
-    #[error("no ledger was found that goes on from entry {head}, where the backup stands{looked}")]
+    #[error("no ledger was found that continues from entry {head}, the last one in the backup{looked}")]
     NoLedger {
         /// The last ledger entry in the backup.
         head: u64,
         looked: String,
     },
-    /// Somebody has seen a later revision than the ledger holds.
+    /// A later revision was observed than the ledger contains.
     #[error("the newest ledger ends at revision {found}, and revision {seen} is known to have been seen")]
     TooOld { found: u64, seen: u64 },
-    /// Consumers have seen revisions of which neither they nor the ledger have the events.
+    /// Consumers have seen revisions whose events are neither in their records nor in the ledger.
     #[error(
         "the newest ledger ends at revision {found}, consumers have seen revision {seen}, and no record holds revision {missing}"
     )]
@@ -98,19 +98,19 @@ pub enum RestoreError {
     #[error("`{file}` and {other} contradict each other: they differ at revision {revision}")]
     Contradicted { revision: u64, file: PathBuf, other: String },
     #[error(
-        "`{0}` is not of this cluster, or has diverged since entry {1}: its entries contradict the others"
+        "`{0}` does not belong to this cluster, or has diverged since entry {1}: its entries contradict the others"
     )]
     Forked(PathBuf, u64),
     #[error("the root key does not open the data key in the backup")]
     DataKey,
-    #[error("the data folder `{folder}` cannot be made")]
+    #[error("failed to create the data directory `{folder}`")]
     Folder { folder: PathBuf, source: io::Error },
 }
 
 /// Reads and checks a whole backup.
 pub fn load(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State), RestoreError> {
     let reader = Reader::open(backup)?;
-    let about = reader.about().clone();
+    let info = reader.about().clone();
     let mut count = 0;
     let records = reader.chunks(root)?.enumerate().flat_map(|(number, chunk)| {
         let damaged = || BackupError::Chunk(u32::try_from(number).unwrap_or(u32::MAX));
@@ -122,13 +122,13 @@ pub fn load(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State), Restor
         }
     });
     let state = State::load::<RestoreError>(records.inspect(|_| count += 1))?;
-    if count != about.records || state.digest().to_bytes() != about.digest {
+    if count != info.records || state.digest().to_bytes() != info.digest {
         return Err(BackupError::Content.into());
     }
     if let Some(key) = state.data_key() {
         DataKey::unwrap(key.id, &key.wrapped, root).map_err(|_| RestoreError::DataKey)?;
     }
-    Ok((about, state))
+    Ok((info, state))
 }
 
 /// Nothing is written before an error, except for [`RestoreError::Folder`].
@@ -141,11 +141,11 @@ pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
     }
     let records = Records::read(plan.consumers)?;
     records.check(&state, newest.as_ref())?;
-    let known = match &newest {
+    let last_known = match &newest {
         Some(newest) => last_revision(newest, head)?.max(about.revision),
         None => about.revision,
     };
-    let options = check_loss(plan, &about, records.all, known, newest.is_some())?;
+    let options = check_loss(plan, &about, records.all, last_known, newest.is_some())?;
     let entries: Box<dyn Iterator<Item = Result<LedgerEntry, RestoreError>>> = match &newest {
         Some(newest) => Box::new(newest.entries_behind(head)?.map(|entry| entry.map_err(RestoreError::from))),
         None => Box::new(std::iter::empty()),
@@ -158,17 +158,17 @@ pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
     Ok(RestoreReport { about, ledger, summary, loss_accepted, revision: state.revision() })
 }
 
-/// Compares the last revision that is known with the last one that was seen.
+/// Checks for lost events by comparing the last known revision with the last one that was seen.
 fn check_loss(
     plan: &RestorePlan<'_>,
-    about: &BackupInfo,
+    info: &BackupInfo,
     seen: FeedRecord,
-    known: u64,
+    last_known: u64,
     has_ledger: bool,
 ) -> Result<Restore, RestoreError> {
-    let complete = seen.complete_up_to(known);
+    let complete = seen.complete_up_to(last_known);
     let problem = if complete < seen.revision() {
-        Some(RestoreError::Untold { found: known, seen: seen.revision(), missing: complete + 1 })
+        Some(RestoreError::Untold { found: last_known, seen: seen.revision(), missing: complete + 1 })
     } else if complete < plan.seen_revision {
         Some(RestoreError::TooOld { found: complete, seen: plan.seen_revision })
     } else {
@@ -179,11 +179,11 @@ fn check_loss(
         Some(problem) if plan.accept_loss.is_none() => return Err(problem),
         Some(_) | None => {}
     }
-    let reached = known.max(seen.revision());
+    let reached = last_known.max(seen.revision());
     Ok(Restore {
         at: plan.at,
         by: plan.by.clone(),
-        backup_at: about.created_at,
+        backup_at: info.created_at,
         accepted_loss: plan.accept_loss.clone().filter(|_| is_lost),
         gap: if is_lost { GAP.max(plan.seen_revision.saturating_sub(reached)) } else { 0 },
         seen,
@@ -196,16 +196,16 @@ fn write(
     newest: Option<&LedgerSource>,
 ) -> Result<(), RestoreError> {
     state.drain_changes();
-    let stated = state.drain_ledger().into_iter().map(Ok);
+    let new_entries = state.drain_ledger().into_iter().map(Ok);
     let first = FoundingNode { data: plan.data.clone(), node: plan.node, address: plan.address.clone() };
     let failed = |source| RestoreError::Folder { folder: plan.data.clone(), source };
     match newest {
         Some(newest) => {
-            // The whole ledger, so that the chain can still be verified.
-            let held = newest.entries_behind(LedgerHead::default())?;
-            cluster::found(&first, state, held.chain(stated)).map_err(failed)
+            // Copy the whole ledger, so that the chain can still be verified.
+            let existing = newest.entries_behind(LedgerHead::default())?;
+            cluster::found(&first, state, existing.chain(new_entries)).map_err(failed)
         }
-        None => cluster::found(&first, state, stated).map_err(failed),
+        None => cluster::found(&first, state, new_entries).map_err(failed),
     }
 }
 
@@ -227,12 +227,12 @@ impl LedgerSource {
         let old = move |entry: &io::Result<LedgerEntry>| {
             entry.as_ref().is_ok_and(|entry| entry.sequence <= head.sequence)
         };
-        // What follows the last sound entry does not count, even if it cannot be read.
+        // Ignore everything after the last valid entry, even if it is unreadable.
         Ok(ledger_file::read(&self.path)?.take_while(within).skip_while(old))
     }
 }
 
-/// The longest ledger that continues `head`. The others must hold the same entries as far as they go.
+/// Returns the longest ledger that continues `head`. The shorter ones must agree with it.
 fn newest_ledger(paths: &[PathBuf], head: LedgerHead) -> Result<Option<LedgerSource>, RestoreError> {
     let mut sources = Vec::new();
     for path in paths {
@@ -253,13 +253,13 @@ fn newest_ledger(paths: &[PathBuf], head: LedgerHead) -> Result<Option<LedgerSou
     Ok(Some(newest))
 }
 
-/// The last sound entry of a ledger that continues `head` without a gap.
+/// Returns the last valid entry of a ledger, if the ledger continues `head` without a gap.
 fn last_continuing_entry(path: &Path, head: LedgerHead) -> Result<Option<LedgerHead>, RestoreError> {
     let mut last: Option<LedgerHead> = None;
     let mut continues = head.sequence == 0;
     let mut entries = ledger_file::read(path)?.peekable();
     if head.sequence == 0 && entries.peek().is_none() && ledger_file::is_ledger(path) {
-        // Nothing was stated before the backup, and nothing after it.
+        // No entry was written before the backup or after it.
         return Ok(Some(head));
     }
     for entry in entries {
@@ -271,14 +271,14 @@ fn last_continuing_entry(path: &Path, head: LedgerHead) -> Result<Option<LedgerH
             Err(_) => break,
         }
         let at_head = entry.sequence == head.sequence;
-        let behind = entry.sequence == head.sequence + 1;
-        if at_head && entry.hash != head.hash || behind && entry.previous != head.hash {
+        let follows_head = entry.sequence == head.sequence + 1;
+        if at_head && entry.hash != head.hash || follows_head && entry.previous != head.hash {
             return Err(RestoreError::Forked(path.to_owned(), head.sequence));
         }
         if last.is_none() && entry.sequence > head.sequence + 1 {
             return Ok(None);
         }
-        continues |= at_head || behind;
+        continues |= at_head || follows_head;
         last = Some(entry.head());
     }
     Ok(last.filter(|_| continues))
@@ -311,7 +311,7 @@ fn searched(paths: &[PathBuf]) -> String {
         return "; none was given".to_owned();
     }
     let names: Vec<String> = paths.iter().map(|path| format!("`{}`", path.display())).collect();
-    format!(" (looked at {})", names.join(", "))
+    format!(" (searched {})", names.join(", "))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::{LedgerSource, RestoreError, consumer_file};
 /// A consumer's own record of the feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerRecord {
-    /// Whose record it is, if that is known. What it was sent then counts as delivered.
+    /// The consumer that wrote the record, if known. The events in the record then count as delivered to it.
     pub consumer: Option<ConsumerName>,
     pub path: PathBuf,
 }
@@ -25,37 +25,38 @@ pub(super) struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    pub(super) fn read(kept: &'a [ConsumerRecord]) -> Result<Self, RestoreError> {
+    pub(super) fn read(inputs: &'a [ConsumerRecord]) -> Result<Self, RestoreError> {
         let mut records = Self { each: Vec::new(), all: FeedRecord::default() };
-        for ConsumerRecord { consumer, path } in kept {
+        for ConsumerRecord { consumer, path } in inputs {
             let unusable = |source| RestoreError::Record { file: path.clone(), source };
-            let mut seen = consumer_file::read(path).map_err(unusable)?;
+            let mut record = consumer_file::read(path).map_err(unusable)?;
             if let Some(consumer) = consumer {
-                seen.handed_to(consumer.clone());
+                record.handed_to(consumer.clone());
             }
-            records.add(path, seen)?;
+            records.add(path, record)?;
         }
         Ok(records)
     }
 
-    fn add(&mut self, path: &'a Path, seen: FeedRecord) -> Result<(), RestoreError> {
-        self.all.join(seen.clone()).map_err(|source| match source {
+    fn add(&mut self, path: &'a Path, record: FeedRecord) -> Result<(), RestoreError> {
+        self.all.join(record.clone()).map_err(|source| match source {
             RecordError::Contradiction(revision) => {
-                let summarize =
-                    |held: &FeedRecord| held.events().find(|event| event.revision == revision).cloned();
-                let said = summarize(&seen);
-                let other = said.and_then(|said| self.contradicting(&said)).unwrap_or(path);
+                let find_event = |source_record: &FeedRecord| {
+                    source_record.events().find(|event| event.revision == revision).cloned()
+                };
+                let event = find_event(&record);
+                let other = event.and_then(|event| self.contradicting(&event)).unwrap_or(path);
                 RestoreError::Contradicted { revision, file: path.to_owned(), other: quoted(other) }
             }
             RecordError::Number { .. } | RecordError::Subject(_) | RecordError::TooMany => {
                 RestoreError::Together(source)
             }
         })?;
-        self.each.push((path, seen));
+        self.each.push((path, record));
         Ok(())
     }
 
-    /// Fails when the backup or the ledger has another event for a revision of the records.
+    /// Fails if the backup or the ledger has a different event than the records for the same revision.
     pub(super) fn check(&self, state: &State, newest: Option<&LedgerSource>) -> Result<(), RestoreError> {
         if self.each.is_empty() {
             return Ok(());
@@ -82,9 +83,9 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// The record that has another event for this revision.
+    /// Returns the path of a record that has a different event for this revision.
     fn contradicting(&self, event: &Event) -> Option<&'a Path> {
-        self.each.iter().find(|(_, seen)| seen.contradicts(event)).map(|(path, _)| *path)
+        self.each.iter().find(|(_, record)| record.contradicts(event)).map(|(path, _)| *path)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     testing::{FakeCluster, declare},
 };
 
-/// A cluster with credentials, and a folder for backups and ledgers.
+/// A cluster with credentials, and a directory for backups and ledgers.
 struct Scene {
     folder: tempfile::TempDir,
     root: RootKey,
@@ -151,7 +151,7 @@ fn line_of(event: &Event) -> serde_json::Value {
 fn unchanged(_: &mut serde_json::Value) {}
 
 #[tokio::test]
-async fn a_ledger_in_which_nothing_was_stated_continues_a_backup_from_before_the_first_entry() {
+async fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {
     let scene = Scene::bare();
     assert_eq!(scene.alone.local().ledger_head().sequence, 0);
     let exported = scene.export("empty.ledger").await;
@@ -171,7 +171,7 @@ async fn a_ledger_in_which_nothing_was_stated_continues_a_backup_from_before_the
 }
 
 #[tokio::test]
-async fn a_line_that_says_something_else_than_its_chain_is_found() {
+async fn a_line_that_differs_from_its_chained_body_is_detected() {
     let scene = Scene::with_credentials();
     let exported = scene.export("exported.ledger").await;
     let read = |path: &Path| ledger_file::read(path).unwrap().collect::<Result<Vec<_>, _>>();
@@ -191,11 +191,11 @@ async fn a_line_that_says_something_else_than_its_chain_is_found() {
         text.replace("\"why\":\"key-compromise: leaked", "\"note\":\"key-compromise: leaked"),
     )
     .unwrap();
-    assert_eq!(read(&exported).unwrap(), entries, "what is left out says nothing");
+    assert_eq!(read(&exported).unwrap(), entries, "missing fields are ignored");
 }
 
 #[tokio::test]
-async fn an_empty_ledger_does_not_continue_a_backup_from_behind_the_first_entry() {
+async fn an_empty_ledger_does_not_continue_a_backup_from_after_the_first_entry() {
     let scene = Scene::with_credentials();
     let empty = scene.path("empty");
     fs::write(&empty, "").unwrap();
@@ -204,13 +204,13 @@ async fn an_empty_ledger_does_not_continue_a_backup_from_behind_the_first_entry(
 }
 
 #[tokio::test]
-async fn what_a_consumer_saw_behind_the_ledgers_end_is_carried_out() {
+async fn events_that_a_consumer_saw_after_the_ledgers_end_are_applied() {
     let scene = Scene::with_credentials();
     let ledger = [scene.export("early.ledger").await];
     scene.revoke("c-2");
     scene.revoke("c-3");
     let alone = scene.restore(&ledger, &[], None).unwrap();
-    assert_eq!((alone.revision, alone.summary.from_consumers), (1, 0), "nobody says that there is more");
+    assert_eq!((alone.revision, alone.summary.from_consumers), (1, 0), "no record shows later events");
 
     let record = scene.record("edge.jsonl", &[2, 3], unchanged);
     let done = scene.restore(&ledger, &[record], None).unwrap();
@@ -220,7 +220,7 @@ async fn what_a_consumer_saw_behind_the_ledgers_end_is_carried_out() {
 }
 
 #[tokio::test]
-async fn a_revision_that_nobody_tells_needs_a_loss_to_be_accepted() {
+async fn a_missing_revision_requires_accepting_the_loss() {
     let scene = Scene::with_credentials();
     let ledger = [scene.export("early.ledger").await];
     for credential in ["c-2", "c-3", "c-4"] {
@@ -237,9 +237,9 @@ async fn a_revision_that_nobody_tells_needs_a_loss_to_be_accepted() {
 
     let third = scene.record("third", &[3], unchanged);
     let done = scene.restore(&ledger, &[one, other, third], Some("not needed")).unwrap();
-    assert!(!done.loss_accepted && done.revision == 4, "together they tell everything: {done:?}");
+    assert!(!done.loss_accepted && done.revision == 4, "together they are complete: {done:?}");
 
-    // A heartbeat shows that there were more events, and nobody has them.
+    // A heartbeat shows that there were more events, but no record has them.
     let beat = scene.path("beat");
     fs::write(&beat, "{\"type\":\"heartbeat\",\"revision\":2}\n").unwrap();
     let refused = scene.restore(&ledger, &[ConsumerRecord { consumer: None, path: beat }], None).unwrap_err();
@@ -247,7 +247,7 @@ async fn a_revision_that_nobody_tells_needs_a_loss_to_be_accepted() {
 }
 
 #[tokio::test]
-async fn a_record_is_no_ledger() {
+async fn a_consumer_record_does_not_replace_the_ledger() {
     let scene = Scene::with_credentials();
     let record = scene.record("edge.jsonl", &[1], unchanged);
     let refused = scene.restore(&[], std::slice::from_ref(&record), None).unwrap_err();
@@ -291,7 +291,7 @@ async fn a_record_that_cannot_be_read_is_refused_with_its_line() {
 }
 
 #[tokio::test]
-async fn a_chain_that_was_built_anew_lacks_the_signature_of_the_cluster() {
+async fn a_rebuilt_chain_lacks_the_signature_of_the_cluster() {
     let scene = Scene::with_credentials();
     let signer = |root| Keyring::new(vec![root]).ledger_signer(&model::State::default()).unwrap();
     let (own, forger) = (signer(RootKey::generate()), signer(RootKey::generate()));
@@ -307,13 +307,13 @@ async fn a_chain_that_was_built_anew_lacks_the_signature_of_the_cluster() {
     let check = |text: &str| ledger_file::check_signed(text.as_bytes(), &own.public_key().parse().unwrap());
     let good = export(&|hash| own.sign(hash));
     check(&good).unwrap();
-    for (text, why) in [
+    for (text, expected) in [
         (export(&|hash| forger.sign(hash)), "has not signed"),
         (export(&|_| own.sign(&entries[0].hash)), "has not signed"),
         (export(&|_| Vec::new()), "no signature"),
-        (good.replacen("\"actor\":\"test\"", "\"actor\":\"\"", 1), "does not say all"),
+        (good.replacen("\"actor\":\"test\"", "\"actor\":\"\"", 1), "omits fields"),
         (String::new(), "no entry"),
     ] {
-        assert!(check(&text).unwrap_err().to_string().contains(why), "{why}");
+        assert!(check(&text).unwrap_err().to_string().contains(expected), "{expected}");
     }
 }

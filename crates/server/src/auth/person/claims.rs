@@ -1,4 +1,4 @@
-//! Reads from an ID token who the person is, and which groups they are in.
+//! Reads a person's name, account and groups from an ID token.
 
 use model::{State, access::person::ProviderAccount, caps, refusal::Code, resource::sign_in::SignIn};
 use serde_json::Value;
@@ -8,7 +8,7 @@ use crate::{
     error::CallError,
 };
 
-/// The name that the provider gives the person.
+/// Returns the person's name at the provider, from the claim that `nameClaim` selects.
 pub(super) fn address<'a>(row: &SignIn, claims: &'a Value) -> Result<&'a str, CallError> {
     let address = claims.pointer(&pointer(&row.name_claim)).and_then(Value::as_str).unwrap_or_default();
     if address.is_empty() {
@@ -50,15 +50,15 @@ pub(super) fn groups<'a>(
     principal: &'a str,
 ) -> Result<Vec<&'a str>, CallError> {
     let path = pointer(&row.groups_claim);
-    // A role that is given by name does not pass to the next holder of the address.
+    // Use the principal, so that a role assigned by name does not pass to the next holder of the same address.
     if path == pointer(&row.name_claim) {
         return Ok(vec![principal]);
     }
-    let why = match claims.pointer(&path) {
+    let reason = match claims.pointer(&path) {
         Some(Value::Array(groups)) => return Ok(groups.iter().filter_map(Value::as_str).collect()),
         Some(Value::String(group)) => return Ok(vec![group]),
         _ if claims["_claim_names"].pointer(&path).is_some() || claims["hasgroups"] == true => {
-            "the provider leaves their groups out, because they have too many: let it send app roles, or only \
+            "the provider omits their groups because they have too many: configure it to send app roles, or only \
              the groups assigned to the application"
                 .to_owned()
         }
@@ -68,10 +68,11 @@ pub(super) fn groups<'a>(
             row.groups_claim, row.name
         ),
     };
-    Err(CallError::refused(Code::PermissionDenied, format!("`{principal}` has no role here: {why}")))
+    Err(CallError::refused(Code::PermissionDenied, format!("`{principal}` has no role here: {reason}")))
 }
 
-/// The groups that a token keeps for policies. Of too many, it keeps first those that a role or a policy names.
+/// Returns the groups that a token stores for policies. If they exceed the size limit, groups named by a role or policy
+/// take priority.
 pub(super) fn kept_groups(state: &State, row: &SignIn, mut groups: Vec<&str>) -> Vec<String> {
     let bytes = |group: &&str| group.len() + 1;
     if groups.iter().map(bytes).sum::<usize>() > caps::GROUP_BYTES {
@@ -88,7 +89,7 @@ pub(super) fn kept_groups(state: &State, row: &SignIn, mut groups: Vec<&str>) ->
     groups.into_iter().take_while(fits).map(str::to_owned).collect()
 }
 
-/// A claim is given by its name, or by a JSON pointer.
+/// Converts a claim name to a JSON pointer, unless it is one already.
 fn pointer(claim: &str) -> String {
     if claim.starts_with('/') {
         claim.to_owned()

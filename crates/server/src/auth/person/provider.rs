@@ -1,4 +1,4 @@
-//! The nodes' part of signing in at a provider. Only they know the client secret.
+//! Connects a node to an OpenID provider during sign-in. Only the nodes know the client secret.
 
 use std::time::Duration;
 
@@ -10,24 +10,25 @@ use workers::openid::{Provider, ProviderError};
 use crate::service::context::ServiceContext;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
-/// Callers have no token yet, so this bounds what strangers can make a node ask.
+/// Limits the concurrent requests to providers that unauthenticated callers can trigger.
 static ASKING: Semaphore = Semaphore::const_new(64);
 
-/// The provider of a sign-in, and the permit to ask it.
+/// Returns the sign-in's provider and a permit to call it.
 pub(crate) async fn connect(
     context: &ServiceContext,
     row: &SignIn,
 ) -> Result<(Provider, SemaphorePermit<'static>), ProviderError> {
-    let busy = |_| ProviderError::Unavailable("too many people sign in at once".to_owned());
+    let busy = |_| ProviderError::Unavailable("too many concurrent sign-ins".to_owned());
     let permit = ASKING.try_acquire().map_err(busy)?;
     let reach = &context.limits.reach;
     let check = |url: &str| {
-        let unfit = |error| ProviderError::Unfit(format!("the nodes may not ask the provider: {error}"));
-        reach.check_url(url).map_err(unfit)
+        let not_allowed =
+            |error| ProviderError::Unfit(format!("the nodes may not contact the provider: {error}"));
+        reach.check_url(url).map_err(not_allowed)
     };
     check(&row.issuer)?;
-    let place = Place::SignIn(row.name.clone()).associated();
-    let open = |sealed| context.keys.open(&context.consensus.local(), sealed, &place);
+    let associated_data = Place::SignIn(row.name.clone()).associated();
+    let open = |sealed| context.keys.open(&context.consensus.local(), sealed, &associated_data);
     let secret = row.client_secret.as_ref().map(open).transpose().map_err(|error| {
         tracing::error!(%error, sign_in = %row.name, "cannot open the client secret");
         ProviderError::Unavailable("this node cannot open the client secret: see its log".to_owned())

@@ -42,11 +42,11 @@ fn wanted(node: &Node, row: &SignIn, claims: &Value) -> Result<TokenSpec, String
     token_for(&node.context.consensus.local(), row, claims, String::new()).map_err(|error| error.to_string())
 }
 
-/// Signs in with claims that count as verified, and returns the name and the token.
+/// Signs in as if the claims had been verified, and returns the principal and the token.
 async fn enter(node: &Node, row: &SignIn, claims: Value) -> Result<(String, ExchangedToken), String> {
-    let wanted = wanted(node, row, &claims)?;
-    let principal = wanted.principal.clone();
-    Ok((principal, issue(&node.context, "sign-in/corp".to_owned(), wanted).await.unwrap()))
+    let spec = wanted(node, row, &claims)?;
+    let principal = spec.principal.clone();
+    Ok((principal, issue(&node.context, "sign-in/corp".to_owned(), spec).await.unwrap()))
 }
 
 fn declare_policy(node: &Node, text: &str) {
@@ -55,7 +55,7 @@ fn declare_policy(node: &Node, text: &str) {
 }
 
 #[tokio::test]
-async fn groups_have_roles_and_the_first_of_them_counts() {
+async fn groups_map_to_roles_and_the_first_role_wins() {
     let node = Node::start_upgraded();
     for (claim, mut claims) in [
         ("groups", json!({ "groups": ["staff", "platform"] })),
@@ -73,7 +73,7 @@ async fn groups_have_roles_and_the_first_of_them_counts() {
 #[tokio::test]
 async fn a_refusal_names_its_cause() {
     let node = Node::start_upgraded();
-    for (claims, said) in [
+    for (claims, expected) in [
         (json!({ "email": MAIL, "_claim_names": { "groups": "src1" } }), "they have too many"),
         (json!({ "email": MAIL, "hasgroups": true }), "they have too many"),
         (json!({ "email": MAIL, "groups": ["guests"] }), "none of the groups"),
@@ -81,12 +81,12 @@ async fn a_refusal_names_its_cause() {
         (json!({ "groups": ["staff"] }), "no claim `email`"),
         (json!({ "email": MAIL, "email_verified": false, "groups": ["staff"] }), "not verified"),
         (json!({ "email": MAIL, "email_verified": "false", "groups": ["staff"] }), "not verified"),
-        (json!({ "email": "system", "groups": ["staff"] }), "name of the cluster"),
+        (json!({ "email": "system", "groups": ["staff"] }), "reserved for the cluster"),
     ] {
         let as_paths = SignIn { name_claim: "/email".into(), ..with_groups_in("/groups") };
         for row in [corp(), as_paths] {
             let refusal = wanted(&node, &row, &claims).err().unwrap();
-            assert!(refusal.replace("`/", "`").contains(said), "{refusal}");
+            assert!(refusal.replace("`/", "`").contains(expected), "{refusal}");
         }
     }
     let by_address = SignIn { name_claim: "sub".into(), ..with_groups_in("email") };
@@ -103,7 +103,7 @@ async fn a_role_that_is_given_by_address_stays_with_its_first_holder() {
 }
 
 #[tokio::test]
-async fn entra_knows_a_person_by_oid_and_others_by_sub() {
+async fn people_are_identified_by_oid_at_entra_and_by_sub_elsewhere() {
     for (tenant, second) in [("tenant", MAIL), ("forged", "ann@corp.example#2")] {
         let node = Node::start_upgraded();
         let claims = |sub| json!({ "sub": sub, "oid": "o", "tid": tenant, "email": MAIL, "groups": "staff" });
@@ -113,7 +113,7 @@ async fn entra_knows_a_person_by_oid_and_others_by_sub() {
 }
 
 #[tokio::test]
-async fn a_leaver_does_not_return_by_a_new_address() {
+async fn a_departed_person_cannot_sign_in_with_a_new_address() {
     let node = Node::start_upgraded();
     let claims = |address| json!({ "sub": "1", "email": address, "groups": "staff" });
     enter(&node, &corp(), claims(MAIL)).await.unwrap();
@@ -124,7 +124,7 @@ async fn a_leaver_does_not_return_by_a_new_address() {
 }
 
 #[tokio::test]
-async fn nobody_brings_an_id_token_that_only_the_nodes_can_have() {
+async fn a_client_cannot_present_an_id_token_that_only_the_nodes_receive() {
     let claims = json!({ "iss": corp().issuer, "aud": "revolve" });
     let key = jsonwebtoken::EncodingKey::from_secret(&[7; 32]).unwrap();
     let proof = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap();
@@ -138,7 +138,7 @@ async fn nobody_brings_an_id_token_that_only_the_nodes_can_have() {
 }
 
 #[tokio::test]
-async fn a_cluster_with_older_nodes_keeps_nothing_new() {
+async fn a_cluster_with_older_nodes_stores_no_sign_in_terms() {
     let claims = json!({ "sub": "1", "email": MAIL, "groups": "staff" });
     assert_eq!(wanted(&Node::start(), &corp(), &claims).unwrap().terms, Terms::Fixed);
 }
@@ -174,7 +174,7 @@ async fn policies_see_the_groups_and_the_network_of_the_caller() {
 }
 
 #[tokio::test]
-async fn such_policies_wait_until_all_nodes_understand_them() {
+async fn network_policies_are_refused_until_all_nodes_are_upgraded() {
     let node = Node::start();
     node.cluster.apply("system", model::command::RaiseLevel { to: Level::SECOND }.into()).unwrap();
     let policy = "forbid (principal, action, resource) when { context.address.isLoopback() };".to_owned();
@@ -185,7 +185,7 @@ async fn such_policies_wait_until_all_nodes_understand_them() {
 }
 
 #[test]
-fn a_token_is_for_the_command_line_alone() {
+fn the_audience_must_include_the_client_id() {
     assert!(is_for(&json!({ "aud": "revolve" }), "revolve"));
     assert!(is_for(&json!({ "aud": ["a", "revolve"] }), "revolve"));
     assert!(!is_for(&json!({ "aud": "another" }), "revolve"));

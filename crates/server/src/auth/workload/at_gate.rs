@@ -1,4 +1,5 @@
-//! Checks the proof that a workload has shown to a gate. A JWT or certificate is exchanged for a token whose secret is dropped here.
+//! Verifies the proof that a workload presents to a gate. A JWT or certificate is exchanged for a token, whose secret
+//! is discarded here.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -23,7 +24,7 @@ use crate::{
     service::call::Call,
 };
 
-/// Most bytes of a token, or of all certificates of a chain.
+/// Maximum size of a token, or of a whole certificate chain.
 const PROOF_BYTES: usize = 64 << 10;
 const CHAIN_CERTIFICATES: usize = 8;
 
@@ -37,11 +38,11 @@ pub(crate) struct Proven {
     pub(crate) identity: IdentityName,
     /// The workload, with its own token or the exchanged one.
     pub(crate) caller: Caller,
-    /// The name of the token that it has shown; empty for another proof.
+    /// The name of the presented token; empty for other kinds of proof.
     pub(crate) token: String,
-    /// That of its certificate; empty for another proof.
+    /// The serial of the presented certificate; empty for other kinds of proof.
     pub(crate) serial: String,
-    /// When its JWT or certificate expires.
+    /// When the presented JWT or certificate expires.
     pub(crate) expires: Option<Time>,
 }
 
@@ -57,12 +58,13 @@ impl Proof {
         match (token.is_empty(), chain.next()) {
             (false, None) => Ok(Self::Token(token.trim().into())),
             (true, Some(leaf)) => Ok(Self::Certificate(Chain { leaf, intermediates: chain.collect() })),
-            (true, None) | (false, Some(_)) => Err(refused("show either a token or a certificate")),
+            (true, None) | (false, Some(_)) => Err(refused("present either a token or a certificate")),
         }
     }
 }
 
-/// Which of `identities` the proof is good for. `call` is the gate's, and `from` the address of its caller.
+/// Determines which of `identities` the proof authenticates. `call` is the gate's call, and `from` is the address of
+/// the gate's client.
 pub(crate) async fn prove(
     call: &Call,
     state: &State,
@@ -71,7 +73,7 @@ pub(crate) async fn prove(
     from: IpAddr,
 ) -> Result<Proven, CallError> {
     let (context, among) = (&*call.context, Among::Listener(identities));
-    // A caller beside its gate is on the gate's machine, and may show the same proof to the cluster from there.
+    // A loopback client runs on the gate's host, and may present the same proof to the cluster from that address.
     let from = ClientAddress(call.address.parse().ok().filter(|_| from.is_loopback()).unwrap_or(from));
     match proof {
         Proof::Token(text) => {
@@ -95,21 +97,22 @@ pub(crate) async fn prove(
         }
         Proof::Certificate(chain) => {
             let identity = certified(context, state, chain, among)?;
-            let facts = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
-            // At the client port the handshake refuses these.
-            let row = facts.serial.parse().ok().and_then(|serial| state.certificates().get(&serial));
+            let info = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
+            // On the client port the TLS handshake rejects revoked certificates. This one did not go through that
+            // handshake.
+            let row = info.serial.parse().ok().and_then(|serial| state.certificates().get(&serial));
             if row.is_some_and(|row| row.revoked.is_some()) {
-                return Err(refused(&format!("certificate {} was revoked", facts.serial)));
+                return Err(refused(&format!("certificate {} was revoked", info.serial)));
             }
             let terms = terms(state, &chain.leaf, BTreeMap::new(), Some(&from));
-            let caller = exchanged(call, &identity, format!("certificate {}", facts.serial), terms).await?;
-            let expires = u64::try_from(facts.not_after.as_millis()).ok().map(Time);
-            Ok(Proven { identity, caller, token: String::new(), serial: facts.serial, expires })
+            let caller = exchanged(call, &identity, format!("certificate {}", info.serial), terms).await?;
+            let expires = u64::try_from(info.not_after.as_millis()).ok().map(Time);
+            Ok(Proven { identity, caller, token: String::new(), serial: info.serial, expires })
         }
     }
 }
 
-/// When a JWT is no longer taken.
+/// Returns when a JWT stops being accepted, including the leeway.
 fn expiry(jwt: &str) -> Option<Time> {
     let Validity::Expired(end) = Claims::read(jwt)?.validity(Time::MAX) else { return None };
     Some(end.plus(Span::seconds(LEEWAY_SECONDS)))
@@ -127,17 +130,19 @@ fn by_token(call: &Call, state: &State, bearer: &BearerToken, among: Among<'_>) 
         caller.identity.clone().filter(|_| caller.role == Role::Workload && caller.scope.is_none());
     let Some(identity) = identity else {
         let role = caller.role.as_str();
-        return Err(refused(&format!("a gate takes tokens with role `workload`, and this one has `{role}`")));
+        return Err(refused(&format!(
+            "a gate accepts only tokens with role `workload`, but this one has `{role}`"
+        )));
     };
     if !among.has(&identity) {
         return Err(refused(&format!(
-            "this listener does not take identity `{identity}`; see `identities` of the listener and of its template"
+            "this listener does not accept identity `{identity}`; see `identities` of the listener and of its template"
         )));
     }
     Ok(Proven { identity, token: caller.token.to_string(), caller, serial: String::new(), expires: None })
 }
 
-/// The audit log names the gate as the issuer of the token.
+/// Issues a token for `identity` and returns its caller. The audit log names the gate as the token's issuer.
 async fn exchanged(
     call: &Call,
     identity: &IdentityName,
@@ -148,6 +153,6 @@ async fn exchanged(
         issue(&call.context, call.actor(&call.local_state()), token_for(identity, reason, terms)).await?;
     let bearer = BearerToken::parse(issued.token.expose_secret()).ok();
     let found = bearer.and_then(|bearer| call.context.authenticator.find_in(&call.local_state(), &bearer));
-    let lost = || CallError::Internal("a token that was just issued is not known".to_owned());
-    found.map(|(caller, _)| caller).ok_or_else(lost)
+    let not_found = || CallError::Internal("a newly issued token was not found".to_owned());
+    found.map(|(caller, _)| caller).ok_or_else(not_found)
 }

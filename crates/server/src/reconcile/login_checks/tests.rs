@@ -30,7 +30,7 @@ use crate::{
 /// More than two passes.
 const CREDENTIALS: usize = 150;
 
-/// Returns fixed findings, and counts.
+/// Returns fixed results and counts the calls.
 #[derive(Default)]
 struct Eyes {
     asked: Mutex<BTreeMap<String, usize>>,
@@ -100,11 +100,11 @@ fn put_back() -> Arc<FakeCluster> {
     cluster
 }
 
-fn context(cluster: &Arc<FakeCluster>, eyes: &Arc<Eyes>) -> Context {
+fn context(cluster: &Arc<FakeCluster>, prober: &Arc<Eyes>) -> Context {
     Context {
         node: NodeId(1),
         consensus: Arc::clone(cluster) as Arc<dyn Consensus>,
-        executor: Arc::clone(eyes) as Arc<dyn StepExecutor>,
+        executor: Arc::clone(prober) as Arc<dyn StepExecutor>,
         runtime: Arc::new(InstantRuntime(Arc::clone(cluster))),
         concurrent_steps: 1,
     }
@@ -119,15 +119,15 @@ fn passes(cluster: &FakeCluster) -> Vec<usize> {
 }
 
 #[tokio::test]
-async fn each_version_is_looked_at_once_a_few_at_a_time_and_what_was_found_is_kept() {
-    let (cluster, eyes) = (put_back(), Arc::new(Eyes::default()));
-    let (context, mut cursor) = (context(&cluster, &eyes), None);
+async fn each_version_is_checked_once_with_limited_concurrency_and_the_result_is_recorded() {
+    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
+    let (context, mut cursor) = (context(&cluster, &prober), None);
     for _ in 0..6 {
         check_next(&context, &cluster.local(), &mut cursor).await;
     }
     assert_eq!(passes(&cluster), [BATCH, BATCH, CREDENTIALS - 2 * BATCH]);
-    assert!((2..=AT_ONCE).contains(&eyes.most.load(Ordering::SeqCst)));
-    assert!((0..CREDENTIALS).all(|number| eyes.asked(&format!("c-{number}")) == 1));
+    assert!((2..=AT_ONCE).contains(&prober.most.load(Ordering::SeqCst)));
+    assert!((0..CREDENTIALS).all(|number| prober.asked(&format!("c-{number}")) == 1));
     let state = cluster.local();
     let found = |name: &str| state.login_checks().get(&(name.parse().unwrap(), 1)).unwrap().clone();
     assert_eq!(
@@ -136,19 +136,19 @@ async fn each_version_is_looked_at_once_a_few_at_a_time_and_what_was_found_is_ke
     );
     assert_eq!((found("c-1").found, found("c-1").note.as_str()), (Liveness::Refused, "wrong password"));
 
-    // What could not be asked is asked again, and nothing else is.
+    // Only the inconclusive check is repeated.
     cluster.advance(caps::LOOK_AGAIN_AFTER);
     for _ in 0..3 {
         check_next(&context, &cluster.local(), &mut cursor).await;
     }
-    assert_eq!((eyes.asked("c-2"), eyes.asked("c-1"), eyes.asked("c-0")), (2, 1, 1));
+    assert_eq!((prober.asked("c-2"), prober.asked("c-1"), prober.asked("c-0")), (2, 1, 1));
 }
 
 #[tokio::test]
-async fn the_loop_looks_at_everything_and_ends_when_it_is_told_to() {
-    let (cluster, eyes) = (put_back(), Arc::new(Eyes::default()));
+async fn the_loop_checks_all_versions_and_stops_at_shutdown() {
+    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
     let shutdown = CancellationToken::new();
-    let running = tokio::spawn(run(context(&cluster, &eyes), shutdown.clone()));
+    let running = tokio::spawn(run(context(&cluster, &prober), shutdown.clone()));
     let mut changes = cluster.watch();
     while cluster.local().login_checks().len() < CREDENTIALS {
         changes.changed().await.unwrap();
@@ -158,18 +158,18 @@ async fn the_loop_looks_at_everything_and_ends_when_it_is_told_to() {
 }
 
 #[tokio::test]
-async fn another_leader_goes_on_where_the_first_one_was() {
-    let (cluster, eyes) = (put_back(), Arc::new(Eyes::default()));
-    check_next(&context(&cluster, &eyes), &cluster.local(), &mut None).await;
-    let (second, mut fresh) = (context(&cluster, &eyes), None);
+async fn a_new_leader_resumes_the_work() {
+    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
+    check_next(&context(&cluster, &prober), &cluster.local(), &mut None).await;
+    let (second, mut fresh) = (context(&cluster, &prober), None);
     for _ in 0..3 {
         check_next(&second, &cluster.local(), &mut fresh).await;
     }
-    assert!((0..CREDENTIALS).all(|number| eyes.asked(&format!("c-{number}")) == 1));
+    assert!((0..CREDENTIALS).all(|number| prober.asked(&format!("c-{number}")) == 1));
 }
 
 #[tokio::test]
-async fn the_stores_of_versions_in_use_are_looked_at_too_but_not_while_a_restored_cluster_observes() {
+async fn stores_are_checked_too_but_not_while_a_restored_cluster_observes() {
     let in_store = |cluster: &FakeCluster| {
         let store = PutStore {
             name: "vault".parse().unwrap(),
@@ -196,32 +196,32 @@ async fn the_stores_of_versions_in_use_are_looked_at_too_but_not_while_a_restore
         };
         cluster.apply("test", put.into()).unwrap();
     };
-    let (cluster, eyes) = (put_back(), Arc::new(Eyes::default()));
+    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
     cluster.apply("system", RaiseLevel { to: Level::NEWEST }.into()).unwrap();
     in_store(&cluster);
-    check_next(&context(&cluster, &eyes), &cluster.local(), &mut None).await;
-    assert_eq!(*eyes.stores.lock().unwrap(), Vec::<String>::new());
+    check_next(&context(&cluster, &prober), &cluster.local(), &mut None).await;
+    assert_eq!(*prober.stores.lock().unwrap(), Vec::<String>::new());
     cluster.apply("alice", ConfirmRestore { reason: "looked at".into() }.into()).unwrap();
-    check_next(&context(&cluster, &eyes), &cluster.local(), &mut None).await;
-    assert_eq!(*eyes.stores.lock().unwrap(), ["c-0"], "the others are in no store");
+    check_next(&context(&cluster, &prober), &cluster.local(), &mut None).await;
+    assert_eq!(*prober.stores.lock().unwrap(), ["c-0"], "the others are in no store");
     let state = cluster.local();
     let wrong: Vec<_> = state.wrong_stores().map(|look| look.stores.as_str()).collect();
     assert_eq!(wrong, ["store `vault`: the token has ended"]);
 }
 
 #[tokio::test]
-async fn nothing_is_looked_at_once_the_restore_is_confirmed_and_what_was_found_is_forgotten() {
-    let (cluster, eyes) = (put_back(), Arc::new(Eyes::default()));
+async fn confirming_the_restore_stops_the_checks_and_discards_their_results() {
+    let (cluster, prober) = (put_back(), Arc::new(Eyes::default()));
     let mut cursor = None;
-    check_next(&context(&cluster, &eyes), &cluster.local(), &mut cursor).await;
+    check_next(&context(&cluster, &prober), &cluster.local(), &mut cursor).await;
     let observed = cluster.local();
     cluster.apply("alice", ConfirmRestore { reason: "looked at".into() }.into()).unwrap();
     assert!(cluster.local().login_checks().is_empty());
-    // A pass that was under way then is refused.
-    check_next(&context(&cluster, &eyes), &observed, &mut cursor).await;
+    // A pass that was in progress at the confirmation is refused.
+    check_next(&context(&cluster, &prober), &observed, &mut cursor).await;
     assert!(cluster.local().login_checks().is_empty());
-    let asked = eyes.asked.lock().unwrap().len();
+    let asked = prober.asked.lock().unwrap().len();
     cluster.advance(Span::hours(1));
-    check_next(&context(&cluster, &eyes), &cluster.local(), &mut None).await;
-    assert_eq!(eyes.asked.lock().unwrap().len(), asked);
+    check_next(&context(&cluster, &prober), &cluster.local(), &mut None).await;
+    assert_eq!(prober.asked.lock().unwrap().len(), asked);
 }

@@ -1,4 +1,4 @@
-//! Sends what a notification has to say, with its secrets opened.
+//! Opens a notification's secrets and sends its messages.
 
 use std::time::Duration;
 
@@ -20,39 +20,39 @@ use crate::reconcile::task::Secrets;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends as many changes as one round takes, and returns the result to commit.
+/// Sends as many changes as fit in one round, and returns the result to commit.
 pub(crate) async fn tell(
     state: &State,
     secrets: &dyn Secrets,
     row: &Notification,
-    news: FindingChanges,
+    changes: FindingChanges,
     now: Time,
 ) -> RecordNews {
-    let mut round = Round::new(row, news, sender(state), now);
+    let mut round = Round::new(row, changes, sender(state), now);
     while let Some(message) = round.next_message() {
         round.answered(send(state, secrets, row, &message, TIMEOUT).await.map(drop));
     }
     round.record(rand::random())
 }
 
-/// Sends a message, and returns what the server has said.
+/// Sends a message and returns the server's response.
 pub(crate) async fn send(
     state: &State,
     secrets: &dyn Secrets,
     row: &Notification,
     message: &Message,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<String, Fault> {
     let kind = notify::kind(&row.kind).map_err(|error| Fault::permanent(error.to_string()))?;
     let access = match &row.access {
         None => Material::default(),
         Some(sealed) => {
             let opened = secrets.open(state, sealed, &associated::notification(&row.name));
-            let unopened = |error| Fault::retryable(format!("its secrets cannot be opened: {error}"));
-            Material::from_text(opened.map_err(unopened)?)
+            let open_failed = |error| Fault::retryable(format!("its secrets cannot be opened: {error}"));
+            Material::from_text(opened.map_err(open_failed)?)
         }
     };
-    notify::send(kind, &row.params, &access, message, within).await
+    notify::send(kind, &row.params, &access, message, timeout).await
 }
 
 /// Identifies the cluster by its creation time.
@@ -61,7 +61,7 @@ pub(crate) fn cluster(state: &State) -> String {
 }
 
 fn sender(state: &State) -> Sender {
-    // The wrapped data key is random and no secret. A restored copy has the same one, but another time of restoration.
+    // The wrapped data key is random and not secret. A restored cluster has the same one, but a different restore time.
     let key = state.data_key().map_or(&[][..], |key| &key.wrapped);
     let restored = state.restoration().get(&0).map_or(0, |row| row.at.0);
     let link = Outbound::installed().dashboard_url.as_ref().map(|url| format!("{url}/findings"));

@@ -1,5 +1,6 @@
-//! Divides a notification's news into messages. A refused message is halved until the finding at fault stands alone; that one is
-//! sent without its text. So nothing that a service refuses keeps the rest from it.
+//! Splits a notification's changes into messages. A rejected message is bisected until the offending finding is
+//! isolated, and that finding is sent without its text. This way a finding that the service rejects never blocks the
+//! others.
 
 use model::{
     command::RecordNews,
@@ -14,11 +15,12 @@ use provider_sdk::{
 };
 use workers::retry;
 
-/// Most messages about findings in one round; enough to halve the most that there can be. The rest waits for the next round.
+/// Maximum number of messages about findings per round, which is enough to bisect the largest batch. The remaining
+/// findings wait for the next round.
 const MESSAGES: usize = 16;
-/// Most resolved findings that are reported in one round.
+/// Maximum number of resolved findings reported per round.
 const ENDS: usize = 10;
-/// Longest wait after a refusal of content, because new findings wait with it.
+/// Maximum retry delay after content was rejected, because new findings are delayed too.
 const REFUSED_WAIT: Span = Span::minutes(1);
 
 pub(super) struct Round<'a> {
@@ -26,7 +28,7 @@ pub(super) struct Round<'a> {
     kind: Option<&'static dyn NotifierKind>,
     sender: Sender,
     now: Time,
-    /// What is still to be sent; the last comes next.
+    /// A stack of the parts that remain to be sent.
     parts: Vec<Part>,
     messages: usize,
     record: RecordNews,
@@ -40,39 +42,39 @@ enum Part {
 }
 
 impl<'a> Round<'a> {
-    pub(super) fn new(row: &'a Notification, mut news: FindingChanges, sender: Sender, now: Time) -> Self {
+    pub(super) fn new(row: &'a Notification, mut changes: FindingChanges, sender: Sender, now: Time) -> Self {
         let kind = notify::kind(&row.kind).ok();
         let is_reported = |key: &String| kind.is_some_and(|it| it.tells_end()) && row.told.contains_key(key);
-        let (ends, over): (Vec<_>, Vec<_>) = news.over.into_iter().partition(is_reported);
-        let mut parts: Vec<Part> = ends.into_iter().take(ENDS).map(Part::End).collect();
-        Message::sort(&mut news.told);
-        parts.extend((!news.told.is_empty()).then_some(Part::Findings(news.told)));
+        let (resolved, over): (Vec<_>, Vec<_>) = changes.over.into_iter().partition(is_reported);
+        let mut parts: Vec<Part> = resolved.into_iter().take(ENDS).map(Part::End).collect();
+        Message::sort(&mut changes.told);
+        parts.extend((!changes.told.is_empty()).then_some(Part::Findings(changes.told)));
         let record =
-            RecordNews { over, counted: news.counted, ..RecordNews::empty(row.name.clone(), row.since) };
+            RecordNews { over, counted: changes.counted, ..RecordNews::empty(row.name.clone(), row.since) };
         Self { row, kind, sender, now, parts, messages: 0, record, fault: None }
     }
 
-    /// The message to send now; [`Round::answered`] must follow.
+    /// Returns the next message to send. Call [`Round::answered`] with the result.
     pub(super) fn next_message(&mut self) -> Option<Message> {
         if self.messages >= MESSAGES {
             self.parts.retain(|part| matches!(part, Part::End(_)));
         }
         self.messages += 1;
         let message = self.message(self.parts.last()?);
-        let taken = self.kind.map_or(usize::MAX, |kind| kind.takes(&message));
-        if taken >= message.notes.len() {
+        let capacity = self.kind.map_or(usize::MAX, |kind| kind.takes(&message));
+        if capacity >= message.notes.len() {
             return Some(message);
         }
         if let Some(Part::Findings(findings)) = self.parts.last_mut() {
-            let first = findings.drain(..taken).collect();
+            let first = findings.drain(..capacity).collect();
             self.parts.push(Part::Findings(first));
         }
         Some(self.message(self.parts.last()?))
     }
 
-    pub(super) fn answered(&mut self, answer: Result<(), Fault>) {
+    pub(super) fn answered(&mut self, result: Result<(), Fault>) {
         let Some(part) = self.parts.pop() else { return };
-        match (part, answer) {
+        match (part, result) {
             (Part::Findings(findings), Ok(())) => self.record.told.extend(findings.iter().map(Finding::key)),
             (Part::Bare(finding), Ok(())) => self.record.told.push(finding.key()),
             (Part::End(key), Ok(())) => self.record.over.push(key),
@@ -88,11 +90,11 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// What to commit. `chance` varies the wait after a failure.
-    pub(super) fn record(self, chance: f64) -> RecordNews {
+    /// Returns the record to commit. `jitter` varies the retry delay after a failure.
+    pub(super) fn record(self, jitter: f64) -> RecordNews {
         let attempts = self.attempts();
         let failure = self.fault.map(|fault| {
-            let wait = retry::delay(attempts, fault.class, chance);
+            let wait = retry::delay(attempts, fault.class, jitter);
             let is_refused = fault.class == FailureClass::RejectedByTarget;
             (fault.message, if is_refused { wait.min(REFUSED_WAIT) } else { wait })
         });
@@ -113,14 +115,15 @@ impl<'a> Round<'a> {
             let rest = findings.split_off(findings.len() / 2);
             return self.parts.extend([Part::Findings(rest), Part::Findings(findings)]);
         }
-        tracing::warn!(notification = %self.row.name, why = fault.message, "a finding is refused: trying without its text");
+        tracing::warn!(notification = %self.row.name, why = fault.message, "a finding was rejected: retrying without its text");
         self.parts.extend(findings.pop().map(Part::Bare));
     }
 
-    /// After a finding was refused for good, goes on at another one in each round, so that many such use up no round for ever.
+    /// Skips ahead after a finding was rejected even without its text. Each round resumes at a different finding, so
+    /// that many rejected findings cannot starve the others.
     fn pass_over(&mut self) {
-        let ends = self.parts.iter().take_while(|part| matches!(part, Part::End(_))).count();
-        let parts = self.parts.drain(ends..).rev();
+        let resolved_count = self.parts.iter().take_while(|part| matches!(part, Part::End(_))).count();
+        let parts = self.parts.drain(resolved_count..).rev();
         let mut rest: Vec<Finding> = parts
             .flat_map(|part| match part {
                 Part::Findings(findings) => findings,
@@ -128,8 +131,8 @@ impl<'a> Round<'a> {
             })
             .collect();
         if !rest.is_empty() {
-            let by = self.attempts() as usize % rest.len();
-            rest.rotate_left(by);
+            let offset = self.attempts() as usize % rest.len();
+            rest.rotate_left(offset);
             self.parts.push(Part::Findings(rest));
         }
     }
@@ -149,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_that_is_refused_is_left_out_and_the_others_arrive_whole() {
+    fn a_rejected_text_is_omitted_and_the_others_arrive_in_full() {
         for kind in ["slack", "pagerduty", "webhook"] {
             let refuses = |message: &Message| refused(message.notes.iter().any(|it| it.text == "text 3"));
             let (record, arrived) = run(&row(kind), news(9), refuses);
@@ -162,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn findings_that_are_never_accepted_keep_no_other_waiting_for_ever() {
+    fn permanently_rejected_findings_do_not_starve_the_others() {
         let refuses = |message: &Message| refused(message.notes.iter().any(|it| it.object != "grant/29"));
         for kind in ["slack", "pagerduty"] {
             let is_told = (0..30).any(|attempts| {
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_ends_the_round_and_what_has_arrived_is_recorded() {
+    fn an_outage_ends_the_round_and_delivered_findings_are_recorded() {
         let fails = |message: &Message| match message.notes[0].object.as_str() {
             "grant/2" => Err(Fault::unreachable("away")),
             _ => Ok(()),
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pager_hears_the_most_urgent_first_and_the_end_of_what_it_was_told() {
+    fn a_pager_gets_urgent_findings_first_and_resolutions_only_for_those_it_received() {
         let mut row = row("pagerduty");
         row.told.insert("sent".into(), Time(0));
         let mut news = FindingChanges { over: vec!["sent".into(), "counted".into()], ..news(40) };

@@ -14,7 +14,7 @@ use crate::{
     testing::{FakeCluster, InstantRuntime},
 };
 
-/// Delivers at once, except for the notification `dead`, whose server never answers.
+/// Delivers at once, except for the notification `dead`, whose server never responds.
 #[derive(Default)]
 struct Voice {
     said: Mutex<Vec<String>>,
@@ -47,11 +47,11 @@ impl StepExecutor for Voice {
     }
 }
 
-fn context(cluster: &Arc<FakeCluster>, voice: &Arc<Voice>) -> Context {
+fn context(cluster: &Arc<FakeCluster>, notifier: &Arc<Voice>) -> Context {
     Context {
         node: NodeId(1),
         consensus: Arc::clone(cluster) as Arc<dyn Consensus>,
-        executor: Arc::clone(voice) as Arc<dyn StepExecutor>,
+        executor: Arc::clone(notifier) as Arc<dyn StepExecutor>,
         runtime: Arc::new(InstantRuntime(Arc::clone(cluster))),
         concurrent_steps: 1,
     }
@@ -90,14 +90,14 @@ fn cluster() -> Arc<FakeCluster> {
 fn request(cluster: &FakeCluster) {
     let text = || "why".to_owned();
     let (target, duration) = ("db".parse().unwrap(), Span::minutes(5));
-    let asked = RequestGrant { target, role: "reader".into(), duration, ticket: text(), reason: text() };
-    cluster.apply("alice", asked.into()).unwrap();
+    let command = RequestGrant { target, role: "reader".into(), duration, ticket: text(), reason: text() };
+    cluster.apply("alice", command.into()).unwrap();
 }
 
 /// Leads until `ops` has recorded `count` findings as sent.
-async fn lead_until(cluster: &Arc<FakeCluster>, voice: &Arc<Voice>, count: usize) {
+async fn lead_until(cluster: &Arc<FakeCluster>, notifier: &Arc<Voice>, count: usize) {
     let shutdown = CancellationToken::new();
-    let running = tokio::spawn(run(context(cluster, voice), shutdown.clone()));
+    let running = tokio::spawn(run(context(cluster, notifier), shutdown.clone()));
     let mut changes = cluster.watch();
     let told = || cluster.local().notifications().get(&"ops".parse().unwrap()).unwrap().told.len();
     while told() < count {
@@ -108,19 +108,19 @@ async fn lead_until(cluster: &Arc<FakeCluster>, voice: &Arc<Voice>, count: usize
 }
 
 #[tokio::test]
-async fn each_thing_is_told_once_whoever_leads_and_a_dead_server_keeps_no_other_waiting() {
-    let (cluster, voice) = (cluster(), Arc::new(Voice::default()));
-    lead_until(&cluster, &voice, 1).await;
+async fn each_finding_is_sent_once_across_leaders_and_a_dead_server_blocks_no_other() {
+    let (cluster, notifier) = (cluster(), Arc::new(Voice::default()));
+    lead_until(&cluster, &notifier, 1).await;
     request(&cluster);
-    lead_until(&cluster, &voice, 2).await;
-    let said = voice.said.lock().unwrap().clone();
+    lead_until(&cluster, &notifier, 2).await;
+    let said = notifier.said.lock().unwrap().clone();
     assert_eq!(said, ["ops: grant-waiting grant/bg-1", "ops: grant-waiting grant/bg-2"]);
     let dead = cluster.local().notifications().get(&"dead".parse().unwrap()).unwrap().clone();
-    assert!(dead.told.is_empty(), "nothing is noted that was not told");
+    assert!(dead.told.is_empty(), "undelivered findings are not recorded");
 }
 
 #[test]
-fn a_node_is_away_from_its_last_answer_on() {
+fn a_node_counts_as_unreachable_since_its_last_response() {
     let member = |silent_for| Member { id: NodeId(2), silent_for, ..Member::default() };
     let view = |silent_for, heard: &[NodeId]| ClusterView {
         node: NodeId(1),
