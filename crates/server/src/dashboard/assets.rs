@@ -19,7 +19,7 @@ pub(super) async fn style() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/css; charset=utf-8"), KEPT], sheets)
 }
 
-/// One module. `live.js` calls the functions of the files before it.
+/// Serves all scripts as one module. The order matters: `live.js` calls functions from the files before it.
 pub(super) async fn script() -> impl IntoResponse {
     let files = concat!(
         include_str!("assets/morph.js"),

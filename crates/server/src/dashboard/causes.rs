@@ -1,4 +1,7 @@
-//! Groups what needs a person by cause, worst first. Rotations and consumers are counted in full; other findings are the model's.
+//! Groups findings by their cause, most severe first.
+//!
+//! Problems with rotations and consumers are computed here so that their counts are complete. All other findings come
+//! from the model.
 
 mod cache;
 mod consumers;
@@ -21,9 +24,9 @@ pub(crate) use cache::SurveyCache;
 pub(super) use cache::{current, latest};
 pub(super) use rotations::Activity;
 
-/// Most items that a cause keeps. It counts all of them.
+/// Maximum number of items stored per cause. Further items are only counted.
 const ITEMS: usize = 2_000;
-/// The kinds that [`consumers`] and [`rotations`] find.
+/// The kinds that [`consumers`] and [`rotations`] compute, instead of taking them from the model.
 const COUNTED: [Kind; 5] = [
     Kind::ReceiptOverdue,
     Kind::ReceiptLate,
@@ -31,10 +34,10 @@ const COUNTED: [Kind; 5] = [
     Kind::RotationQuarantined,
     Kind::RotationFailing,
 ];
-/// How the next step begins for findings that a person must close.
+/// The prefix of the suggested next step for findings that must be closed manually.
 const CLOSE: &str = "revolve finding close ";
 
-/// What a selection of the state looked like at one instant.
+/// The findings, rotation activity and paused schedules that match a selector at one point in time.
 pub(super) struct Survey {
     pub(super) at: Time,
     digest: Digest,
@@ -43,34 +46,35 @@ pub(super) struct Survey {
     pub(super) paused: Vec<ScheduleName>,
 }
 
+/// A group of findings that have the same cause.
 pub(super) struct Cause {
     key: Key,
-    /// The same as long as the cause lasts.
+    /// Stable for as long as the cause exists.
     pub(super) id: String,
     pub(super) title: String,
-    /// Why it matters, and what helps.
+    /// Explains the impact and how to fix it.
     pub(super) advice: &'static str,
-    /// Where the cause lies, if that is a target.
+    /// The target at fault, if there is one.
     pub(super) target: Option<TargetName>,
     pub(super) since: Time,
     pub(super) total: usize,
-    /// Whether there are more than `total`.
+    /// Whether the model truncated the findings, so that there are more than `total`.
     pub(super) is_capped: bool,
     pub(super) owners: BTreeSet<String>,
     pub(super) items: Vec<Item>,
 }
 
-/// What the items of a cause share. Sorts the worst first.
+/// The properties that all items of a cause share. The most severe key sorts first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     severity: Severity,
     urgency: Urgency,
     kind: Kind,
-    /// Tells causes of one kind apart.
+    /// Distinguishes causes of the same kind.
     label: String,
 }
 
-/// The order within a severity.
+/// Orders causes of the same severity.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
     FailedOnLeak,
@@ -83,23 +87,23 @@ enum Urgency {
 
 #[derive(Default)]
 pub(super) struct Item {
-    /// Such as `rotation/rot-1`.
+    /// The affected object, such as `rotation/rot-1`.
     pub(super) object: String,
-    /// Other objects that it concerns.
+    /// Other objects that are involved.
     pub(super) related: Vec<String>,
     pub(super) text: String,
     pub(super) owners: Vec<String>,
     pub(super) since: Time,
-    /// The next step on the command line, where no button does it.
+    /// The suggested CLI command or next step. Empty if the page has a button or link for it.
     pub(super) next: String,
     pub(super) remedies: Vec<Remedy>,
 }
 
-/// A change that may mend an item.
+/// A change that may fix an item.
 pub(super) struct Remedy {
     pub(super) change: Change,
     pub(super) name: String,
-    /// A hidden field of its form.
+    /// The name and value of a hidden field in the change's form.
     pub(super) field: Option<(&'static str, u64)>,
 }
 
@@ -111,15 +115,16 @@ struct Search<'a> {
 }
 
 impl Survey {
-    fn take(state: &State, selector: &Selector, now: Time, silent: &BTreeMap<NodeId, Time>) -> Self {
-        let search = Search { state, selector, now };
-        let (mut causes, awaited) = consumers::causes(search);
-        let (stuck, activity) = rotations::causes(search, &awaited);
+    fn take(state: &State, selector: &Selector, now: Time, silent_nodes: &BTreeMap<NodeId, Time>) -> Self {
+        let scope = Search { state, selector, now };
+        let (mut causes, awaited) = consumers::causes(scope);
+        let (stuck, activity) = rotations::causes(scope, &awaited);
         causes.extend(stuck);
         let kinds = Kind::ALL.into_iter().filter(|kind| !COUNTED.contains(kind));
-        let found = state.found(kinds, selector, now, silent);
-        causes
-            .extend(found.chunk_by(|one, other| one.kind == other.kind).filter_map(|it| of_kind(state, it)));
+        let findings = state.found(kinds, selector, now, silent_nodes);
+        causes.extend(
+            findings.chunk_by(|one, other| one.kind == other.kind).filter_map(|it| of_kind(state, it)),
+        );
         causes.sort_by(|one, other| one.key.cmp(&other.key));
         let paused = state.schedules().values().filter(|row| row.paused.is_some());
         let paused = paused.filter(|row| selected(state, selector, &row.credential).is_some());
@@ -127,7 +132,7 @@ impl Survey {
         Self { at: now, digest: state.digest(), causes, activity, paused }
     }
 
-    /// How many items the causes of a kind have.
+    /// Returns the number of items in all causes of `kind`.
     pub(super) fn total(&self, kind: Kind) -> usize {
         self.causes.iter().filter(|it| it.kind() == kind).map(|it| it.total).sum()
     }
@@ -161,12 +166,12 @@ impl Cause {
         matches!(self.kind(), Kind::ReceiptOverdue | Kind::ReceiptLate | Kind::ReceiptPending)
     }
 
-    /// A silent consumer is among the late ones already.
+    /// Whether the cause needs attention. Silent consumers are excluded because they already count as late.
     pub(super) fn needs_person(&self) -> bool {
         self.severity() != Severity::Notice && self.kind() != Kind::ConsumerSilent
     }
 
-    /// Counts an item, and makes it only if it is kept.
+    /// Counts an item. `item` is called only if there is room to store it.
     fn add(&mut self, since: Time, owners: &[String], item: impl FnOnce() -> Item) {
         self.total += 1;
         self.since = self.since.min(since);
@@ -193,7 +198,7 @@ impl Remedy {
     }
 }
 
-/// The identity of a credential, if the selector takes it.
+/// Returns the credential's identity if it matches the selector.
 pub(super) fn selected<'a>(
     state: &'a State,
     selector: &Selector,
@@ -204,7 +209,7 @@ pub(super) fn selected<'a>(
         .then_some(row)
 }
 
-/// Ignores case. An empty list takes everything.
+/// Whether `list` contains `text`, ignoring case. An empty list matches everything.
 pub(super) fn is_among(list: &[String], text: &str) -> bool {
     let lower = |text: &str| text.to_lowercase();
     let is_same = |one: &String| match one.is_ascii() && text.is_ascii() {
@@ -214,22 +219,22 @@ pub(super) fn is_among(list: &[String], text: &str) -> bool {
     list.is_empty() || list.iter().any(is_same)
 }
 
-/// Such as `1 rotation` and `2 rotations`.
+/// Formats a count with its noun, such as `1 rotation` or `2 rotations`.
 pub(super) fn counted(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// The cause of the model's findings of one kind.
-fn of_kind(state: &State, found: &[Finding]) -> Option<Cause> {
-    let first = found.first()?;
+/// Builds one cause from the model's findings, which must all be of the same kind.
+fn of_kind(state: &State, findings: &[Finding]) -> Option<Cause> {
+    let first = findings.first()?;
     let kind = first.kind;
     let key = Key { severity: kind.severity(), urgency: Urgency::Other, kind, label: String::new() };
     let mut cause = Cause::new(key, kind.impact());
-    for it in found {
-        if it.object == "more" {
+    for finding in findings {
+        if finding.object == "more" {
             cause.is_capped = true;
         } else {
-            cause.add(it.since, &it.owners, || item(state, it));
+            cause.add(finding.since, &finding.owners, || item(state, finding));
         }
     }
     cause.title = match (cause.total, cause.is_capped) {
@@ -240,9 +245,9 @@ fn of_kind(state: &State, found: &[Finding]) -> Option<Cause> {
     Some(cause)
 }
 
-fn item(state: &State, it: &Finding) -> Item {
-    // What follows the name, as in `rotation/rot-1/late`, only tells findings apart.
-    let mut parts = it.object.split('/');
+fn item(state: &State, finding: &Finding) -> Item {
+    // A suffix after the name, as in `rotation/rot-1/late`, only distinguishes findings on the same object.
+    let mut parts = finding.object.split('/');
     let (noun, name) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let credential = match noun {
         "credential" => name.parse().ok(),
@@ -253,25 +258,26 @@ fn item(state: &State, it: &Finding) -> Item {
     let object = if name.is_empty() { noun.to_owned() } else { format!("{noun}/{name}") };
     let mut related = credential.as_ref().map(|name| around(state, name)).unwrap_or_default();
     related.retain(|other| *other != object);
-    let remedy = if let Some(rest) = it.next.strip_prefix(CLOSE) {
+    let remedy = if let Some(rest) = finding.next.strip_prefix(CLOSE) {
         rest.split(' ').next().map(|id| Remedy::new(Change::Close, id))
-    } else if matches!(it.kind, Kind::LoginRefused | Kind::SecretLost) {
+    } else if matches!(finding.kind, Kind::LoginRefused | Kind::SecretLost) {
         let row = credential.and_then(|name| state.credentials().get(&name));
         let row = row.filter(|row| row.rotation.is_none() && !state.is_locked(&row.identity));
         row.and_then(|row| state.schedule_of(&row.name)).map(|it| Remedy::new(Change::Trigger, &it.name))
-    } else if it.kind == Kind::ConsumerGone {
+    } else if finding.kind == Kind::ConsumerGone {
         name.parse().ok().and_then(|name| consumers::resend(state, state.consumers().get(&name)?))
     } else {
         None
     };
-    // The link to the object leads to the same.
-    let only_shows = it.next.starts_with("revolve ") && it.next.split(' ').nth(2) == Some("get");
-    let next = if only_shows || remedy.is_some() { String::new() } else { it.next.clone() };
+    // Omit a `revolve … get` command: the link to the object shows the same information.
+    let is_get_command =
+        finding.next.starts_with("revolve ") && finding.next.split(' ').nth(2) == Some("get");
+    let next = if is_get_command || remedy.is_some() { String::new() } else { finding.next.clone() };
     let remedies = remedy.into_iter().collect();
-    Item { object, related, text: it.text.clone(), next, remedies, ..Item::default() }
+    Item { object, related, text: finding.text.clone(), next, remedies, ..Item::default() }
 }
 
-/// A credential, its identity and its target.
+/// Returns the object names of a credential, its identity and its target.
 fn around(state: &State, name: &CredentialName) -> Vec<String> {
     let Some(row) = state.credentials().get(name) else { return Vec::new() };
     vec![format!("credential/{name}"), format!("identity/{}", row.identity), format!("target/{}", row.target)]

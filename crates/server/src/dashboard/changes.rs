@@ -1,4 +1,5 @@
-//! The dashboard's forms and their handlers. Each makes the same call as the CLI, requires the same reason and is audited the same way.
+//! The dashboard's forms and their handlers. Each form makes the same call as the CLI, requires the same reason and is
+//! audited the same way.
 
 mod many;
 mod offer;
@@ -31,7 +32,7 @@ use crate::{auth::permission::Action, transport::http::problem::Problem};
 pub(super) use many::{MOST_AT_ONCE, for_ticked, many, report};
 pub(super) use offer::{is_offered, is_within_limits};
 
-/// The reasons for a revocation that people choose from.
+/// The revocation reason codes that the form offers.
 const CODES: [ReasonCode; 4] = [
     ReasonCode::KeyCompromise,
     ReasonCode::CessationOfOperation,
@@ -64,7 +65,7 @@ macro_rules! changes {
                 match self { $(Self::$change => Action::$action,)* }
             }
 
-            /// The label of the text that the change requires.
+            /// The label of the change's required text field, if it has one.
             const fn asks(self) -> Option<&'static str> {
                 match self { $(Self::$change => $asks,)* }
             }
@@ -99,105 +100,107 @@ changes! {
 }
 
 impl Change {
-    /// Whether it ends logins for good, and so asks for more than a reason.
+    /// Whether the change revokes logins permanently, and so requires a typed confirmation as well as a reason.
     const fn is_guarded(self) -> bool {
         matches!(self, Self::Revoke | Self::Lock)
     }
 
-    /// The others need something of their own for each object, such as a look at it.
+    /// Whether the change can be applied in bulk. The excluded changes need input or a review for each object.
     const fn is_for_many(self) -> bool {
         !matches!(self, Self::Check | Self::Confirm | Self::Waive | Self::Ask | Self::Approve | Self::Review)
     }
 }
 
-/// The form for changing `name`; empty if the change cannot work, or not for this user. `more` holds extra fields.
-pub(super) fn form(visit: &PageRequest, change: Change, name: &str, more: &Markup) -> Markup {
-    let state = visit.local_state();
-    if !is_offered(visit, &state, change, name) {
+/// Renders the form that applies `change` to the object `name`. The result is empty if the change is not possible or
+/// the user may not make it.
+pub(super) fn form(request: &PageRequest, change: Change, name: &str, extra_fields: &Markup) -> Markup {
+    let state = request.local_state();
+    if !is_offered(request, &state, change, name) {
         return html! {};
     }
-    if let Some(hand_over) = offer::hand_over(&state, name).filter(|_| change == Change::Confirm) {
-        return hand_over;
+    if let Some(instructions) = offer::hand_over(&state, name).filter(|_| change == Change::Confirm) {
+        return instructions;
     }
     let mut id = format!("{}-{name}", change.path());
     if change == Change::Waive {
         // A consumer has one such form for each event.
         let mut hasher = DefaultHasher::new();
-        more.0.hash(&mut hasher);
+        extra_fields.0.hash(&mut hasher);
         id = format!("{id}-{:x}", hasher.finish());
     }
     html! {
         form.change.asks[change.asks().is_some()] id={ "form-" (id) } method="post" action={ "/ui/do/" (change.path()) } {
             input type="hidden" name="name" value=(name);
-            (more)
+            (extra_fields)
             (warning(change, name, ""))
-            @if let Some(asks) = change.asks() {
-                (field(&id, asks, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
+            @if let Some(text_label) = change.asks() {
+                (field(&id, text_label, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
             }
             button { (change.label()) }
         }
     }
 }
 
-/// A form without extra fields.
-pub(super) fn button(visit: &PageRequest, change: Change, name: &str) -> Markup {
-    form(visit, change, name, &html! {})
+/// Renders a form without extra fields.
+pub(super) fn button(request: &PageRequest, change: Change, name: &str) -> Markup {
+    form(request, change, name, &html! {})
 }
 
-/// A form that is folded away until it is wanted.
-pub(super) fn guarded(visit: &PageRequest, change: Change, name: &str, summary: &str) -> Markup {
-    let form = button(visit, change, name);
+/// Renders a form inside a collapsed `<details>` element.
+pub(super) fn guarded(request: &PageRequest, change: Change, name: &str, summary: &str) -> Markup {
+    let form = button(request, change, name);
     html! {
         @if !form.0.is_empty() { details.guarded id={ "guarded-" (change.path()) } { summary { (summary) } (form) } }
     }
 }
 
-/// What a guarded change does, and the field in which `word` must be typed. Empty for other changes.
+/// Renders the warning for a destructive change, and a field in which the user must type `word` to confirm it.
+/// The result is empty for other changes.
 fn warning(change: Change, word: &str, code: &str) -> Markup {
-    let (codes, sure) = (format!("code-{word}"), format!("sure-{word}"));
+    let (code_id, confirm_id) = (format!("code-{word}"), format!("sure-{word}"));
     html! {
         @if change == Change::Revoke {
             p {
                 "Revolve notifies the consumers and ends the logins. With " code { "hold" } " a login keeps working, but nobody can \
                  read it until somebody lifts the hold."
             }
-            (field(&codes, "Kind of revocation", &html! {
-                select id=(codes) name="code" { @for it in CODES { option selected[it.as_str() == code] { (it.as_str()) } } }
+            (field(&code_id, "Kind of revocation", &html! {
+                select id=(code_id) name="code" { @for it in CODES { option selected[it.as_str() == code] { (it.as_str()) } } }
             }))
         }
         @if change == Change::Lock {
             p { "Revolve revokes every credential and ends every lease. Unlocking makes new values; the old ones stay dead." }
         }
         @if change.is_guarded() {
-            (field(&sure, &format!("Type {word} to confirm"), &html! { input id=(sure) name="sure" required autocomplete="off"; }))
+            (field(&confirm_id, &format!("Type {word} to confirm"), &html! { input id=(confirm_id) name="sure" required autocomplete="off"; }))
         }
     }
 }
 
-/// Applies a change and shows the affected object.
-pub(super) async fn make(visit: PageRequest, Path(what): Path<String>, form: Form) -> Page {
-    let change = Change::named(&what).ok_or_else(|| PageError::unknown("change", &what))?;
+/// Applies a change and redirects to the affected object.
+pub(super) async fn make(request: PageRequest, Path(segment): Path<String>, form: Form) -> Page {
+    let change = Change::named(&segment).ok_or_else(|| PageError::unknown("change", &segment))?;
     if !form.get("many").is_empty() {
-        return many::make(visit, change, form).await;
+        return many::make(request, change, form).await;
     }
     if change == Change::Check {
-        return check(&visit, &form).await;
+        return check(&request, &form).await;
     }
     let name = form.get("name");
     if change.is_guarded() && form.get("sure") != name {
-        let why = format!("type `{name}` to confirm: nothing was revoked");
-        return refusal::show(&visit, change, &form, mistake(why));
+        let message = format!("type `{name}` to confirm: nothing was revoked");
+        return refusal::show(&request, change, &form, mistake(message));
     }
-    match commit(&visit, change, name, &form).await {
-        Ok(seen) => {
-            let seen = back(&form).and_then(|back| back.split('?').next()).unwrap_or(&seen);
-            Ok(Redirect::to(&format!("{seen}?done={}", change.path())).into_response())
+    match commit(&request, change, name, &form).await {
+        Ok(result_url) => {
+            let result_url = back(&form).and_then(|back| back.split('?').next()).unwrap_or(&result_url);
+            Ok(Redirect::to(&format!("{result_url}?done={}", change.path())).into_response())
         }
-        Err(problem) => refusal::show(&visit, change, &form, problem),
+        Err(problem) => refusal::show(&request, change, &form, problem),
     }
 }
 
-/// The page that the form came from, if it names one of the dashboard.
+/// Returns the URL in the form's `back` field if it points to a dashboard page.
 fn back(form: &Form) -> Option<&str> {
     let back = form.get("back");
     let rest = back.strip_prefix(HOME)?;
@@ -205,31 +208,32 @@ fn back(form: &Form) -> Option<&str> {
     (is_plain && (rest.is_empty() || rest.starts_with(['/', '?']))).then_some(back)
 }
 
-fn mistake(why: String) -> Problem {
-    Problem::new(StatusCode::BAD_REQUEST, "", why, "")
+fn mistake(message: String) -> Problem {
+    Problem::new(StatusCode::BAD_REQUEST, "", message, "")
 }
 
 /// Calls the service as the signed-in user.
 macro_rules! send {
-    ($visit:ident.$call:ident($request:expr)) => {
-        $visit.service.$call($visit.with($request)).await?
+    ($request:ident.$call:ident($message:expr)) => {
+        $request.service.$call($request.with($message)).await?
     };
 }
 
-/// Returns the page that shows the result.
-async fn commit(visit: &PageRequest, change: Change, name: &str, form: &Form) -> Result<String, Problem> {
+/// Applies the change and returns the URL of the page that shows the result.
+async fn commit(request: &PageRequest, change: Change, name: &str, form: &Form) -> Result<String, Problem> {
     match change {
         Change::Trigger => {
-            let started = send!(visit.trigger_schedule(v1::TriggerScheduleRequest { name: name.to_owned() }));
+            let started =
+                send!(request.trigger_schedule(v1::TriggerScheduleRequest { name: name.to_owned() }));
             return Ok(format!("/ui/rotations/{}", started.into_inner().rotation));
         }
         Change::Ask => {
-            return Ok(format!("/ui/grants/{}", send!(visit.request_grant(wanted(form)?)).into_inner().id));
+            return Ok(format!("/ui/grants/{}", send!(request.request_grant(wanted(form)?)).into_inner().id));
         }
         Change::Revoke => {
             return Ok(format!(
                 "/ui/revocations/{}",
-                send!(visit.create_revocation(revocation(name, form))).into_inner().id
+                send!(request.create_revocation(revocation(name, form))).into_inner().id
             ));
         }
         Change::Pause
@@ -251,11 +255,11 @@ async fn commit(visit: &PageRequest, change: Change, name: &str, form: &Form) ->
         | Change::Lock
         | Change::Unlock => {}
     }
-    order(visit, change, name, form).await?;
+    order(request, change, name, form).await?;
     Ok(place(change, name))
 }
 
-/// The page of the object.
+/// Returns the URL of the page for the object that the change applies to.
 fn place(change: Change, name: &str) -> String {
     let page = match change {
         Change::Ask => "grants".to_owned(),
@@ -274,54 +278,54 @@ fn place(change: Change, name: &str) -> String {
     format!("{HOME}/{page}")
 }
 
-/// Applies a change whose result appears on the same page.
-async fn order(visit: &PageRequest, change: Change, name: &str, form: &Form) -> Result<(), Problem> {
+/// Applies a change whose result appears on the object's own page.
+async fn order(request: &PageRequest, change: Change, name: &str, form: &Form) -> Result<(), Problem> {
     let (name, text) = (name.to_owned(), form.get("text").to_owned());
     let (id, reason) = (name.clone(), text.clone());
     match change {
         Change::Pause => {
-            drop(send!(visit.pause_schedule(v1::PauseScheduleRequest { name, reason, until_ms: 0 })));
+            drop(send!(request.pause_schedule(v1::PauseScheduleRequest { name, reason, until_ms: 0 })));
         }
-        Change::Resume => drop(send!(visit.resume_schedule(v1::ResumeScheduleRequest { name }))),
-        Change::Abort => drop(send!(visit.abort_rotation(v1::AbortRotationRequest { id, reason }))),
-        Change::Retry => drop(send!(visit.retry_rotation(v1::RetryRotationRequest { id }))),
+        Change::Resume => drop(send!(request.resume_schedule(v1::ResumeScheduleRequest { name }))),
+        Change::Abort => drop(send!(request.abort_rotation(v1::AbortRotationRequest { id, reason }))),
+        Change::Retry => drop(send!(request.retry_rotation(v1::RetryRotationRequest { id }))),
         Change::Confirm => {
-            let done = v1::ConfirmRotationRequest { id, evidence: text, ..Default::default() };
-            drop(send!(visit.confirm_rotation(done)));
+            let confirmation = v1::ConfirmRotationRequest { id, evidence: text, ..Default::default() };
+            drop(send!(request.confirm_rotation(confirmation)));
         }
         Change::Waive => {
             let revision = number(form, "revision")?;
             let waiver = v1::WaiveReceiptRequest { consumer: name, revision, reason, ..Default::default() };
-            drop(send!(visit.waive_receipt(waiver)));
+            drop(send!(request.waive_receipt(waiver)));
         }
         Change::Wake => {
             let after_revision = match form.get("after") {
-                "" => before_outstanding(visit, &name),
+                "" => before_outstanding(request, &name),
                 _ => number(form, "after")?,
             };
-            drop(send!(visit.replay_consumer(v1::ReplayConsumerRequest { name, after_revision })));
+            drop(send!(request.replay_consumer(v1::ReplayConsumerRequest { name, after_revision })));
         }
-        Change::Approve => drop(send!(visit.approve_grant(v1::ApproveGrantRequest { id }))),
-        Change::Deny => drop(send!(visit.deny_grant(v1::DenyGrantRequest { id, reason }))),
+        Change::Approve => drop(send!(request.approve_grant(v1::ApproveGrantRequest { id }))),
+        Change::Deny => drop(send!(request.deny_grant(v1::DenyGrantRequest { id, reason }))),
         Change::End | Change::Withdraw => {
-            drop(send!(visit.end_grant(v1::EndGrantRequest { id, reason })));
+            drop(send!(request.end_grant(v1::EndGrantRequest { id, reason })));
         }
-        Change::Lift => drop(send!(visit.lift_revocation(v1::LiftRevocationRequest { id, reason }))),
-        Change::Review => drop(send!(visit.review_grant(v1::ReviewGrantRequest { id, note: text }))),
+        Change::Lift => drop(send!(request.lift_revocation(v1::LiftRevocationRequest { id, reason }))),
+        Change::Review => drop(send!(request.review_grant(v1::ReviewGrantRequest { id, note: text }))),
         Change::EndLease => {
-            drop(send!(visit.end_leases(v1::EndLeasesRequest { id, reason, ..Default::default() })));
+            drop(send!(request.end_leases(v1::EndLeasesRequest { id, reason, ..Default::default() })));
         }
-        Change::Close => drop(send!(visit.close_finding(v1::CloseFindingRequest { id, reason }))),
-        Change::Lock => drop(send!(visit.lock_identity(v1::LockIdentityRequest { name, reason }))),
-        Change::Unlock => drop(send!(visit.unlock_identity(v1::UnlockIdentityRequest { name, reason }))),
+        Change::Close => drop(send!(request.close_finding(v1::CloseFindingRequest { id, reason }))),
+        Change::Lock => drop(send!(request.lock_identity(v1::LockIdentityRequest { name, reason }))),
+        Change::Unlock => drop(send!(request.unlock_identity(v1::UnlockIdentityRequest { name, reason }))),
         Change::Trigger | Change::Ask | Change::Revoke | Change::Check => {}
     }
     Ok(())
 }
 
-/// The revision after which a consumer has something left to do.
-fn before_outstanding(visit: &PageRequest, name: &str) -> u64 {
-    let state = visit.local_state();
+/// Returns the revision just before the consumer's oldest outstanding event, or the current revision if there is none.
+fn before_outstanding(request: &PageRequest, name: &str) -> u64 {
+    let state = request.local_state();
     let row = name.parse().ok().and_then(|name| state.consumers().get(&name));
     let oldest = row.and_then(|row| state.outstanding_of(row).next());
     oldest.map_or(state.revision(), |event| event.revision - 1)
@@ -332,14 +336,14 @@ fn number(form: &Form, field: &str) -> Result<u64, Problem> {
 }
 
 fn wanted(form: &Form) -> Result<v1::RequestGrantRequest, Problem> {
-    // A role is chosen together with its target.
+    // The `login` field has the form `target/role`.
     let (target, role) = form.get("login").split_once('/').unwrap_or((form.get("login"), ""));
-    let unread = || format!("`{}` is not a valid duration: write it like 30m or 2h", form.get("duration"));
-    let lasts = Span::parse_nonzero(form.get("duration")).map_err(|_| mistake(unread()))?;
+    let invalid = || format!("`{}` is not a valid duration: write it like 30m or 2h", form.get("duration"));
+    let duration = Span::parse_nonzero(form.get("duration")).map_err(|_| mistake(invalid()))?;
     Ok(v1::RequestGrantRequest {
         target: target.to_owned(),
         role: role.to_owned(),
-        duration_ms: lasts.0,
+        duration_ms: duration.0,
         ticket: form.get("ticket").to_owned(),
         reason: form.get("text").to_owned(),
     })
@@ -354,36 +358,36 @@ fn revocation(name: &str, form: &Form) -> v1::CreateRevocationRequest {
     }
 }
 
-async fn check(visit: &PageRequest, form: &Form) -> Page {
+async fn check(request: &PageRequest, form: &Form) -> Page {
     let (kind, name) = (form.get("kind"), form.get("name"));
     let kind = Kind::ALL
         .into_iter()
         .find(|it| it.as_str() == kind)
         .ok_or_else(|| PageError::unknown("kind", kind))?;
-    let wanted = v1::CheckRequest { kind: v1::ResourceKind::from(kind).into(), name: name.to_owned() };
-    let answer = visit.service.check(visit.with(wanted)).await?.into_inner();
-    let found = answer.obstacles;
-    let away = answer.places.iter().filter(|place| !place.hindrance.is_empty()).count();
+    let message = v1::CheckRequest { kind: v1::ResourceKind::from(kind).into(), name: name.to_owned() };
+    let response = request.service.check(request.with(message)).await?.into_inner();
+    let issues = response.obstacles;
+    let unreachable = response.places.iter().filter(|place| !place.hindrance.is_empty()).count();
     let body = html! {
-        @if found.is_empty() && away == 0 { p { "Nothing is missing: " (resource(kind, name)) " is ready." } }
-        @else if found.is_empty() { p { "Nothing is missing where " (resource(kind, name)) " answers; " (away) " of its places do not." } }
+        @if issues.is_empty() && unreachable == 0 { p { "Nothing is missing: " (resource(kind, name)) " is ready." } }
+        @else if issues.is_empty() { p { "Nothing is missing where " (resource(kind, name)) " answers; " (unreachable) " of its places do not." } }
         @else {
-            ul { @for it in &found { li { (prose(&it.what)) @if !it.mend.is_empty() { ". Run: " code { (it.mend) } } } } }
+            ul { @for issue in &issues { li { (prose(&issue.what)) @if !issue.mend.is_empty() { ". Run: " code { (issue.mend) } } } } }
             p { "Back to " (resource(kind, name)) }
         }
-        @if !answer.places.is_empty() {
+        @if !response.places.is_empty() {
             (table("Servers that accept its logins", &["Place", "Kind", "State"], &html! {
-                @for it in &answer.places {
+                @for place in &response.places {
                     tr {
-                        td { (it.name) }
-                        td { (it.kind) }
-                        td { @if it.hindrance.is_empty() { (badge(Tone::Good, "answers")) } @else { (badge(Tone::Warn, "not reached")) " " (it.hindrance) } }
+                        td { (place.name) }
+                        td { (place.kind) }
+                        td { @if place.hindrance.is_empty() { (badge(Tone::Good, "answers")) } @else { (badge(Tone::Warn, "not reached")) " " (place.hindrance) } }
                     }
                 }
             }))
         }
     };
-    page(visit, &format!("What {kind} {name} lacks"), &body)
+    page(request, &format!("What {kind} {name} lacks"), &body)
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ use super::{
     request::PageRequest,
 };
 
-pub(super) async fn show(visit: PageRequest) -> Page {
-    let it = visit.service.get_cluster(visit.with(v1::GetClusterRequest {})).await?.into_inner();
+pub(super) async fn show(request: PageRequest) -> Page {
+    let cluster = request.service.get_cluster(request.with(v1::GetClusterRequest {})).await?.into_inner();
     let rows = html! {
-        @for member in &it.members {
+        @for member in &cluster.members {
             @let (tone, state) = match (member.leader, member.reachable, member.awaited) {
                 (true, ..) => (Tone::Good, "leads"),
                 (false, true, _) => (Tone::Good, "answers"),
@@ -21,7 +21,7 @@ pub(super) async fn show(visit: PageRequest) -> Page {
                 (false, false, false) => (Tone::Bad, "does not answer"),
             };
             tr id={ "node-" (member.id) } {
-                th scope="row" { "node " (member.id) @if member.id == it.node { " (this one)" } }
+                th scope="row" { "node " (member.id) @if member.id == cluster.node { " (this one)" } }
                 td { (badge(tone, state)) }
                 td { @if member.voter { "voter" } @else { "non-voter" } }
                 td { @match member.lag { Some(lag) => { (lag) " entries" }, None => "–" } }
@@ -30,24 +30,24 @@ pub(super) async fn show(visit: PageRequest) -> Page {
             }
         }
     };
-    let backup = it.last_backup.as_ref();
+    let backup = cluster.last_backup.as_ref();
     let body = html! {
         (table("Nodes", &["Node", "State", "Vote", "Behind", "Address", "Version"], &rows))
         dl {
-            dt { "Term" } dd { (it.term) }
-            dt { "Entries applied" } dd { (it.applied) " of " (it.last_log) }
-            @if let Some(off) = it.clock_off_ms { dt { "Clock of this node" } dd { (off) " ms off" } }
+            dt { "Term" } dd { (cluster.term) }
+            dt { "Entries applied" } dd { (cluster.applied) " of " (cluster.last_log) }
+            @if let Some(off) = cluster.clock_off_ms { dt { "Clock of this node" } dd { (off) " ms off" } }
             dt { "Last backup" } dd {
                 @match backup {
-                    Some(backup) => { (when(backup.at_ms, visit.now)) " by " (backup.by) },
+                    Some(backup) => { (when(backup.at_ms, request.now)) " by " (backup.by) },
                     None => (badge(Tone::Warn, "none yet")),
                 }
             }
-            @if it.client_certificate_expires_ms > 0 {
-                dt { "Certificate of this port" } dd { "ends " (when(it.client_certificate_expires_ms, visit.now)) }
+            @if cluster.client_certificate_expires_ms > 0 {
+                dt { "Certificate of this port" } dd { "ends " (when(cluster.client_certificate_expires_ms, request.now)) }
             }
-            @for why in &it.unready { dt { "This node" } dd { (badge(Tone::Bad, "not ready")) " " (prose(why)) } }
+            @for reason in &cluster.unready { dt { "This node" } dd { (badge(Tone::Bad, "not ready")) " " (prose(reason)) } }
         }
     };
-    page(&visit, "Cluster", &live(&visit, &body))
+    page(&request, "Cluster", &live(&request, &body))
 }

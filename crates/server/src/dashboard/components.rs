@@ -7,28 +7,29 @@ use maud::{Markup, PreEscaped, html};
 use model::time::{Span, Time};
 use serde_json::Value;
 
-/// The fields of a document whose keys people have chosen.
+/// Document fields whose keys are user-defined and must be shown verbatim.
 const FREE_KEYS: [&str; 6] = ["labels", "params", "selector", "claims", "headers", "environments"];
 
 /// A status, shown as text as well as by symbol and colour.
 pub(super) fn badge(tone: Tone, text: &str) -> Markup {
-    let (class, sign) = match tone {
+    let (class, symbol) = match tone {
         Tone::Plain => ("plain", "·"),
         Tone::Good => ("good", "✓"),
         Tone::Warn => ("warn", "!"),
         Tone::Bad => ("bad", "✕"),
     };
-    html! { span class={ "badge " (class) } { span aria-hidden="true" { (sign) } " " (text) } }
+    html! { span class={ "badge " (class) } { span aria-hidden="true" { (symbol) } " " (text) } }
 }
 
-/// An instant and how far away it is; a dash for none. The script shows it in the reader's zone and keeps the distance current.
+/// Renders a timestamp and the time relative to `now`, or a dash if `at_ms` is 0.
+/// The page's script converts it to the user's time zone and keeps the relative time up to date.
 pub(super) fn when(at_ms: u64, now: Time) -> Markup {
     let at = Time(at_ms);
-    let whole = |span: Span| Span(span.0 - span.0 % 1_000);
+    let whole_seconds = |span: Span| Span(span.0 - span.0 % 1_000);
     let distance = if at > now {
-        format!("in {}", whole(at.since(now)))
+        format!("in {}", whole_seconds(at.since(now)))
     } else {
-        format!("{} ago", whole(now.since(at)))
+        format!("{} ago", whole_seconds(now.since(at)))
     };
     html! {
         @if at_ms == 0 { "–" } @else { (instant(at)) " " small.distance { "(" (distance) ")" } }
@@ -41,7 +42,7 @@ fn instant(at: Time) -> Markup {
     html! { time datetime=(text) { (day) " " (clock) " UTC" } }
 }
 
-/// A message in which names and commands stand between backticks.
+/// Renders a message, turning text between backticks into `<code>`.
 pub(super) fn prose(text: &str) -> Markup {
     let last = text.matches('`').count();
     html! {
@@ -51,29 +52,29 @@ pub(super) fn prose(text: &str) -> Markup {
     }
 }
 
-/// Such as `1 credential` and `2 credentials`.
+/// Formats a count with its resource kind, such as `1 credential` or `2 credentials`.
 pub(super) fn count(number: u32, kind: Kind) -> String {
     if number == 1 { format!("1 {kind}") } else { format!("{number} {}", kind.plural()) }
 }
 
-/// A link with an `id`, by which a refresh recognises it and its row.
-pub(super) fn link(to: &str, text: &str) -> Markup {
-    html! { a id={ "to" (to) } href=(to) { (text) } }
+/// Renders a link with an `id`, which live refreshes use to match the link and its row.
+pub(super) fn link(url: &str, text: &str) -> Markup {
+    html! { a id={ "to" (url) } href=(url) { (text) } }
 }
 
 pub(super) fn resource(kind: Kind, name: &str) -> Markup {
     link(&format!("/ui/{}/{name}", kind.plural()), name)
 }
 
-/// To the page of what the command line writes as `kind/name`; the text alone where there is none.
+/// Renders a link to the object named `kind/name`, or plain text if the kind has no page.
 pub(super) fn object(text: &str) -> Markup {
     let Some((noun, name)) = text.split_once('/') else { return html! { (text) } };
-    let place = match noun {
+    let segment = match noun {
         "rotation" | "revocation" | "grant" => Some(format!("{noun}s")),
         _ => Kind::ALL.into_iter().find(|kind| kind.as_str() == noun).map(Kind::plural),
     };
-    match place {
-        Some(place) => link(&format!("/ui/{place}/{name}"), text),
+    match segment {
+        Some(segment) => link(&format!("/ui/{segment}/{name}"), text),
         None => html! { (text) },
     }
 }
@@ -82,22 +83,23 @@ pub(super) fn field(id: &str, label: &str, input: &Markup) -> Markup {
     html! { span.field { label for=(id) { (label) } (input) } }
 }
 
-/// A table with a name. `rows` are its `tr`; on a narrow screen each is a card.
-pub(super) fn table(about: &str, heads: &[&str], rows: &Markup) -> Markup {
+/// Renders a table with a caption. `rows` holds the `<tr>` elements. On narrow screens each row is shown as a card.
+pub(super) fn table(caption: &str, headers: &[&str], rows: &Markup) -> Markup {
     html! {
-        div.scroll tabindex="0" role="region" aria-label=(about) {
+        div.scroll tabindex="0" role="region" aria-label=(caption) {
             table.cards {
-                caption { (about) }
-                thead { tr { @for head in heads { th scope="col" { (head) } } } }
-                tbody { (labelled(heads, rows)) }
+                caption { (caption) }
+                thead { tr { @for header in headers { th scope="col" { (header) } } } }
+                tbody { (labelled(headers, rows)) }
             }
         }
     }
 }
 
-/// Gives each cell the name of its column, which a card shows beside it. Text is escaped, so every `<` begins a tag.
-fn labelled(heads: &[&str], rows: &Markup) -> Markup {
-    let labels: Vec<String> = heads.iter().map(|head| html! { (head) }.into_string()).collect();
+/// Adds the column name to each cell as `data-label`, which the card layout shows next to the value.
+/// Text is already escaped, so every `<` starts a tag.
+fn labelled(headers: &[&str], rows: &Markup) -> Markup {
+    let labels: Vec<String> = headers.iter().map(|header| html! { (header) }.into_string()).collect();
     let mut parts = rows.0.split('<');
     let mut labelled = parts.next().unwrap_or_default().to_owned();
     let (mut column, mut nested) = (0, 0);
@@ -125,7 +127,7 @@ fn labelled(heads: &[&str], rows: &Markup) -> Markup {
     PreEscaped(labelled)
 }
 
-/// A document of the command line, with its field names as words and its times as everywhere else.
+/// Renders a CLI document, with field names converted to words and times in the dashboard's format.
 pub(super) fn document(value: &Value) -> Markup {
     part(value, false)
 }
@@ -154,7 +156,7 @@ fn part(value: &Value, is_verbatim: bool) -> Markup {
     }
 }
 
-/// `enforcedUpTo` becomes `Enforced up to`.
+/// Converts a camelCase name to words: `enforcedUpTo` becomes `Enforced up to`.
 pub(super) fn words(name: &str) -> String {
     if !name.bytes().all(|byte| byte.is_ascii_alphabetic()) {
         return name.to_owned();
@@ -196,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_have_written_stays_text() {
+    fn user_input_is_escaped() {
         let text = "<script>alert(1)</script>\" onclick=\"x";
         for shown in [
             badge(Tone::Good, text),
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_a_zone_and_a_distance() {
+    fn times_show_the_zone_and_the_relative_time() {
         let now = Time(1_700_000_000_000);
         let text = |at| when(at, now).into_string();
         assert!(text(now.0 + 90_000).contains("2023-11-14 22:14:50 UTC</time>"));
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn each_cell_knows_its_column() {
+    fn each_cell_is_labelled_with_its_column() {
         let inner = table("Inner", &["X"], &html! { tr { td { "x" } } });
         let rows =
             html! { tr { th { (inner) } td { "b" } } tr { td colspan="2" { "wide" } td.late { "c" } } };
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_has_words_and_times_and_leaves_labels_as_they_are() {
+    fn documents_format_field_names_and_times_but_not_labels() {
         let shown = document(
             &json!({ "enforcedUpTo": "2026-12-21T14:24:00.000Z", "labels": { "costCentre": "`a`" } }),
         )

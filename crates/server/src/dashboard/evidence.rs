@@ -1,4 +1,4 @@
-//! The evidence of one identity, as `revolve report evidence` makes it: a page, CSV and JSON.
+//! The evidence report of one identity as a page, CSV or JSON. It has the same content as `revolve report evidence`.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ use crate::{
     service::{admin, call::Call},
 };
 
-/// Rows of each part on the page. The files have all.
+/// Maximum number of rows per section on the page. The exported files contain all rows.
 const ROWS: usize = 25;
 const RECORDS: &str = "Audit log";
 const RECEIPTS: &str = "Task receipts";
@@ -46,7 +46,7 @@ const PARTS: [&str; 9] = [
     RECORDS,
 ];
 
-/// A line of evidence, on the page and in CSV.
+/// One row of evidence, used for both the page and the CSV file.
 struct Line {
     part: &'static str,
     at_ms: u64,
@@ -56,35 +56,35 @@ struct Line {
     detail: String,
 }
 
-/// For the page of an identity; nothing for those who may not read the audit log.
-pub(super) fn links(visit: &PageRequest, identity: &str) -> Markup {
+/// Renders the evidence links for an identity's page. Empty if the user may not read the audit log.
+pub(super) fn links(request: &PageRequest, identity: &str) -> Markup {
     html! {
-        @if visit.may(Action::ReadAudit) {
+        @if request.may(Action::ReadAudit) {
             p { a href=(address(identity, "", "")) { "Evidence for auditors" } ", or as " (files(identity, "")) }
         }
     }
 }
 
-pub(super) async fn show(visit: PageRequest) -> Page {
-    // The call holds a slot while the log is read, which bounds how many read at once.
-    let call = visit.context().authorize(&visit.with(()), Action::ReadAudit).await?;
-    let (name, now, format) = (visit.asked("identity").to_owned(), visit.now, Format::asked(&visit)?);
+pub(super) async fn show(request: PageRequest) -> Page {
+    // The call holds a concurrency slot while the log is read, which limits the number of concurrent readers.
+    let call = request.context().authorize(&request.with(()), Action::ReadAudit).await?;
+    let (name, now, format) = (request.asked("identity").to_owned(), request.now, Format::asked(&request)?);
     if name.is_empty() {
-        return page(&visit, "Evidence", &form(&visit));
+        return page(&request, "Evidence", &form(&request));
     }
     let state = call.current_state().await.map_err(|error| call.refuse(&error))?;
-    let from = match visit.asked("from") {
+    let from = match request.asked("from") {
         "" => Ok(Time(now.0.saturating_sub(USUAL_PERIOD.0))),
-        text => Period::parse(text, now, &audit::zone(&visit)).map(|period| period.from),
+        text => Period::parse(text, now, &audit::zone(&request)).map(|period| period.from),
     };
     let identity = Kind::Identity.get(&state, &name, now)?.as_ref().and_then(Resource::of);
     let (from, identity) = match (from, identity) {
         (Ok(from), Some(identity)) => (from, identity),
-        (Err(why), _) => return again(&visit, StatusCode::BAD_REQUEST, &why),
+        (Err(error), _) => return again(&request, StatusCode::BAD_REQUEST, &error.to_string()),
         (_, None) => {
-            let why =
+            let message =
                 format!("there is no identity `{name}`: look for it under Identities, or in the audit log");
-            return again(&visit, StatusCode::NOT_FOUND, &why);
+            return again(&request, StatusCode::NOT_FOUND, &message);
         }
     };
     let chain =
@@ -96,14 +96,15 @@ pub(super) async fn show(visit: PageRequest) -> Page {
         with_records(evidence, state, index)
     };
     let Some(format) = format else {
-        let evidence = scan(&visit, &state, gather).await??;
-        return page(&visit, &format!("Evidence of {name}"), &body(&visit, &evidence));
+        let evidence = scan(&request, &state, gather).await??;
+        return page(&request, &format!("Evidence of {name}"), &body(&request, &evidence));
     };
-    scan(&visit, &state, move |state, index| file(&gather(state, index)?, format)).await?
+    scan(&request, &state, move |state, index| file(&gather(state, index)?, format)).await?
 }
 
-fn again(visit: &PageRequest, status: StatusCode, why: &str) -> Page {
-    let mut page = page(visit, "Evidence", &html! { (form(visit)) p.bad role="alert" { (prose(why)) } })?;
+fn again(request: &PageRequest, status: StatusCode, message: &str) -> Page {
+    let mut page =
+        page(request, "Evidence", &html! { (form(request)) p.bad role="alert" { (prose(message)) } })?;
     *page.status_mut() = status;
     Ok(page)
 }
@@ -115,10 +116,11 @@ fn sources(
     chain: v1::VerifyAuditResponse,
     now: Time,
 ) -> Result<Sources, PageError> {
-    let own = state.credentials().values().filter(|row| row.identity.as_str() == identity.metadata.name);
-    let names: BTreeSet<&str> = own.clone().map(|row| row.name.as_str()).collect();
+    let credentials =
+        state.credentials().values().filter(|row| row.identity.as_str() == identity.metadata.name);
+    let names: BTreeSet<&str> = credentials.clone().map(|row| row.name.as_str()).collect();
     let schedules: BTreeSet<&str> =
-        own.filter_map(|row| Some(state.schedule_of(&row.name)?.name.as_str())).collect();
+        credentials.filter_map(|row| Some(state.schedule_of(&row.name)?.name.as_str())).collect();
     let get = |kind: Kind, names: &BTreeSet<&str>| -> Result<Vec<v1::Resource>, api::FieldError> {
         names.iter().filter_map(|name| kind.get(state, name, now).transpose()).collect()
     };
@@ -148,9 +150,13 @@ fn add_receipts(evidence: &mut Evidence, call: &Call, state: &State) -> Result<(
     let (name, from) = (api::parse("identity", &evidence.identity.metadata.name)?, Time(evidence.from.0));
     evidence.receipts_forgotten_until =
         Timestamp(state.receipts_forgotten_until(&name).unwrap_or_default().0);
-    for run in task_receipt::runs(state, |own, _| *own == name).iter().filter(|run| run.ends >= from) {
+    for run in
+        task_receipt::runs(state, |identity, _| *identity == name).iter().filter(|run| run.ends >= from)
+    {
         let jws = task_receipt::sign(&call.context.keys, state, run, call.now())?;
-        evidence.add_receipt(jws).map_err(|error| CallError::Internal(format!("a receipt: {error}")))?;
+        evidence
+            .add_receipt(jws)
+            .map_err(|error| CallError::Internal(format!("failed to read a task receipt: {error}")))?;
     }
     Ok(())
 }
@@ -203,47 +209,73 @@ fn lines(evidence: &Evidence) -> Vec<Line> {
     for (part, all) in
         [("Identity", identity), ("Credentials", &evidence.credentials), ("May lease", &evidence.templates)]
     {
-        for it in all {
+        for resource in all {
             add(
                 part,
                 0,
-                ["", &format!("{}/{}", it.kind, it.metadata.name), &it.summary.state, &it.summary.about],
+                [
+                    "",
+                    &format!("{}/{}", resource.kind, resource.metadata.name),
+                    &resource.summary.state,
+                    &resource.summary.about,
+                ],
             );
         }
     }
     for sentence in &evidence.legacy_keys {
         add("Legacy keys", 0, ["", "", "", sentence]);
     }
-    for it in &evidence.rotations {
-        let failure = it.failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
-        let detail = format!("of {}, {}{failure}", it.credential, it.cause);
-        add("Rotations", it.started.0, ["", &format!("rotation/{}", it.id), &it.stage, &detail]);
+    for rotation in &evidence.rotations {
+        let failure = rotation.failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
+        let detail = format!("of {}, {}{failure}", rotation.credential, rotation.cause);
+        add(
+            "Rotations",
+            rotation.started.0,
+            ["", &format!("rotation/{}", rotation.id), &rotation.stage, &detail],
+        );
     }
-    for it in &evidence.revocations {
-        let what = if it.acked { "acknowledged" } else { "not acknowledged by all" };
-        let lifted = it.lifted_by.as_ref().map(|by| format!("; lifted by {by}")).unwrap_or_default();
-        let detail = format!("{}, {}: {}{lifted}", it.subject, it.reason_code, it.reason);
-        add("Revocations", it.at.0, [&it.by, &format!("revocation/{}", it.id), what, &detail]);
+    for revocation in &evidence.revocations {
+        let what = if revocation.acked { "acknowledged" } else { "not acknowledged by all" };
+        let lifted = revocation.lifted_by.as_ref().map(|by| format!("; lifted by {by}")).unwrap_or_default();
+        let detail =
+            format!("{}, {}: {}{lifted}", revocation.subject, revocation.reason_code, revocation.reason);
+        add(
+            "Revocations",
+            revocation.at.0,
+            [&revocation.by, &format!("revocation/{}", revocation.id), what, &detail],
+        );
     }
-    for it in &evidence.leases {
-        let detail = format!("{} at {} for task {}", it.role, it.target, it.task);
-        add("Leases", it.issued.0, [&it.requester, &format!("lease/{}", it.id), &it.state, &detail]);
+    for lease in &evidence.leases {
+        let detail = format!("{} at {} for task {}", lease.role, lease.target, lease.task);
+        add(
+            "Leases",
+            lease.issued.0,
+            [&lease.requester, &format!("lease/{}", lease.id), &lease.state, &detail],
+        );
     }
-    if let Some(lost) = evidence.lost_receipts() {
-        add(RECEIPTS, 0, ["", "", "", &lost]);
+    if let Some(warning) = evidence.lost_receipts() {
+        add(RECEIPTS, 0, ["", "", "", &warning]);
     }
-    for it in &evidence.tasks {
-        let who = it.origin.as_ref().map_or(&it.identity, |origin| &origin.by);
-        let detail = std::iter::once(it.verdict()).chain(it.gaps.iter().map(String::as_str));
+    for task in &evidence.tasks {
+        let who = task.origin.as_ref().map_or(&task.identity, |origin| &origin.by);
+        let detail = std::iter::once(task.verdict()).chain(task.gaps.iter().map(String::as_str));
         let detail = detail.collect::<Vec<_>>().join("; ");
-        add(RECEIPTS, it.started.0, [who, &format!("task/{}", it.task), it.result.as_str(), &detail]);
+        add(RECEIPTS, task.started.0, [who, &format!("task/{}", task.task), task.result.as_str(), &detail]);
     }
-    for it in &evidence.findings {
-        add("Findings", it.since.0, [&it.owners.join(", "), &it.object, &it.kind, &it.text]);
+    for finding in &evidence.findings {
+        add(
+            "Findings",
+            finding.since.0,
+            [&finding.owners.join(", "), &finding.object, &finding.kind, &finding.text],
+        );
     }
-    for it in evidence.records.iter().rev() {
-        let refused = it.refused.as_ref().map(|code| format!(", refused: {code}")).unwrap_or_default();
-        add(RECORDS, it.at.0, [&it.actor, &it.object, &format!("{}{refused}", it.action), &it.detail]);
+    for record in evidence.records.iter().rev() {
+        let refused = record.refused.as_ref().map(|code| format!(", refused: {code}")).unwrap_or_default();
+        add(
+            RECORDS,
+            record.at.0,
+            [&record.actor, &record.object, &format!("{}{refused}", record.action), &record.detail],
+        );
     }
     let chain = &evidence.chain;
     let detail =
@@ -253,28 +285,28 @@ fn lines(evidence: &Evidence) -> Vec<Line> {
     lines
 }
 
-fn body(visit: &PageRequest, evidence: &Evidence) -> Markup {
+fn body(request: &PageRequest, evidence: &Evidence) -> Markup {
     let (name, lines) = (evidence.identity.metadata.name.as_str(), lines(evidence));
     html! {
-        (form(visit))
+        (form(request))
         p {
-            "Identity " (resource(Kind::Identity, name)) ", with its records since " (when(evidence.from.0, visit.now))
-            ". All of it: " (files(name, visit.asked("from")))
+            "Identity " (resource(Kind::Identity, name)) ", with its records since " (when(evidence.from.0, request.now))
+            ". All of it: " (files(name, request.asked("from")))
         }
         (audit::verdict(&evidence.chain))
         (super::components::document(&serde_json::to_value(&evidence.identity.spec).unwrap_or_default()))
         @for part in PARTS {
-            @let own: Vec<&Line> = lines.iter().filter(|line| line.part == part).collect();
-            h2 { (part) " " small { (own.len()) } }
-            @if own.is_empty() { p { "None." } } @else { (part_table(visit, part, &own[..own.len().min(ROWS)])) }
-            @if own.len() > ROWS { p { "and " (own.len() - ROWS) " more, in the files" } }
+            @let rows: Vec<&Line> = lines.iter().filter(|line| line.part == part).collect();
+            h2 { (part) " " small { (rows.len()) } }
+            @if rows.is_empty() { p { "None." } } @else { (part_table(request, part, &rows[..rows.len().min(ROWS)])) }
+            @if rows.len() > ROWS { p { "and " (rows.len() - ROWS) " more, in the files" } }
         }
         p { a href=(audit_address(&[("object", &format!("identity/{name}"))])) { "What people did to this identity" } }
     }
 }
 
-/// Without the columns that are empty in this part.
-fn part_table(visit: &PageRequest, part: &str, lines: &[&Line]) -> Markup {
+/// Renders one section as a table, omitting columns that are empty in all of its rows.
+fn part_table(request: &PageRequest, part: &str, lines: &[&Line]) -> Markup {
     type Column = (&'static str, fn(&Line) -> &str);
     let columns: [Column; 4] = [
         ("Who", |it| &it.who),
@@ -285,27 +317,27 @@ fn part_table(visit: &PageRequest, part: &str, lines: &[&Line]) -> Markup {
     let columns: Vec<_> =
         columns.iter().filter(|(_, text)| lines.iter().any(|it| !text(it).is_empty())).collect();
     let is_dated = lines.iter().any(|it| it.at_ms > 0);
-    let heads: Vec<&str> =
+    let headers: Vec<&str> =
         is_dated.then_some("When").into_iter().chain(columns.iter().map(|it| it.0)).collect();
     let rows = html! {
         @for it in lines {
             tr {
-                @if is_dated { td { (when(it.at_ms, visit.now)) } }
+                @if is_dated { td { (when(it.at_ms, request.now)) } }
                 @for (_, text) in &columns { td { (prose(text(it))) } }
             }
         }
     };
-    html! { div.records { (table(part, &heads, &rows)) } }
+    html! { div.records { (table(part, &headers, &rows)) } }
 }
 
-fn form(visit: &PageRequest) -> Markup {
+fn form(request: &PageRequest) -> Markup {
     html! {
         form.audit-filter action="/ui/evidence" {
             (field("search", "Identity", &html! {
-                input id="search" name="identity" value=(visit.asked("identity")) required;
+                input id="search" name="identity" value=(request.asked("identity")) required;
             }))
             (field("from", "Records since", &html! {
-                input id="from" name="from" value=(visit.asked("from")) placeholder="90d, or 2027-01-31";
+                input id="from" name="from" value=(request.asked("from")) placeholder="90d, or 2027-01-31";
             }))
             button { "Show" }
         }
@@ -318,6 +350,6 @@ fn files(identity: &str, from: &str) -> Markup {
 
 fn address(identity: &str, from: &str, format: &str) -> String {
     let all = [("identity", identity), ("from", from), ("format", format)];
-    let given: Vec<_> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
-    format!("/ui/evidence?{}", serde_urlencoded::to_string(given).unwrap_or_default())
+    let params: Vec<_> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+    format!("/ui/evidence?{}", serde_urlencoded::to_string(params).unwrap_or_default())
 }

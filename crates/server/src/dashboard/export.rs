@@ -1,4 +1,5 @@
-//! Files to download: JSON with the exact texts, and CSV in which a spreadsheet takes no text for a formula or a number.
+//! File downloads. JSON preserves text exactly. CSV is escaped so that spreadsheets do not interpret text as a formula
+//! or a number.
 
 use axum::{
     http::{StatusCode, header},
@@ -11,9 +12,9 @@ use super::{
     request::PageRequest,
 };
 
-/// The most audit records in one file.
+/// Maximum number of audit records in one file.
 pub(super) const RECORDS: usize = 50_000;
-/// Spreadsheets take these, also in their wide forms, for the beginning of a formula.
+/// Characters that start a formula in spreadsheets, including their full-width forms.
 const FORMULA: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
 #[derive(Clone, Copy)]
@@ -23,43 +24,47 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// `None` when the reader wants the page.
-    pub(super) fn asked(visit: &PageRequest) -> Result<Option<Self>, PageError> {
-        match visit.asked("format") {
+    /// Reads the `format` query parameter. Returns `None` if the user wants the HTML page.
+    pub(super) fn asked(request: &PageRequest) -> Result<Option<Self>, PageError> {
+        match request.asked("format") {
             "" => Ok(None),
             "csv" => Ok(Some(Self::Csv)),
             "json" => Ok(Some(Self::Json)),
             other => Err(PageError::new(
                 StatusCode::BAD_REQUEST,
-                format!("`{other}` is no format: use `csv` or `json`"),
+                format!("unknown format `{other}`: use `csv` or `json`"),
             )),
         }
     }
 }
 
-/// A file that lacks records would mislead, so none is made.
+/// The error for an export that is too large. A truncated file would be misleading, so none is produced.
 pub(super) fn too_long() -> PageError {
     PageError::new(
         StatusCode::BAD_REQUEST,
-        format!("there are more than {RECORDS} records: ask for a shorter time"),
+        format!("there are more than {RECORDS} records: choose a shorter period"),
     )
 }
 
-/// `name` must be fit for a header.
+/// `name` must be safe to use in an HTTP header.
 pub(super) fn json(name: &str, value: &impl Serialize) -> Page {
     let text = serde_json::to_string_pretty(value).map_err(|error| {
-        PageError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("no JSON was written: {error}"))
+        PageError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("failed to serialize the export as JSON: {error}"),
+        )
     })?;
     Ok((headers("application/json", &format!("{name}.json")), text).into_response())
 }
 
-/// RFC 4180, after a byte order mark that tells spreadsheets the encoding. The first column is our own, and stays as it is.
+/// Writes RFC 4180 CSV with a byte order mark, from which spreadsheets detect the encoding.
+/// The first column never holds user input and is not escaped.
 pub(super) fn csv<const N: usize>(
     name: &str,
-    heads: [&str; N],
+    columns: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> axum::response::Response {
-    let mut text = format!("\u{feff}{}\r\n", heads.join(","));
+    let mut text = format!("\u{feff}{}\r\n", columns.join(","));
     for row in rows {
         let cells = row.iter().enumerate().map(|(at, it)| if at == 0 { it.clone() } else { cell(it) });
         text.push_str(&cells.collect::<Vec<_>>().join(","));
@@ -68,26 +73,27 @@ pub(super) fn csv<const N: usize>(
     (headers("text/csv; charset=utf-8", &format!("{name}.csv")), text).into_response()
 }
 
-fn headers(kind: &str, file: &str) -> [(header::HeaderName, String); 2] {
+fn headers(content_type: &str, file_name: &str) -> [(header::HeaderName, String); 2] {
     [
-        (header::CONTENT_TYPE, kind.to_owned()),
-        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{file}\"")),
+        (header::CONTENT_TYPE, content_type.to_owned()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{file_name}\"")),
     ]
 }
 
-/// An apostrophe marks a text. Some spreadsheets begin a cell after each semicolon, tab or line, quoted or not.
+/// Quotes a cell and adds apostrophes to force text. Some spreadsheets start a new cell after each semicolon, tab or
+/// line break, even inside quotes, so each such piece is checked.
 fn cell(text: &str) -> String {
     let is_number = text.contains(|c: char| c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_digit() || " .,:/%eE-".contains(c));
-    let mut marked =
+    let mut escaped =
         String::from(if is_number && !text.trim_start().starts_with(FORMULA) { "'" } else { "" });
     for piece in text.split_inclusive([';', '\t', '\r', '\n']) {
         if piece.trim_start_matches(|c: char| c.is_whitespace() || c == '"').starts_with(FORMULA) {
-            marked.push('\'');
+            escaped.push('\'');
         }
-        marked.push_str(piece);
+        escaped.push_str(piece);
     }
-    format!("\"{}\"", marked.replace('"', "\"\""))
+    format!("\"{}\"", escaped.replace('"', "\"\""))
 }
 
 #[cfg(test)]
@@ -95,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_stay_texts_in_a_spreadsheet() {
+    fn cells_are_not_interpreted_as_formulas_or_numbers() {
         for (text, written) in [
             ("=1+1", r#""'=1+1""#),
             ("  @SUM(A1)", r#""'  @SUM(A1)""#),

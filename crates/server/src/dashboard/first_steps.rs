@@ -1,4 +1,5 @@
-//! Leads from an empty cluster to its first rotation. Each step is read from the state and uses the names that are there.
+//! The getting-started guide that leads from an empty cluster to its first rotation. Progress is derived from the
+//! state, and the examples use the names of existing resources.
 
 use api::resource::Kind;
 use maud::{Markup, html};
@@ -16,7 +17,7 @@ use super::{
 };
 use crate::auth::permission::Action;
 
-/// A cluster with more credentials is past its first steps.
+/// The guide is hidden on clusters with more credentials than this.
 const FEW: usize = 10;
 const REVIEW_IN: Span = Span::days(180);
 
@@ -38,21 +39,21 @@ spec:
   params: {host: 127.0.0.1, port: 5432, admin_user: revolve}
   adminPassword: {file: revolve.password}";
 
-/// Whether no rotation has handed out a value yet.
+/// Whether to show the guide: the cluster is small and no rotation has published a value yet.
 pub(super) fn are_open(state: &State) -> bool {
     state.credentials().len() <= FEW
         && state.rotations().values().all(|row| !row.passed.contains(Stage::Publish))
 }
 
-pub(super) fn show(visit: &PageRequest, state: &State) -> Markup {
+pub(super) fn show(request: &PageRequest, state: &State) -> Markup {
     let target = state.targets().values().next().map(|row| &row.name);
     let mut credentials = state.credentials().values();
     let scheduled = credentials.find_map(|row| Some((row, state.schedule_of(&row.name)?)));
     let credential = scheduled.map(|(row, _)| row).or_else(|| state.credentials().values().next());
-    let (done, now) = match (target, credential, scheduled) {
-        (_, _, Some((row, schedule))) => (3, rotate(visit, row, schedule.name.as_str())),
+    let (current_step, instructions) = match (target, credential, scheduled) {
+        (_, _, Some((row, schedule))) => (3, rotate(request, row, schedule.name.as_str())),
         (_, Some(row), None) => (2, declare_schedule(row.name.as_str())),
-        (Some(target), None, None) => (1, declare_credential(target.as_str(), visit.now)),
+        (Some(target), None, None) => (1, declare_credential(target.as_str(), request.now)),
         (None, None, None) => (0, declare_target()),
     };
     let steps = [
@@ -70,14 +71,14 @@ pub(super) fn show(visit: &PageRequest, state: &State) -> Markup {
             h2 { "Your first rotation" }
             p {
                 "Run the commands where " code { "revolve status" } " answers; this page follows."
-                @if !visit.may(Action::Apply) { " They need the token of an admin or operator." }
+                @if !request.may(Action::Apply) { " They need the token of an admin or operator." }
             }
             ol.first-steps {
                 @for (at, (title, kind, name)) in steps.into_iter().enumerate() {
-                    li id={ "first-step-" (at) } aria-current=[(at == done).then_some("step")] {
+                    li id={ "first-step-" (at) } aria-current=[(at == current_step).then_some("step")] {
                         b { (title) }
                         @if let Some(name) = name { " " span.good { "✓ done" } ": " (resource(kind, name)) }
-                        @if at == done { (now) }
+                        @if at == current_step { (instructions) }
                     }
                 }
             }
@@ -140,14 +141,14 @@ spec:
     html! { p { "This one rotates it each Monday:" } (apply(&document)) }
 }
 
-fn rotate(visit: &PageRequest, row: &Credential, schedule: &str) -> Markup {
+fn rotate(request: &PageRequest, row: &Credential, schedule: &str) -> Markup {
     html! {
         @if let Some(id) = row.rotation {
             p { "It has begun: follow " (link(&format!("/ui/rotations/{id}"), &id.to_string())) "." }
         } @else {
             p { "See that nothing is missing, then rotate without waiting for the schedule:" }
             pre { code { "revolve credential check " (row.name) "\nrevolve schedule trigger " (schedule) " --wait" } }
-            (button(visit, Change::Trigger, schedule))
+            (button(request, Change::Trigger, schedule))
         }
         p { "Afterwards an admin reads the new value with " code { "revolve secret get " (row.name) } "." }
     }

@@ -1,4 +1,4 @@
-//! Who did what, when and why: on the page of each object, and since the reader's last visit.
+//! Lists of the changes that people made: on each object's page, and since the user's last visit.
 
 pub(super) mod index;
 pub(super) mod last_visit;
@@ -25,20 +25,20 @@ use self::{
 use super::{components::when, layout::PageError, request::PageRequest};
 use crate::auth::permission::Action;
 
-/// Lines in the open, and in all.
+/// The number of entries shown expanded, and the number listed in total.
 const OPEN_LINES: usize = 6;
 const LINES: usize = 40;
-/// The most records that one list reads.
+/// Maximum number of audit records read for one list.
 const READ: u64 = 4_096;
-/// How far a first visit looks back.
+/// How far back the list goes on the user's first visit.
 const FIRST_VISIT: Span = Span::days(1);
 
-/// What people did to `object`, such as `credential/orders-db`.
-pub(super) async fn of(visit: &PageRequest, object: &str) -> Markup {
-    let (state, own) = (visit.local_state(), object.to_owned());
-    let token = visit.caller.token.clone();
-    let found = scan(visit, &state, move |state, index| {
-        let (related, token) = (Related::to(state, &own), state.tokens().get(&token));
+/// Renders the changes that people made to `object`, such as `credential/orders-db`.
+pub(super) async fn of(request: &PageRequest, object: &str) -> Markup {
+    let (state, object_name) = (request.local_state(), object.to_owned());
+    let token = request.caller.token.clone();
+    let found = scan(request, &state, move |state, index| {
+        let (related, token) = (Related::to(state, &object_name), state.tokens().get(&token));
         let search = newest(related.among(), related.began);
         index.search(state, &search, |it| {
             related.contains(it) && token.is_some_and(|token| is_shown(state, token, it))
@@ -47,50 +47,51 @@ pub(super) async fn of(visit: &PageRequest, object: &str) -> Markup {
     html! {
         section.history id="history" aria-labelledby="history-title" {
             h2 id="history-title" { "Who did what" }
-            (list(visit, &state, "history", found.await, "Nobody has changed it by hand."))
-            (audit_link(visit, &[("object", object), ("nodes", "yes")], "All its records in the audit log"))
+            (list(request, &state, "history", found.await, "Nobody has changed it by hand."))
+            (audit_link(request, &[("object", object), ("nodes", "yes")], "All its records in the audit log"))
         }
     }
 }
 
-/// What other people did since the reader's last visit.
-pub(super) async fn since_last_visit(visit: &PageRequest) -> Markup {
-    let (state, last) = (visit.local_state(), last_visit::ended(visit));
-    let from = last.unwrap_or(Time(visit.now.0.saturating_sub(FIRST_VISIT.0)));
-    let token = visit.caller.token.clone();
-    let found = scan(visit, &state, move |state, index| {
+/// Renders the changes that other people made since the user's last visit.
+pub(super) async fn since_last_visit(request: &PageRequest) -> Markup {
+    let (state, last) = (request.local_state(), last_visit::ended(request));
+    let from = last.unwrap_or(Time(request.now.0.saturating_sub(FIRST_VISIT.0)));
+    let token = request.caller.token.clone();
+    let found = scan(request, &state, move |state, index| {
         let Some(token) = state.tokens().get(&token) else { return Found::default() };
-        let is_news = |it: &AuditRecord| who(&it.actor).0 != token.principal && is_shown(state, token, it);
-        index.search(state, &newest(Among::People, from), is_news)
+        let is_by_other_user =
+            |it: &AuditRecord| who(&it.actor).0 != token.principal && is_shown(state, token, it);
+        index.search(state, &newest(Among::People, from), is_by_other_user)
     });
     let period = last.map_or_else(|| "24h".to_owned(), |at| at.to_string());
     html! {
         section.history id="since" aria-labelledby="since-title" {
             h2 id="since-title" {
-                @if let Some(last) = last { "Since you were last here " small { (when(last.0, visit.now)) } }
+                @if let Some(last) = last { "Since you were last here " small { (when(last.0, request.now)) } }
                 @else { "What others did in the last 24 hours" }
             }
-            (list(visit, &state, "since", found.await, "Nobody else has changed anything."))
-            (audit_link(visit, &[("when", &period)], "This time in the audit log"))
+            (list(request, &state, "since", found.await, "Nobody else has changed anything."))
+            (audit_link(request, &[("when", &period)], "This time in the audit log"))
         }
     }
 }
 
-/// Runs `work` off the threads that serve calls.
+/// Runs `work` with the audit index on the blocking thread pool.
 pub(super) async fn scan<T: Send + 'static>(
-    visit: &PageRequest,
+    request: &PageRequest,
     state: &Arc<State>,
     work: impl FnOnce(&State, &AuditIndex) -> T + Send + 'static,
 ) -> Result<T, PageError> {
-    let (context, state) = (Arc::clone(visit.context()), Arc::clone(state));
+    let (context, state) = (Arc::clone(request.context()), Arc::clone(state));
     AuditIndex::start(&context);
     tokio::task::spawn_blocking(move || work(&state, &context.audit_index)).await.map_err(|error| {
-        let why = format!("the records could not be read: {error}; see the log of this node");
-        PageError::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+        let message = format!("failed to read the audit log: {error}; see this node's log");
+        PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     })
 }
 
-/// The address of the audit page with these filters.
+/// Returns the URL of the audit page with the given filters.
 pub(super) fn audit_address(filters: &[(&str, &str)]) -> String {
     format!("/ui/audit?{}", serde_urlencoded::to_string(filters).unwrap_or_default())
 }
@@ -99,7 +100,13 @@ const fn newest(among: Among, from: Time) -> Search {
     Search { among, from, until: Time::MAX, before: u64::MAX, most_found: LINES, most_read: READ }
 }
 
-fn list(visit: &PageRequest, state: &State, id: &str, found: Result<Found, PageError>, none: &str) -> Markup {
+fn list(
+    request: &PageRequest,
+    state: &State,
+    id: &str,
+    found: Result<Found, PageError>,
+    empty_text: &str,
+) -> Markup {
     let Found { records, stopped } = match found {
         Ok(found) => found,
         Err(error) => return error.into_parts().1,
@@ -107,30 +114,30 @@ fn list(visit: &PageRequest, state: &State, id: &str, found: Result<Found, PageE
     let lines = |records: &[AuditRecord]| {
         html! {
             ol.deeds {
-                @for it in records {
-                    li id={ (id) "-" (it.sequence) } {
-                        span.at { (when(it.at.0, visit.now)) }
+                @for entry in records {
+                    li id={ (id) "-" (entry.sequence) } {
+                        span.at { (when(entry.at.0, request.now)) }
                         span {
-                            strong { (who(&it.actor).0) } " " (record::deed(state, it))
-                            @if !it.detail.is_empty() { " " span.why { (record::detail(state, &it.detail)) } }
+                            strong { (who(&entry.actor).0) } " " (record::deed(state, entry))
+                            @if !entry.detail.is_empty() { " " span.why { (record::detail(state, &entry.detail)) } }
                         }
                     }
                 }
             }
         }
     };
-    let (open, more) = records.split_at(records.len().min(OPEN_LINES));
+    let (expanded, more) = records.split_at(records.len().min(OPEN_LINES));
     html! {
-        @if !open.is_empty() { (lines(open)) } @else if stopped.is_none() { p { (none) } }
+        @if !expanded.is_empty() { (lines(expanded)) } @else if stopped.is_none() { p { (empty_text) } }
         @if !more.is_empty() {
             details id={ (id) "-more" } { summary { "and " (more.len()) " more" } (lines(more)) }
         }
         @if let Some((_, at)) = stopped {
-            p { small { "Looked back to " (when(at.0, visit.now)) ". Earlier actions are not listed." } }
+            p { small { "Looked back to " (when(at.0, request.now)) ". Earlier actions are not listed." } }
         }
     }
 }
 
-fn audit_link(visit: &PageRequest, filters: &[(&str, &str)], text: &str) -> Markup {
-    html! { @if visit.may(Action::ReadAudit) { p { a href=(audit_address(filters)) { (text) } } } }
+fn audit_link(request: &PageRequest, filters: &[(&str, &str)], text: &str) -> Markup {
+    html! { @if request.may(Action::ReadAudit) { p { a href=(audit_address(filters)) { (text) } } } }
 }

@@ -21,29 +21,29 @@ use crate::transport::http::problem::Problem;
 
 pub(super) type Page = Result<Response, PageError>;
 
-/// A full page with navigation.
-#[expect(clippy::unnecessary_wraps, reason = "every page ends with it")]
-pub(super) fn page(visit: &PageRequest, title: &str, body: &Markup) -> Page {
-    let count = findings::count(visit);
+/// Renders a full page with navigation. For a live refresh, renders only the parts that can change.
+#[expect(clippy::unnecessary_wraps, reason = "handlers return its result directly")]
+pub(super) fn page(request: &PageRequest, title: &str, body: &Markup) -> Page {
+    let count = findings::count(request);
     let content = html! { h1 { (title) } (without_repeated_caption(title, body)) };
-    if visit.renews {
+    if request.renews {
         return Ok(respond(
             StatusCode::OK,
-            html! { (frame_parts(visit, count)) div id="content" { (content) } },
+            html! { (frame_parts(request, count)) div id="content" { (content) } },
         ));
     }
-    let (notices, cookies) = notice::take(visit);
+    let (notices, cookies) = notice::take(request);
     let inner = html! {
-        header data-now=(visit.now.0) {
+        header data-now=(request.now.0) {
             a.brand href=(HOME) { "Revolve" }
-            (menu::menu(visit, count))
-            (status_line(visit))
+            (menu::menu(request, count))
+            (status_line(request))
             form.me method="post" action="/ui/leave" {
-                span { (visit.caller.principal) " (" (visit.caller.role.as_str()) ")" }
+                span { (request.caller.principal) " (" (request.caller.role.as_str()) ")" }
                 button { "Sign out" }
             }
         }
-        main id="main" tabindex="-1" { (trouble(visit)) (notices) div id="content" { (content) } }
+        main id="main" tabindex="-1" { (trouble(request)) (notices) div id="content" { (content) } }
     };
     let title = if count == 0 { title.to_owned() } else { format!("({count}) {title}") };
     let mut response = whole(StatusCode::OK, &title, &inner);
@@ -53,13 +53,13 @@ pub(super) fn page(visit: &PageRequest, title: &str, body: &Markup) -> Page {
     Ok(response)
 }
 
-/// Leaves a caption that repeats the page's title to screen readers.
+/// Visually hides a table caption that repeats the page title. Screen readers still read it.
 fn without_repeated_caption(title: &str, body: &Markup) -> Markup {
     let title = html! { (title) }.into_string();
     PreEscaped(body.0.replace(&format!("<caption>{title}"), &format!("<caption class=\"hidden\">{title}")))
 }
 
-/// A page without navigation, for sign-in and errors.
+/// Renders a page without navigation, for sign-in and errors.
 pub(super) fn bare(status: StatusCode, title: &str, body: &Markup) -> Response {
     let inner = html! {
         header { a.brand href=(HOME) { "Revolve" } }
@@ -96,16 +96,16 @@ pub(super) fn respond(status: StatusCode, page: Markup) -> Response {
         .into_response()
 }
 
-/// Replaces the characters that hide or reorder text: an approver decides by what a reason looks like.
+/// Replaces characters that hide or reorder text, so that a crafted reason cannot mislead an approver.
 fn with_marks_shown(page: &str) -> String {
     page.replace(|c| matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'), "\u{fffd}")
 }
 
-/// The fallback for paths that match neither a page nor a call.
+/// The fallback handler for paths that match neither a page nor a gRPC method.
 pub(crate) async fn unknown(request: Request) -> Response {
-    let is_call = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/grpc");
-    if request.headers().get(header::CONTENT_TYPE).is_some_and(is_call) {
-        return Status::unimplemented("there is no such call").into_http();
+    let is_grpc = |content_type: &HeaderValue| content_type.as_bytes().starts_with(b"application/grpc");
+    if request.headers().get(header::CONTENT_TYPE).is_some_and(is_grpc) {
+        return Status::unimplemented("unknown gRPC method").into_http();
     }
     let path = request.uri().path();
     guarded(match path.strip_suffix('/').filter(|path| path.starts_with(HOME)) {
@@ -118,15 +118,15 @@ pub(crate) async fn unknown(request: Request) -> Response {
 pub(super) struct PageError(Box<Problem>);
 
 impl PageError {
-    pub(super) fn new(status: StatusCode, why: String) -> Self {
-        Self(Box::new(Problem::new(status, "", why, "")))
+    pub(super) fn new(status: StatusCode, message: String) -> Self {
+        Self(Box::new(Problem::new(status, "", message, "")))
     }
 
-    pub(super) fn unknown(what: &str, name: &str) -> Self {
-        Self::new(StatusCode::NOT_FOUND, format!("there is no {what} `{name}`"))
+    pub(super) fn unknown(kind: &str, name: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, format!("there is no {kind} `{name}`"))
     }
 
-    /// The error message and the next step.
+    /// Returns the status, and the rendered message with the suggested next step.
     pub(super) fn into_parts(self) -> (StatusCode, Markup) {
         let (status, problem) = (self.0.status(), self.0.document());
         let explanation = html! {

@@ -16,46 +16,46 @@ use crate::auth::permission::Action;
 
 const ROWS: usize = 50;
 
-pub(super) async fn list(visit: PageRequest) -> Page {
-    let state = visit.state().await?;
-    let (text, open) = (visit.asked("q").to_lowercase(), visit.asked("state") == "open");
+pub(super) async fn list(request: PageRequest) -> Page {
+    let state = request.state().await?;
+    let (text, only_open) = (request.asked("q").to_lowercase(), request.asked("state") == "open");
     let leases = state.grants().range(GrantId::FIRST_LEASE..).rev();
-    let leases = leases.filter(|(_, row)| !open || row.ended.is_none());
-    let is_wanted = |row: &&Grant| {
+    let leases = leases.filter(|(_, row)| !only_open || row.ended.is_none());
+    let matches_query = |row: &&Grant| {
         let (id, Some(lease)) = (row.id.to_string(), &row.lease) else { return false };
         let all = [id.as_str(), lease.identity.as_str(), row.target.as_str(), &row.role, &lease.task]
             .join(" ")
             .to_lowercase();
         text.split_whitespace().all(|word| all.contains(word))
     };
-    let mut leases = leases.map(|(_, row)| row).filter(|row| text.is_empty() || is_wanted(row));
+    let mut leases = leases.map(|(_, row)| row).filter(|row| text.is_empty() || matches_query(row));
     let found: Vec<_> =
         leases.by_ref().take(ROWS).filter_map(|row| Some((row, v1::Lease::of(row)?))).collect();
     let more = leases.count();
-    let may_end = visit.may(Action::EndLease);
-    let heads = ["Lease", "Identity", "Where", "Task", "State", "Ends"].into_iter();
-    let heads: Vec<&str> = heads.chain(may_end.then_some("Action")).collect();
+    let may_end = request.may(Action::EndLease);
+    let headers = ["Lease", "Identity", "Where", "Task", "State", "Ends"].into_iter();
+    let headers: Vec<&str> = headers.chain(may_end.then_some("Action")).collect();
     let rows = html! {
-        @for (row, it) in &found {
+        @for (row, lease) in &found {
             tr {
-                td { (link(&format!("/ui/leases/{}", it.id), &it.id)) }
-                td { (resource(Kind::Identity, &it.identity)) }
-                td { (it.role) " at " (resource(Kind::Target, &it.target)) }
-                td { (it.task) @if !it.step.is_empty() { ", " (it.step) } }
-                td { (badge(if it.state == "active" { Tone::Good } else { Tone::Plain }, &it.state)) }
-                td { @if it.state == "ended" { (it.end_reason) } @else { (when(it.expires_ms, visit.now)) } }
-                @if may_end { td { @if it.state == "active" && reaches(&visit, &state, row) { (button(&visit, Change::EndLease, &it.id)) } } }
+                td { (link(&format!("/ui/leases/{}", lease.id), &lease.id)) }
+                td { (resource(Kind::Identity, &lease.identity)) }
+                td { (lease.role) " at " (resource(Kind::Target, &lease.target)) }
+                td { (lease.task) @if !lease.step.is_empty() { ", " (lease.step) } }
+                td { (badge(if lease.state == "active" { Tone::Good } else { Tone::Plain }, &lease.state)) }
+                td { @if lease.state == "ended" { (lease.end_reason) } @else { (when(lease.expires_ms, request.now)) } }
+                @if may_end { td { @if lease.state == "active" && reaches(&request, &state, row) { (button(&request, Change::EndLease, &lease.id)) } } }
             }
         }
     };
     let body = html! {
-        (search::form(&visit, &[("state", "State", &["open"])]))
-        @if found.is_empty() && text.is_empty() && !open { p { "No lease was issued yet." } }
+        (search::form(&request, &[("state", "State", &["open"])]))
+        @if found.is_empty() && text.is_empty() && !only_open { p { "No lease was issued yet." } }
         @else if found.is_empty() { p { "No leases match." } }
         @else {
-            (table("Leases, the newest first", &heads, &rows))
+            (table("Leases, the newest first", &headers, &rows))
             @if more > 0 { p { "and " (more) " more: search to find them" } }
         }
     };
-    page(&visit, "Leases", &body)
+    page(&request, "Leases", &body)
 }

@@ -1,4 +1,4 @@
-//! Sign-in links for `revolve ui`. Each works once, briefly, and only at the node that issued it.
+//! Sign-in links for `revolve ui`. A link can be used once, expires quickly and works only on the node that issued it.
 
 use std::{
     collections::HashMap,
@@ -22,18 +22,18 @@ use crate::{
 };
 
 const LASTS: Duration = Duration::from_secs(600);
-/// Most links that wait to be followed.
+/// Maximum number of unused links.
 const AT_ONCE: usize = 1_000;
 
-/// What waits at this node for a browser that is signing in.
+/// The data that this node holds for browsers that are signing in.
 #[derive(Default)]
 pub(crate) struct Links {
-    /// The tokens behind the links that nobody has followed yet.
+    /// The tokens of unused links.
     tokens: Waiting<SecretString>,
     pub(super) drafts: Waiting<Draft>,
 }
 
-/// Values that are handed out once, for a random code.
+/// Stores values under random codes. Each value can be retrieved once.
 pub(super) struct Waiting<T>(Mutex<HashMap<String, (Instant, T)>>);
 
 impl<T> Default for Waiting<T> {
@@ -43,25 +43,25 @@ impl<T> Default for Waiting<T> {
 }
 
 impl<T> Waiting<T> {
-    /// The code of the value; `None` if `most` are waiting.
-    pub(super) fn put(&self, value: T, ttl: Duration, most: usize) -> Option<String> {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Stores the value and returns its code, or `None` if the store already holds `capacity` values.
+    pub(super) fn put(&self, value: T, ttl: Duration, capacity: usize) -> Option<String> {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        waiting.retain(|_, (until, _)| now < *until);
-        if waiting.len() >= most {
+        entries.retain(|_, (expires, _)| now < *expires);
+        if entries.len() >= capacity {
             return None;
         }
         let mut random = [0; 32];
-        aws_lc_rs::rand::fill(&mut random).expect("the system's random generator answers");
+        aws_lc_rs::rand::fill(&mut random).expect("the system random number generator is available");
         let code = BASE64_URL_SAFE_NO_PAD.encode(random);
-        waiting.insert(code.clone(), (now + ttl, value));
+        entries.insert(code.clone(), (now + ttl, value));
         Some(code)
     }
 
     pub(super) fn take(&self, code: &str) -> Option<T> {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (until, value) = waiting.remove(code)?;
-        (Instant::now() < until).then_some(value)
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (expires, value) = entries.remove(code)?;
+        (Instant::now() < expires).then_some(value)
     }
 }
 
@@ -69,23 +69,23 @@ pub(super) async fn make(
     Context(context): Context<Arc<ServiceContext>>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let given = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let token = given.and_then(|value| value.split_once(' ')).map_or("", |(_, token)| token.trim());
-    if let Err(why) = login::session_cookie(&context, token).await {
+    let authorization = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let token = authorization.and_then(|value| value.split_once(' ')).map_or("", |(_, token)| token.trim());
+    if let Err(error) = login::session_cookie(&context, token).await {
         return Err(Problem::new(
             StatusCode::UNAUTHORIZED,
             "unauthenticated",
-            why,
-            "send the token of a person",
+            error.to_string(),
+            "use a token that was issued to a person",
         ));
     }
     let Some(code) = context.links.tokens.put(token.to_owned().into(), LASTS, AT_ONCE) else {
-        let why = "too many sign-in links are pending";
+        let message = "too many sign-in links are pending";
         return Err(Problem::new(
             StatusCode::TOO_MANY_REQUESTS,
             "overloaded",
-            why,
-            "try again in some minutes",
+            message,
+            "try again in a few minutes",
         ));
     };
     Ok(json(

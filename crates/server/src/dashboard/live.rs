@@ -1,4 +1,5 @@
-//! Keeps an open page current. `assets/live.js` asks for the page again and names what it shows; the answer is empty if that still holds.
+//! Live refresh of open pages. `assets/live.js` requests the page again and sends a digest of the content that it
+//! shows. The response is empty if the content has not changed.
 
 #[cfg(test)]
 mod tests;
@@ -25,63 +26,64 @@ use super::{
     request::{PageRequest, said},
 };
 
-/// The header with the digest of a refresh: in the request of the last one, in the answer of this one.
+/// The header with the content digest: of the displayed content in a request, and of the new content in a response.
 pub(super) const SHOWN: &str = "revolve-shown";
-/// The header with the cluster's time, since the reader's clock may be wrong.
+/// The header with the cluster's time, because the browser's clock may be wrong.
 const NOW: &str = "revolve-now";
-/// How `components::when` begins a distance.
+/// The opening tag of a relative time, as `components.rs` renders it.
 const DISTANCE: &str = r#"<small class="distance">"#;
 const PAGE_BYTES: usize = 64 << 20;
 
-/// Content that refreshes while the page is open. Rows and parts are recognised by their `id`.
-pub(super) fn live(visit: &PageRequest, body: &Markup) -> Markup {
-    live_in(visit, "", body)
+/// Wraps content that is refreshed while the page is open. The script matches rows and sections by their `id`.
+pub(super) fn live(request: &PageRequest, body: &Markup) -> Markup {
+    live_in(request, "", body)
 }
 
-/// Like [`live`], but the rest of the page is refreshed too when the stage changes, because its forms depend on the stage.
-pub(super) fn live_in(visit: &PageRequest, stage: &str, body: &Markup) -> Markup {
-    html! { @if visit.is_posted { (body) } @else { div.live data-stage=(stage) { (body) } } }
+/// Like [`live`], but a change of `stage` also refreshes the rest of the page, whose forms depend on the stage.
+pub(super) fn live_in(request: &PageRequest, stage: &str, body: &Markup) -> Markup {
+    html! { @if request.is_posted { (body) } @else { div.live data-stage=(stage) { (body) } } }
 }
 
-/// The refresh of a hidden tab, and of a page without live content.
-pub(super) async fn pulse(visit: PageRequest) -> Response {
-    respond(StatusCode::OK, frame_parts(&visit, findings::count(&visit)))
+/// Handles the refresh of a hidden tab or of a page without live content.
+pub(super) async fn pulse(request: PageRequest) -> Response {
+    respond(StatusCode::OK, frame_parts(&request, findings::count(&request)))
 }
 
-/// What a refresh brings beside the content.
-pub(super) fn frame_parts(visit: &PageRequest, count: usize) -> Markup {
-    html! { (menu::counter(count)) (standing(visit)) }
+/// Renders the parts outside the content that every refresh updates.
+pub(super) fn frame_parts(request: &PageRequest, count: usize) -> Markup {
+    html! { (menu::counter(count)) (standing(request)) }
 }
 
-/// Says how old the page is. The script takes it over.
-pub(super) fn status_line(visit: &PageRequest) -> Markup {
-    let now = visit.now.to_string();
+/// Renders the time at which the page was loaded. The script updates it from then on.
+pub(super) fn status_line(request: &PageRequest) -> Markup {
+    let now = request.now.to_string();
     html! { span.beat id="beat" { "as of " (now.get(11..19).unwrap_or_default()) " UTC" } }
 }
 
-/// The banner for a page that cannot be trusted. The script fills in and shows `silence` when no answer comes.
-pub(super) fn trouble(visit: &PageRequest) -> Markup {
-    let (context, state) = (visit.context(), visit.local_state());
+/// Renders the warnings for a page that may be out of date. The script fills in and shows the `silence` element when
+/// the node stops responding.
+pub(super) fn trouble(request: &PageRequest) -> Markup {
+    let (context, state) = (request.context(), request.local_state());
     let view = context.consensus.view();
     let scheme = if context.tls.speaks_plain_text() { "http" } else { "https" };
-    let address = if visit.is_posted { HOME } else { login::own(&visit.address) };
+    let address = if request.is_posted { HOME } else { login::own(&request.address) };
     let others = view.members.iter().filter(|member| member.id != view.node);
     let others =
         others.filter_map(|member| Some((member.id, &state.nodes().get(&member.id)?.client_address)));
-    let others: Vec<_> = others.filter(|(_, at)| !at.is_empty()).collect();
+    let others: Vec<_> = others.filter(|(_, client_address)| !client_address.is_empty()).collect();
     html! {
         div.trouble {
             p id="silence" role="alert" hidden {}
-            (standing(visit))
+            (standing(request))
             p id="signed-out" hidden {
                 a href=(login::address(address)) target="_blank" { "Sign in again in a new tab" } ". What you typed here stays."
             }
             @if !others.is_empty() {
                 p.others {
                     "Open this page at "
-                    @for (place, (node, at)) in others.iter().enumerate() {
-                        @if place > 0 { " or " }
-                        a href={ (scheme) "://" (at) (address) } { "node " (node.0) }
+                    @for (index, (node, client_address)) in others.iter().enumerate() {
+                        @if index > 0 { " or " }
+                        a href={ (scheme) "://" (client_address) (address) } { "node " (node.0) }
                     }
                     "."
                 }
@@ -90,9 +92,9 @@ pub(super) fn trouble(visit: &PageRequest) -> Markup {
     }
 }
 
-/// A node that is cut off still answers, with what it knew.
-fn standing(visit: &PageRequest) -> Markup {
-    let is_cut_off = visit.is_unconfirmed() || visit.context().consensus.view().leader.is_none();
+/// Renders the warning for a node that cannot reach a leader. Such a node still serves its local state.
+fn standing(request: &PageRequest) -> Markup {
+    let is_cut_off = request.is_unconfirmed() || request.context().consensus.view().leader.is_none();
     html! {
         p id="cut-off" role="alert" hidden[!is_cut_off] {
             @if is_cut_off { (badge(Tone::Warn, "This node reaches no leader.")) " What it shows may be out of date." }
@@ -100,46 +102,50 @@ fn standing(visit: &PageRequest) -> Markup {
     }
 }
 
-/// Sends a page in as few bytes as the request allows. Pages hold no secret that compression could give away.
-pub(super) async fn deliver(asked: &HeaderMap, now: Time, response: Response) -> Response {
-    if !said(response.headers(), "content-type").is_some_and(|kind| kind.starts_with("text/html")) {
+/// Minimizes an HTML response: returns 204 if a refresh finds no change, and compresses the body if the client allows.
+/// Pages contain no secrets that compression could leak.
+pub(super) async fn deliver(request_headers: &HeaderMap, now: Time, response: Response) -> Response {
+    if !said(response.headers(), "content-type")
+        .is_some_and(|content_type| content_type.starts_with("text/html"))
+    {
         return response;
     }
     let (mut head, body) = response.into_parts();
     let mut page = match to_bytes(body, PAGE_BYTES).await {
         Ok(page) => Vec::from(page),
         Err(error) => {
-            let why = format!("the page cannot be sent ({error}): narrow it with a filter");
-            return PageError::new(StatusCode::INTERNAL_SERVER_ERROR, why).into_response();
+            let message = format!("failed to send the page ({error}): use a filter to make it smaller");
+            return PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message).into_response();
         }
     };
-    if let Some(shown) = said(asked, SHOWN).filter(|_| head.status == StatusCode::OK) {
+    if let Some(client_digest) = said(request_headers, SHOWN).filter(|_| head.status == StatusCode::OK) {
         page = without_distances(&String::from_utf8_lossy(&page)).into_bytes();
         let digest = hex::encode(&Sha256::digest(&page)[..8]);
-        if digest == shown {
+        if digest == client_digest {
             return (StatusCode::NO_CONTENT, [(NOW, HeaderValue::from(now.0))]).into_response();
         }
         head.headers.insert(SHOWN, HeaderValue::from_str(&digest).expect("hex is a header value"));
         head.headers.insert(NOW, HeaderValue::from(now.0));
     }
-    if accepts_gzip(asked) {
+    if accepts_gzip(request_headers) {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        page = encoder.write_all(&page).and_then(|()| encoder.finish()).expect("memory takes every write");
+        page =
+            encoder.write_all(&page).and_then(|()| encoder.finish()).expect("writing to a Vec cannot fail");
         head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     Response::from_parts(head, Body::from(page))
 }
 
-/// The script works distances out, so the passing of time alone changes no page.
+/// Removes the relative times, which the script computes, so that the passage of time alone does not change the digest.
 fn without_distances(page: &str) -> String {
     let mut parts = page.split(DISTANCE);
-    let mut kept = parts.next().unwrap_or_default().to_owned();
+    let mut stripped = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        kept.extend([DISTANCE, &part[part.find('<').unwrap_or(0)..]]);
+        stripped.extend([DISTANCE, &part[part.find('<').unwrap_or(0)..]]);
     }
-    kept
+    stripped
 }
 
-fn accepts_gzip(asked: &HeaderMap) -> bool {
-    said(asked, "accept-encoding").is_some_and(|all| all.split(',').any(|it| it.trim() == "gzip"))
+fn accepts_gzip(headers: &HeaderMap) -> bool {
+    said(headers, "accept-encoding").is_some_and(|all| all.split(',').any(|it| it.trim() == "gzip"))
 }

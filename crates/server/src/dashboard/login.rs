@@ -17,51 +17,62 @@ use super::{
     notice,
     request::{Form, caller, check_origin, forget, keep, query},
 };
-use crate::service::context::ServiceContext;
+use crate::{error::CallError, service::context::ServiceContext};
 
 pub(super) const PATH: &str = "/ui/enter";
 
-/// The URL of the sign-in page, which then redirects to `next`.
+/// Why a token cannot be used for a dashboard session.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SessionTokenError {
+    #[error(transparent)]
+    Authentication(#[from] CallError),
+    #[error("role `{}` is not allowed to use the dashboard: it is meant for machines", .role.as_str())]
+    MachineRole { role: Role },
+    #[error("the token is not valid")]
+    InvalidCookieValue,
+}
+
+/// Returns the URL of the sign-in page, which redirects to `next` afterwards.
 pub(super) fn address(next: &str) -> String {
     let next = serde_urlencoded::to_string([("next", next)]).unwrap_or_default();
     format!("{PATH}?{next}")
 }
 
-/// Restricts a redirect to this dashboard.
+/// Returns `next` if it is a dashboard URL, and the home page otherwise. This prevents open redirects.
 pub(super) fn own(next: &str) -> &str {
-    let is_own = next == HOME || next.starts_with("/ui/") || next.starts_with("/ui?");
-    if is_own && next.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\') { next } else { HOME }
+    let is_local = next == HOME || next.starts_with("/ui/") || next.starts_with("/ui?");
+    if is_local && next.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\') { next } else { HOME }
 }
 
 pub(super) async fn ask(Context(context): Context<Arc<ServiceContext>>, request: Request) -> Response {
-    let why = if notice::is_interrupted(&context, request.headers()) {
+    let message = if notice::is_interrupted(&context, request.headers()) {
         "Your session has ended, so nothing was done. Sign in, and the form comes back filled in."
     } else {
         ""
     };
-    form(&context, StatusCode::OK, own(&query(request.uri(), "next")), why)
+    form(&context, StatusCode::OK, own(&query(request.uri(), "next")), message)
 }
 
 pub(super) async fn with_token(Context(context): Context<Arc<ServiceContext>>, request: Request) -> Page {
     check_origin(&request)?;
-    let form_sent = <Form as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
-    let next = own(form_sent.get("next")).to_owned();
-    Ok(match session_cookie(&context, form_sent.get("token")).await {
+    let submitted = <Form as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
+    let next = own(submitted.get("next")).to_owned();
+    Ok(match session_cookie(&context, submitted.get("token")).await {
         Ok(cookie) => ([(header::SET_COOKIE, cookie)], Redirect::to(&next)).into_response(),
-        Err(why) => form(&context, StatusCode::UNAUTHORIZED, &next, &why),
+        Err(error) => form(&context, StatusCode::UNAUTHORIZED, &next, &error.to_string()),
     })
 }
 
-/// The cookie for a token that may read pages; otherwise what is wrong with it.
+/// Checks that the token may use the dashboard, and returns the session cookie for it.
 pub(super) async fn session_cookie(
     context: &ServiceContext,
     token: &str,
-) -> Result<header::HeaderValue, String> {
-    let caller = caller(context, token).await.map_err(|error| error.to_string())?;
+) -> Result<header::HeaderValue, SessionTokenError> {
+    let caller = caller(context, token).await?;
     if matches!(caller.role, Role::Consumer | Role::Workload | Role::Worker) {
-        return Err(format!("this is the token of a program: role `{}` has no pages", caller.role.as_str()));
+        return Err(SessionTokenError::MachineRole { role: caller.role });
     }
-    keep(context, token).ok_or_else(|| "the token is not valid".to_owned())
+    keep(context, token).ok_or(SessionTokenError::InvalidCookieValue)
 }
 
 pub(super) async fn leave(Context(context): Context<Arc<ServiceContext>>, request: Request) -> Page {
@@ -73,12 +84,12 @@ pub(super) async fn leave(Context(context): Context<Arc<ServiceContext>>, reques
     Ok(response)
 }
 
-/// A page that leads to `next` by itself, so that the browser sends the cookie with it.
+/// Renders a page that forwards to `next`. That navigation is same-site, so the browser sends the session cookie.
 pub(super) fn again(next: &str) -> Response {
     let next = own(next);
     // A second request without a cookie means that the user is not signed in.
-    let (path, sign) = if next.contains('?') { (next, '&') } else { (next, '?') };
-    let next = if next.contains("again=") { address(next) } else { format!("{path}{sign}again=") };
+    let (path, separator) = if next.contains('?') { (next, '&') } else { (next, '?') };
+    let next = if next.contains("again=") { address(next) } else { format!("{path}{separator}again=") };
     let body = html! { p { a href=(next) { "Continue" } } };
     let mut response = bare(StatusCode::OK, "Revolve", &body);
     if let Ok(value) = format!("0; url={next}").parse() {
@@ -87,16 +98,16 @@ pub(super) fn again(next: &str) -> Response {
     response
 }
 
-fn form(context: &ServiceContext, status: StatusCode, next: &str, wrong: &str) -> Response {
+fn form(context: &ServiceContext, status: StatusCode, next: &str, alert: &str) -> Response {
     let state = context.consensus.local();
     let providers = state.sign_ins().values().filter(|row| row.offers(Flow::Browser)).map(|row| {
         let next = serde_urlencoded::to_string([("next", next)]).unwrap_or_default();
         (format!("/ui/sign-in/{}?{next}", row.name), row.name.to_string())
     });
     let body: Markup = html! {
-        @if !wrong.is_empty() { p role="alert" { (prose(wrong)) } }
-        @for (to, name) in providers {
-            p { a.button href=(to) { "Sign in with " (name) } }
+        @if !alert.is_empty() { p role="alert" { (prose(alert)) } }
+        @for (url, name) in providers {
+            p { a.button href=(url) { "Sign in with " (name) } }
         }
         form method="post" action=(PATH) {
             input type="hidden" name="next" value=(next);
@@ -114,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_led_to_another_site() {
+    fn redirects_to_other_sites_are_not_allowed() {
         for own_page in ["/ui", "/ui/grants/G-1", "/ui?done=approve"] {
             assert_eq!(own(own_page), own_page);
         }

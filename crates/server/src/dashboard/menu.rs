@@ -1,4 +1,4 @@
-//! The navigation: the pages used most in a row, and all of them by group below "More".
+//! The navigation menu: a row with the most used pages, and a "More" dropdown with all pages by group.
 
 use api::resource::Kind;
 use maud::{Markup, html};
@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use super::{HOME, components::words, request::PageRequest};
 use crate::auth::permission::Action;
 
-/// Not everybody may read these two.
+/// These two pages require permission to read the audit log.
 const AUDIT: &str = "/ui/audit";
 const EVIDENCE: &str = "/ui/evidence";
 const WATCH: [(&str, &str); 6] = [
@@ -23,7 +23,7 @@ const ACTIVITY: [(&str, &str); 4] = [
     ("/ui/grants", "Break-glass"),
     ("/ui/leases", "Leases"),
 ];
-/// The row. The current page joins it, and a narrow screen shows only that and the first.
+/// The pages in the top row, to which the current page is added. Narrow screens show only the first and the current.
 const ROW: [&str; 6] = [HOME, "/ui/timeline", AUDIT, "/ui/credentials", "/ui/revocations", "/ui/grants"];
 
 struct Entry {
@@ -31,17 +31,17 @@ struct Entry {
     name: String,
 }
 
-pub(super) fn menu(visit: &PageRequest, count: usize) -> Markup {
-    let path = visit.address.split('?').next().unwrap_or(HOME);
-    let is_here =
+pub(super) fn menu(request: &PageRequest, count: usize) -> Markup {
+    let path = request.address.split('?').next().unwrap_or(HOME);
+    let is_current =
         |it: &Entry| it.path == path || it.path != HOME && path.starts_with(&format!("{}/", it.path));
-    let groups = groups(visit);
+    let groups = groups(request);
     html! {
         nav.menu aria-label="Pages" {
             @for (_, entries) in &groups {
                 span.group {
-                    @for it in entries.iter().filter(|it| is_here(it) || ROW.contains(&it.path.as_str())) {
-                        a href=(it.path) aria-current=[is_here(it).then_some("page")] {
+                    @for it in entries.iter().filter(|it| is_current(it) || ROW.contains(&it.path.as_str())) {
+                        a href=(it.path) aria-current=[is_current(it).then_some("page")] {
                             (it.name) @if it.path == HOME { (counter(count)) }
                         }
                     }
@@ -62,7 +62,7 @@ pub(super) fn menu(visit: &PageRequest, count: usize) -> Markup {
     }
 }
 
-/// How many causes need a person.
+/// Renders the number of causes that need attention.
 pub(super) fn counter(count: usize) -> Markup {
     html! {
         span.n id="count" data-count=(count) hidden[count == 0] {
@@ -71,11 +71,11 @@ pub(super) fn counter(count: usize) -> Markup {
     }
 }
 
-fn groups(visit: &PageRequest) -> [(&'static str, Vec<Entry>); 3] {
-    let listed = |places: &[(&str, &str)]| -> Vec<Entry> {
-        let allowed = places
+fn groups(request: &PageRequest) -> [(&'static str, Vec<Entry>); 3] {
+    let entries = |pages: &[(&str, &str)]| -> Vec<Entry> {
+        let allowed = pages
             .iter()
-            .filter(|(path, _)| ![AUDIT, EVIDENCE].contains(path) || visit.may(Action::ReadAudit));
+            .filter(|(path, _)| ![AUDIT, EVIDENCE].contains(path) || request.may(Action::ReadAudit));
         allowed.map(|(path, name)| Entry { path: (*path).to_owned(), name: (*name).to_owned() }).collect()
     };
     let kinds = Kind::ALL.map(|kind| {
@@ -83,5 +83,5 @@ fn groups(visit: &PageRequest) -> [(&'static str, Vec<Entry>); 3] {
         let (first, rest) = plural.split_at(1);
         Entry { path: format!("/ui/{plural}"), name: words(first) + rest }
     });
-    [("Watch", listed(&WATCH)), ("Resources", kinds.into()), ("Activity", listed(&ACTIVITY))]
+    [("Watch", entries(&WATCH)), ("Resources", kinds.into()), ("Activity", entries(&ACTIVITY))]
 }

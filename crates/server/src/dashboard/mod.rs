@@ -1,5 +1,5 @@
-//! The web dashboard, served on every node's client port. Pages are rendered on the server and work without scripts. They make the same
-//! calls as the CLI, with the signed-in user's permissions.
+//! The web dashboard, served on every node's client port. Pages are rendered on the server and work without scripts.
+//! They make the same calls as the CLI, with the signed-in user's permissions.
 
 mod assets;
 mod audit;
@@ -56,10 +56,10 @@ pub(crate) use links::Links;
 pub(crate) use revocations::AnswerTimes;
 pub(crate) use timeline::Calendars;
 
-/// The first page. All others are below it.
+/// The path of the home page, and the prefix of all other pages.
 const HOME: &str = "/ui";
 
-/// Nothing is loaded from elsewhere, no other site can put a page into a frame, and nothing stays in a cache.
+/// These headers forbid content from other origins, framing by other sites, and caching.
 const HEADERS: [(HeaderName, &str); 5] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -94,7 +94,7 @@ pub(crate) fn routes(context: &Arc<ServiceContext>) -> Router {
         .route("/ui/{kind}/{name}", get(inventory::show))
         .route_layer(from_fn_with_state(Arc::clone(context), history::last_visit::remember))
         .route_layer(from_fn_with_state(Arc::clone(context), request::require_sign_in));
-    let open = Router::new()
+    let public = Router::new()
         .route("/", get(async || Redirect::to(HOME)))
         .route("/ui/enter", get(login::ask).post(login::with_token))
         .route("/ui/leave", post(login::leave))
@@ -105,7 +105,7 @@ pub(crate) fn routes(context: &Arc<ServiceContext>) -> Router {
         .route("/ui/style.css", get(assets::style))
         .route("/ui/icon.svg", get(assets::icon))
         .route("/ui/script.js", get(assets::script));
-    pages.merge(open).layer(from_fn(with_headers)).with_state(Arc::clone(context))
+    pages.merge(public).layer(from_fn(with_headers)).with_state(Arc::clone(context))
 }
 
 async fn with_headers(request: Request, next: Next) -> Response {

@@ -1,4 +1,4 @@
-//! What a page says once: that a change was accepted, or that the end of a session interrupted a form.
+//! One-time notices: that a change was accepted, or that a form was submitted after the session had expired.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,44 +19,43 @@ use super::{
 };
 use crate::service::context::ServiceContext;
 
-/// The cookie that names the change that this browser has just made. An address alone cannot claim one.
+/// The cookie that names the change this browser just made. Requiring it stops a crafted URL from faking the notice.
 const ACCEPTED: &str = "revolve-accepted";
 const ACCEPTED_TTL: Duration = Duration::from_secs(60);
-/// The cookie with the code of a draft.
+/// The cookie that holds the code of a draft.
 const DRAFT: &str = "revolve-draft";
 const DRAFT_TTL: Duration = Duration::from_secs(1_800);
-/// Most drafts that a node keeps.
 const DRAFTS: usize = 200;
 
-/// A form that was sent without a session.
+/// A form that was submitted without a valid session.
 pub(super) struct Draft {
     action: String,
     fields: Vec<(String, String)>,
 }
 
-/// The cookie for an answer that leads to the result of a change.
+/// Returns the cookie to set if `response` redirects to the result of a change.
 pub(super) fn accepted(context: &ServiceContext, response: &Response) -> Option<HeaderValue> {
     let change = query(&said(response.headers(), "location")?.parse().ok()?, "done");
     Change::named(&change)?;
     set(context, &cookie_name(context, ACCEPTED), &change, HOME, "Strict", ACCEPTED_TTL)
 }
 
-/// Keeps the form at this node, and leads through the sign-in back to the page that it was on.
+/// Saves the form on this node and redirects to the sign-in page, which then returns to the page that had the form.
 pub(super) async fn interrupt(context: &Arc<ServiceContext>, request: Request) -> Response {
-    let from: Option<Uri> = said(request.headers(), "referer").and_then(|from| from.parse().ok());
-    let from = from.as_ref().and_then(Uri::path_and_query).map(PathAndQuery::as_str);
-    let back = login::own(from.filter(|from| !from.starts_with("/ui/do/")).unwrap_or(HOME));
+    let referer: Option<Uri> = said(request.headers(), "referer").and_then(|referer| referer.parse().ok());
+    let referer = referer.as_ref().and_then(Uri::path_and_query).map(PathAndQuery::as_str);
+    let back = login::own(referer.filter(|referer| !referer.starts_with("/ui/do/")).unwrap_or(HOME));
     let mut response = Redirect::to(&login::address(back)).into_response();
     let action = request.uri().path().to_owned();
     let form = match Form::from_request(request, context).await {
         Ok(form) => form,
         Err(error) => return error.into_response(),
     };
-    // People paste the new secret into the confirmation of a manual step, so its text is never kept.
+    // Users may paste the new secret when they confirm a manual step, so that text field is never saved.
     let is_kept = |name: &str| name != "text" || !action.ends_with("/confirm");
     let fields = form.fields().map(|(name, value)| (name, if is_kept(name) { value } else { "" }));
     let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    // Without room the code is one that finds nothing, and the page then says that the form is lost.
+    // If the store is full, the cookie gets a code that matches no draft, and the page reports that the form was lost.
     let code = context.links.drafts.put(Draft { action, fields }, DRAFT_TTL, DRAFTS);
     let cookie =
         set(context, &cookie_name(context, DRAFT), code.as_deref().unwrap_or("-"), HOME, "Strict", DRAFT_TTL);
@@ -68,12 +67,12 @@ pub(super) fn is_interrupted(context: &ServiceContext, headers: &HeaderMap) -> b
     cookie(headers, &cookie_name(context, DRAFT)).is_some()
 }
 
-/// The notices for this page, and the cookies that keep them from coming again.
-pub(super) fn take(visit: &PageRequest) -> (Markup, Vec<HeaderValue>) {
-    let context = visit.context();
+/// Returns the notices for this page, and the `Set-Cookie` values that stop them from being shown again.
+pub(super) fn take(request: &PageRequest) -> (Markup, Vec<HeaderValue>) {
+    let context = request.context();
     let (accepted, draft) = (cookie_name(context, ACCEPTED), cookie_name(context, DRAFT));
-    let change = visit.cookie(&accepted).filter(|it| *it == visit.asked("done")).and_then(Change::named);
-    let code = visit.cookie(&draft);
+    let change = request.cookie(&accepted).filter(|it| *it == request.asked("done")).and_then(Change::named);
+    let code = request.cookie(&draft);
     let notices = html! {
         @if let Some(change) = change {
             p.done role="status" { (badge(Tone::Good, "accepted")) " “" (change.label()) "”. This page shows what has come of it." }
@@ -84,7 +83,7 @@ pub(super) fn take(visit: &PageRequest) -> (Markup, Vec<HeaderValue>) {
     (notices, shown.filter_map(|name| set(context, name, "", HOME, "Strict", Duration::ZERO)).collect())
 }
 
-/// The script moves the values into the page's own form, if that is still there.
+/// Renders the notice for an interrupted form. The script moves the values into the page's own form if it still exists.
 fn interrupted(draft: Option<&Draft>) -> Markup {
     html! {
         div.cause.warn id="draft" {
@@ -99,12 +98,12 @@ fn interrupted(draft: Option<&Draft>) -> Markup {
 
 fn filled_in(draft: &Draft) -> Markup {
     let change = draft.action.split('/').find_map(Change::named);
-    let (typed, fixed): (Vec<_>, Vec<_>) = draft.fields.iter().partition(|(name, _)| name == "text");
+    let (editable, fixed): (Vec<_>, Vec<_>) = draft.fields.iter().partition(|(name, _)| name == "text");
     html! {
         form.again method="post" action=(draft.action) {
             dl { @for (name, value) in &fixed { dt { (words(name)) } dd { (value) } } }
             @for (name, value) in &fixed { input type="hidden" name=(name) value=(value); }
-            @if let Some((name, value)) = typed.last() {
+            @if let Some((name, value)) = editable.last() {
                 (field("draft-text", "What you wrote", &html! { input id="draft-text" name=(name) value=(value) required; }))
             }
             button { (change.map_or("Send it again", Change::label)) }

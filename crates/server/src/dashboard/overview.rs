@@ -1,4 +1,5 @@
-//! The first page, Now: what needs a person, by cause and worst first, and then what goes on by itself.
+//! The home page, "Now": problems that need attention, grouped by cause and most severe first, followed by the work in
+//! progress.
 
 #[cfg(test)]
 mod tests;
@@ -24,37 +25,37 @@ use super::{
 use crate::service::admin::status::may_have_user;
 
 const CARDS: usize = 20;
-/// Rows of each list.
+/// Maximum number of rows per list.
 const ROWS: usize = 5;
 const GRANTS: usize = 50;
 
-pub(super) async fn show(visit: PageRequest) -> Page {
-    let state = visit.state().await?;
-    let survey = causes::current(&visit, &state, &filter::selector(&visit, &state)).await;
+pub(super) async fn show(request: PageRequest) -> Page {
+    let state = request.state().await?;
+    let summary = causes::current(&request, &state, &filter::selector(&request, &state)).await;
     let is_new = first_steps::are_open(&state);
     let body = html! {
-        (health(&visit, &state))
-        (findings::age(&visit, survey.as_deref()))
-        @if is_new { (first_steps::show(&visit, &state)) }
-        @if let Some(survey) = &survey {
-            @if !is_new { (tiles(&visit, survey)) }
-            (troubles(&visit, &state, survey))
-            (paused(&state, survey))
-            (under_way(&visit, &state, survey))
+        (health(&request, &state))
+        (findings::age(&request, summary.as_deref()))
+        @if is_new { (first_steps::show(&request, &state)) }
+        @if let Some(summary) = &summary {
+            @if !is_new { (tiles(&request, summary)) }
+            (troubles(&request, &state, summary))
+            (paused(&state, summary))
+            (under_way(&request, &state, summary))
         }
-        (on_hold(&visit, &state))
-        (inside(&visit, &state))
+        (on_hold(&request, &state))
+        (inside(&request, &state))
     };
     let body = html! {
-        @if !is_new { (filter::form(&visit, HOME, &html! {})) }
-        (live(&visit, &body))
-        (history::since_last_visit(&visit).await)
+        @if !is_new { (filter::form(&request, HOME, &html! {})) }
+        (live(&request, &body))
+        (history::since_last_visit(&request).await)
     };
-    page(&visit, "Now", &body)
+    page(&request, "Now", &body)
 }
 
-fn health(visit: &PageRequest, state: &State) -> Markup {
-    let view = visit.context().consensus.view();
+fn health(request: &PageRequest, state: &State) -> Markup {
+    let view = request.context().consensus.view();
     let voters = view.members.iter().filter(|member| member.voter);
     let (all, reached) = (voters.clone().count(), voters.filter(|it| view.reaches(state, it.id)).count());
     let (tone, text) = match view.leader {
@@ -85,26 +86,27 @@ fn health(visit: &PageRequest, state: &State) -> Markup {
     }
 }
 
-fn tiles(visit: &PageRequest, survey: &Survey) -> Markup {
-    let rotations = |state| filter::address(visit, "/ui/rotations", &[("state", state), ("severity", "")]);
-    let behind = survey.causes.iter().filter(|it| it.needs_person() && it.is_about_consumers());
+fn tiles(request: &PageRequest, summary: &Survey) -> Markup {
+    let rotations = |state| filter::address(request, "/ui/rotations", &[("state", state), ("severity", "")]);
+    let behind = summary.causes.iter().filter(|it| it.needs_person() && it.is_about_consumers());
     let behind: Vec<&Cause> = behind.collect();
-    let activity = &survey.activity;
+    let activity = &summary.activity;
     let open = activity.moving.len() + activity.overlapping;
-    let worst = behind.first().map_or_else(|| "/ui/consumers".to_owned(), |it| findings::address(visit, it));
+    let worst =
+        behind.first().map_or_else(|| "/ui/consumers".to_owned(), |it| findings::address(request, it));
     let all = [
-        (survey.total(Finding::RotationQuarantined), "rotation(s) stopped", "bad", rotations("stopped")),
-        (survey.total(Finding::RotationFailing), "rotation(s) failing", "warn", rotations("failing")),
+        (summary.total(Finding::RotationQuarantined), "rotation(s) stopped", "bad", rotations("stopped")),
+        (summary.total(Finding::RotationFailing), "rotation(s) failing", "warn", rotations("failing")),
         (behind.iter().map(|it| it.total).sum(), "consumer(s) behind", "bad", worst),
-        (survey.total(Finding::GrantWaiting), "access request(s)", "warn", "/ui/grants".to_owned()),
+        (summary.total(Finding::GrantWaiting), "access request(s)", "warn", "/ui/grants".to_owned()),
         (open, "rotation(s) under way", "", rotations("open")),
         (activity.settled, "settled in a day", "good", rotations("settled")),
         (activity.aborted, "rolled back in a day", "warn", rotations("aborted")),
     ];
     html! {
         ul.tiles.totals {
-            @for (number, text, class, to) in all {
-                li class=[(number > 0 && !class.is_empty()).then_some(class)] { a href=(to) {
+            @for (number, text, class, url) in all {
+                li class=[(number > 0 && !class.is_empty()).then_some(class)] { a href=(url) {
                     (text.replace("(s)", if number == 1 { "" } else { "s" })) " " b { (number) }
                 } }
             }
@@ -112,9 +114,9 @@ fn tiles(visit: &PageRequest, survey: &Survey) -> Markup {
     }
 }
 
-fn troubles(visit: &PageRequest, state: &State, survey: &Survey) -> Markup {
-    let wanted = survey.causes.iter().filter(|it| filter::takes(visit, it.severity()));
-    let (urgent, rest): (Vec<&Cause>, Vec<&Cause>) = wanted.partition(|it| it.needs_person());
+fn troubles(request: &PageRequest, state: &State, summary: &Survey) -> Markup {
+    let matching = summary.causes.iter().filter(|it| filter::takes(request, it.severity()));
+    let (urgent, rest): (Vec<&Cause>, Vec<&Cause>) = matching.partition(|it| it.needs_person());
     html! {
         h2 #causes {
             @match urgent.len() {
@@ -122,79 +124,79 @@ fn troubles(visit: &PageRequest, state: &State, survey: &Survey) -> Markup {
                 1 => "1 cause needs a person",
                 many => { (many) " causes need a person" },
             }
-            @if filter::is_set(visit) { " in this selection" }
+            @if filter::is_set(request) { " in this selection" }
         }
-        @for it in urgent.iter().take(CARDS) { (findings::card(visit, state, it, ROWS)) }
+        @for it in urgent.iter().take(CARDS) { (findings::card(request, state, it, ROWS)) }
         @if urgent.len() > CARDS {
-            p { a href=(filter::address(visit, "/ui/findings", &[])) { "And " (urgent.len() - CARDS) " more" } }
+            p { a href=(filter::address(request, "/ui/findings", &[])) { "And " (urgent.len() - CARDS) " more" } }
         }
         @if !rest.is_empty() {
             h2 #notices { "Worth knowing" }
-            ul.notices { @for it in rest { li { a href=(findings::address(visit, it)) { (prose(&it.title)) } } } }
+            ul.notices { @for it in rest { li { a href=(findings::address(request, it)) { (prose(&it.title)) } } } }
         }
     }
 }
 
-fn under_way(visit: &PageRequest, state: &State, survey: &Survey) -> Markup {
-    let activity = &survey.activity;
+fn under_way(request: &PageRequest, state: &State, summary: &Survey) -> Markup {
+    let activity = &summary.activity;
     let moving = activity.moving.iter().take(ROWS).filter_map(|id| state.rotations().get(id));
-    let open = filter::address(visit, "/ui/rotations", &[("state", "open"), ("severity", "")]);
+    let open = filter::address(request, "/ui/rotations", &[("state", "open"), ("severity", "")]);
     html! {
         @if activity.overlapping > 0 || !activity.moving.is_empty() { h2 #under-way { "Under way" } }
-        @for row in moving { (rotation(visit, state, row)) }
+        @for row in moving { (rotation(request, state, row)) }
         @if activity.moving.len() > ROWS { p { a href=(open) { "And " (activity.moving.len() - ROWS) " more" } } }
         @if activity.overlapping > 0 {
             p {
-                a href=(filter::address(visit, "/ui/rotations", &[("state", "drain"), ("severity", "")])) {
+                a href=(filter::address(request, "/ui/rotations", &[("state", "drain"), ("severity", "")])) {
                     (counted(activity.overlapping, "rotation"))
                 }
                 @if activity.overlapping == 1 { " only waits for the end of its overlap" }
                 @else { " only wait for the end of their overlap" }
-                @if let Some(end) = activity.next_end { "; the next ends by " (when(end.0, visit.now)) }
+                @if let Some(end) = activity.next_end { "; the next ends by " (when(end.0, request.now)) }
                 "."
             }
         }
     }
 }
 
-fn rotation(visit: &PageRequest, state: &State, row: &Rotation) -> Markup {
+fn rotation(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
     html! {
         section.under-way id=(row.id) {
             h3 { (link(&format!("/ui/rotations/{}", row.id), &format!("{} {}", row.id, row.credential))) }
             (progress::steps(row))
-            (progress::waits(visit, state, row))
+            (progress::waits(request, state, row))
         }
     }
 }
 
-fn paused(state: &State, survey: &Survey) -> Markup {
+fn paused(state: &State, summary: &Survey) -> Markup {
     html! {
-        @if !survey.paused.is_empty() {
+        @if !summary.paused.is_empty() {
             h2 #paused { "Paused" }
             p {
-                "Nothing rotates by " (counted(survey.paused.len(), "schedule")) ": "
-                @for (at, name) in survey.paused.iter().take(CARDS).enumerate() {
+                "Nothing rotates by " (counted(summary.paused.len(), "schedule")) ": "
+                @for (at, name) in summary.paused.iter().take(CARDS).enumerate() {
                     @if at > 0 { ", " }
                     (resource(Kind::Schedule, name.as_str()))
-                    @if let Some(why) = state.schedules().get(name).and_then(|it| it.paused.as_ref()) { " (“" (why) "”)" }
+                    @if let Some(reason) = state.schedules().get(name).and_then(|it| it.paused.as_ref()) { " (“" (reason) "”)" }
                 }
-                @if survey.paused.len() > CARDS { " and " (survey.paused.len() - CARDS) " more" }
+                @if summary.paused.len() > CARDS { " and " (summary.paused.len() - CARDS) " more" }
                 "."
             }
         }
     }
 }
 
-fn on_hold(visit: &PageRequest, state: &State) -> Markup {
-    let holds = state.holds().filter(|it| is_within_limits(visit, state, Change::Lift, &it.id.to_string()));
+fn on_hold(request: &PageRequest, state: &State) -> Markup {
+    let holds = state.holds().filter(|it| is_within_limits(request, state, Change::Lift, &it.id.to_string()));
     let holds: Vec<_> = holds.collect();
     let all = holds.len();
     let rows = html! {
-        @for it in holds.iter().take(CARDS) {
+        @for hold in holds.iter().take(CARDS) {
             tr {
-                td { (link(&format!("/ui/revocations/{}", it.id), &it.id.to_string())) }
-                td { (it.subject) }
-                td { (it.reason) }
+                td { (link(&format!("/ui/revocations/{}", hold.id), &hold.id.to_string())) }
+                td { (hold.subject) }
+                td { (hold.reason) }
             }
         }
     };
@@ -204,7 +206,7 @@ fn on_hold(visit: &PageRequest, state: &State) -> Markup {
     }
 }
 
-fn inside(visit: &PageRequest, state: &State) -> Markup {
+fn inside(request: &PageRequest, state: &State) -> Markup {
     let open = state.open_jobs().filter_map(|job| match job {
         Job::Grant(id) => state.grants().get(&id),
         Job::Rotation(_) => None,
@@ -212,12 +214,12 @@ fn inside(visit: &PageRequest, state: &State) -> Markup {
     let all: Vec<_> =
         open.filter(|row| row.lease.is_none() && may_have_user(row) && !row.is_sealed()).collect();
     let rows = html! {
-        @for it in all.iter().take(GRANTS) {
+        @for grant in all.iter().take(GRANTS) {
             tr {
-                td { (link(&format!("/ui/grants/{}", it.id), &it.id.to_string())) }
-                td { (it.requester) }
-                td { (it.role) " at " (resource(Kind::Target, it.target.as_str())) }
-                td { (when(it.expires.map_or(0, |at| at.0), visit.now)) }
+                td { (link(&format!("/ui/grants/{}", grant.id), &grant.id.to_string())) }
+                td { (grant.requester) }
+                td { (grant.role) " at " (resource(Kind::Target, grant.target.as_str())) }
+                td { (when(grant.expires.map_or(0, |at| at.0), request.now)) }
             }
         }
     };

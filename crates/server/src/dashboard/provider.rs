@@ -30,23 +30,23 @@ const BACK: &str = "/ui/sign-in";
 const COOKIE: &str = "revolve-sign-in";
 const LASTS: Duration = Duration::from_secs(600);
 
-fn failed(why: impl Into<String>) -> PageError {
-    PageError::new(StatusCode::BAD_GATEWAY, why.into())
+fn failed(message: impl Into<String>) -> PageError {
+    PageError::new(StatusCode::BAD_GATEWAY, message.into())
 }
 
 fn not_answered(error: ProviderError) -> PageError {
     match error {
         ProviderError::Refused { code, description } => {
-            failed(format!("the provider refuses ({code}): {description}"))
+            failed(format!("the provider rejected the request ({code}): {description}"))
         }
-        ProviderError::Unavailable(why) | ProviderError::Unfit(why) => failed(why),
+        ProviderError::Unavailable(message) | ProviderError::Unfit(message) => failed(message),
     }
 }
 
 fn find(context: &ServiceContext, name: &str) -> Result<SignIn, PageError> {
     let state = context.consensus.local();
     let row = name.parse().ok().and_then(|name| state.sign_ins().get(&name)).cloned();
-    row.filter(|row| row.offers(Flow::Browser)).ok_or_else(|| PageError::unknown("way to sign in", name))
+    row.filter(|row| row.offers(Flow::Browser)).ok_or_else(|| PageError::unknown("sign-in method", name))
 }
 
 /// The PKCE code challenge.
@@ -54,7 +54,7 @@ fn challenge(verifier: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(verifier))
 }
 
-/// Sends the person to the provider.
+/// Redirects the user to the provider.
 pub(super) async fn go(
     Context(context): Context<Arc<ServiceContext>>,
     Path(name): Path<String>,
@@ -70,9 +70,9 @@ pub(super) async fn go(
         ));
     }
     let mut random = [0; 32];
-    aws_lc_rs::rand::fill(&mut random).expect("the system's random generator answers");
+    aws_lc_rs::rand::fill(&mut random).expect("the system random number generator is available");
     let verifier = BASE64_URL_SAFE_NO_PAD.encode(random);
-    let asked = serde_urlencoded::to_string([
+    let params = serde_urlencoded::to_string([
         ("response_type", "code"),
         ("client_id", &row.client_id),
         ("redirect_uri", &format!("{own_address}{BACK}")),
@@ -82,12 +82,12 @@ pub(super) async fn go(
         ("code_challenge_method", "S256"),
     ])
     .unwrap_or_default();
-    let sign = if provider.authorization_endpoint.contains('?') { '&' } else { '?' };
+    let separator = if provider.authorization_endpoint.contains('?') { '&' } else { '?' };
     let mut response =
-        Redirect::to(&format!("{}{sign}{asked}", provider.authorization_endpoint)).into_response();
-    let kept = format!("{name}|{verifier}|{}", BASE64_URL_SAFE_NO_PAD.encode(own(&next)));
-    // The provider leads back from another site, so this cookie has to come along.
-    let cookie = set(&context, &cookie_name(&context, COOKIE), &kept, BACK, "Lax", LASTS);
+        Redirect::to(&format!("{}{separator}{params}", provider.authorization_endpoint)).into_response();
+    let cookie_value = format!("{name}|{verifier}|{}", BASE64_URL_SAFE_NO_PAD.encode(own(&next)));
+    // The callback is a cross-site navigation, so this cookie must be `SameSite=Lax` to be sent with it.
+    let cookie = set(&context, &cookie_name(&context, COOKIE), &cookie_value, BACK, "Lax", LASTS);
     cookie.map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie));
     Ok(response)
 }
@@ -95,42 +95,45 @@ pub(super) async fn go(
 /// Handles the provider's callback.
 pub(super) async fn come_back(Context(context): Context<Arc<ServiceContext>>, request: Request) -> Page {
     let (parts, _) = request.into_parts();
-    let answer = |name| query(&parts.uri, name);
-    let again = || {
-        PageError::new(StatusCode::BAD_REQUEST, "this sign-in was not begun here, or too long ago".to_owned())
+    let param = |name| query(&parts.uri, name);
+    let invalid_state = || {
+        PageError::new(
+            StatusCode::BAD_REQUEST,
+            "this sign-in was not started here or has expired: sign in again".to_owned(),
+        )
     };
-    let kept = cookie(&parts.headers, &cookie_name(&context, COOKIE)).ok_or_else(again)?.to_owned();
-    let mut kept = kept.splitn(3, '|');
-    let (Some(name), Some(verifier), Some(next)) = (kept.next(), kept.next(), kept.next()) else {
-        return Err(again());
+    let saved = cookie(&parts.headers, &cookie_name(&context, COOKIE)).ok_or_else(invalid_state)?.to_owned();
+    let mut fields = saved.splitn(3, '|');
+    let (Some(name), Some(verifier), Some(next)) = (fields.next(), fields.next(), fields.next()) else {
+        return Err(invalid_state());
     };
-    if answer("state") != challenge(&format!("state {verifier}")) {
-        return Err(again());
+    if param("state") != challenge(&format!("state {verifier}")) {
+        return Err(invalid_state());
     }
-    let code = answer("code");
+    let code = param("code");
     if code.is_empty() {
         return Err(failed(format!(
-            "the provider says: {} {}",
-            answer("error"),
-            answer("error_description")
+            "the provider returned an error: {} {}",
+            param("error"),
+            param("error_description")
         )));
     }
     let row = find(&context, name)?;
-    let back = format!("{}{BACK}", issuer(&context, &parts).map_err(PageError::from)?);
+    let redirect_uri = format!("{}{BACK}", issuer(&context, &parts).map_err(PageError::from)?);
     let (provider, _permit) = connect(&context, &row).await.map_err(not_answered)?;
     let form = [
         ("grant_type", "authorization_code"),
         ("code", &code),
-        ("redirect_uri", &back),
+        ("redirect_uri", &redirect_uri),
         ("code_verifier", verifier),
     ];
     let proof = provider.redeem(&form).await.map_err(not_answered)?;
     let signed_in = person::sign_in_at(&context, &row, proof.expose_secret()).await;
     let token = signed_in.map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?.token;
-    let entered = login::session_cookie(&context, token.expose_secret()).await;
-    let entered = entered.map_err(|why| PageError::new(StatusCode::FORBIDDEN, why))?;
+    let session = login::session_cookie(&context, token.expose_secret()).await;
+    let session = session.map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?;
     let next = BASE64_URL_SAFE_NO_PAD.decode(next).ok().and_then(|next| String::from_utf8(next).ok());
     let mut response: Response = login::again(&next.unwrap_or_default());
-    response.headers_mut().append(header::SET_COOKIE, entered);
+    response.headers_mut().append(header::SET_COOKIE, session);
     Ok(response)
 }

@@ -1,4 +1,5 @@
-//! Authenticates page requests and parses their forms. The token lives in a cookie that scripts and other sites cannot use.
+//! Authenticates page requests and parses their forms. The token is stored in a cookie that scripts and other sites
+//! cannot use.
 
 use std::{
     collections::BTreeMap,
@@ -33,11 +34,11 @@ use crate::{
     service::{admin, context::ServiceContext},
 };
 
-/// The session cookie, before the name of the cluster is added. Earlier releases set it under this name alone.
+/// The session cookie's name without the cluster suffix. Earlier releases used this name on its own.
 const COOKIE: &str = "revolve";
 /// An idle user must sign in again after this long.
 const IDLE: Duration = Duration::from_secs(3_600);
-/// How long a page waits for the newest state. After it, it shows what this node knows.
+/// How long a page waits for the latest state before it falls back to this node's local state.
 const READ_WITHIN: Duration = Duration::from_secs(2);
 const FORM_BYTES: usize = 64 << 10;
 
@@ -46,14 +47,14 @@ pub(super) struct PageRequest {
     pub(super) service: admin::Service,
     pub(super) caller: Caller,
     pub(super) query: BTreeMap<String, String>,
-    /// The address of the page, without the host.
+    /// The path and query string of the page.
     pub(super) address: String,
     pub(super) now: Time,
     /// Whether this is a live refresh of an open page.
     pub(super) renews: bool,
-    /// Whether the page answers a form, so that its address cannot be asked for again.
+    /// Whether this is a form submission. The resulting page cannot be reloaded from its URL.
     pub(super) is_posted: bool,
-    /// Whether the cluster did not confirm the state that the page shows.
+    /// Set when the page shows local state that the cluster has not confirmed.
     is_unconfirmed: AtomicBool,
     headers: HeaderMap,
     context: Arc<ServiceContext>,
@@ -63,7 +64,7 @@ pub(super) struct PageRequest {
 pub(super) struct Form(Vec<(String, String)>);
 
 impl PageRequest {
-    /// A service request on behalf of the user.
+    /// Wraps `message` in a service request on behalf of the user.
     pub(super) fn with<M>(&self, message: M) -> Call<M> {
         Call::from_parts(MetadataMap::new(), self.extensions.clone(), message)
     }
@@ -72,12 +73,12 @@ impl PageRequest {
         check_role(self.caller.role, action).is_ok()
     }
 
-    /// A query parameter; empty if it is missing.
+    /// Returns a trimmed query parameter, or an empty string if it is missing.
     pub(super) fn asked(&self, name: &str) -> &str {
         self.query.get(name).map_or("", |value| value.trim())
     }
 
-    /// The newest state; without a leader, what this node knows.
+    /// Returns the latest state, or this node's local state if no leader confirms it in time.
     pub(super) async fn state(&self) -> Result<Arc<State>, PageError> {
         let call = self.context.authorize(&self.with(()), Action::Read).await?;
         match tokio::time::timeout(READ_WITHIN, call.current_state()).await {
@@ -94,7 +95,7 @@ impl PageRequest {
         self.is_unconfirmed.load(Ordering::Relaxed)
     }
 
-    /// What this node knows, without asking the cluster or checking a permission.
+    /// Returns this node's local state without contacting the cluster or checking permissions.
     pub(super) fn local_state(&self) -> Arc<State> {
         self.context.consensus.local()
     }
@@ -136,10 +137,11 @@ impl FromRequest<Arc<ServiceContext>> for Form {
     type Rejection = PageError;
 
     async fn from_request(request: Request, _: &Arc<ServiceContext>) -> Result<Self, PageError> {
-        let unread =
-            |why: &str| PageError::new(StatusCode::BAD_REQUEST, format!("the form cannot be read: {why}"));
-        let body = to_bytes(request.into_body(), FORM_BYTES).await.map_err(|_| unread("it is too long"))?;
-        serde_urlencoded::from_bytes(&body).map(Self).map_err(|error| unread(&error.to_string()))
+        let invalid = |reason: &str| {
+            PageError::new(StatusCode::BAD_REQUEST, format!("failed to read the form: {reason}"))
+        };
+        let body = to_bytes(request.into_body(), FORM_BYTES).await.map_err(|_| invalid("it is too long"))?;
+        serde_urlencoded::from_bytes(&body).map(Self).map_err(|error| invalid(&error.to_string()))
     }
 }
 
@@ -148,12 +150,12 @@ impl Form {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// The value of a field; empty where there is none.
+    /// Returns the last value of a field, or an empty string if it is missing.
     pub(super) fn get(&self, name: &str) -> &str {
         self.all(name).pop().unwrap_or_default()
     }
 
-    /// The values of a repeated field.
+    /// Returns all values of a repeated field.
     pub(super) fn all(&self, name: &str) -> Vec<&str> {
         self.fields().filter(|(field, _)| *field == name).map(|(_, value)| value.trim()).collect()
     }
@@ -165,24 +167,24 @@ pub(super) async fn require_sign_in(
     request: Request,
     next: Next,
 ) -> Response {
-    if let Err(trouble) = check_origin(&request) {
-        return trouble.into_response();
+    if let Err(error) = check_origin(&request) {
+        return error.into_response();
     }
     let (headers, is_posted) = (request.headers().clone(), request.method() == Method::POST);
     if headers.contains_key("hx-request") {
-        // A page of an earlier release is still open, and its script loads it again.
+        // The request comes from a page of an earlier release that is still open. Tell its script to reload the page.
         return [("hx-refresh", "true")].into_response();
     }
     let token = cookie(&headers, &cookie_name(&context, COOKIE))
         .or_else(|| cookie(&headers, COOKIE))
         .unwrap_or_default();
-    let renews = headers.contains_key(live::SHOWN);
+    let is_refresh = headers.contains_key(live::SHOWN);
     let Ok(caller) = caller(&context, token).await else {
         if is_posted {
             return notice::interrupt(&context, request).await;
         }
         let address = address(&request.into_parts().0);
-        return if renews {
+        return if is_refresh {
             StatusCode::UNAUTHORIZED.into_response()
         } else if token.is_empty() && said(&headers, "sec-fetch-site") == Some("cross-site") {
             // Browsers withhold the cookie after a cross-site navigation, but send it when this page redirects.
@@ -192,7 +194,7 @@ pub(super) async fn require_sign_in(
         };
     };
     let mut response = AUTHENTICATED.scope(Ok(caller), next.run(request)).await;
-    let cookie = match (is_posted, renews) {
+    let cookie = match (is_posted, is_refresh) {
         (true, _) => notice::accepted(&context, &response),
         (false, false) => keep(&context, token),
         (false, true) => None,
@@ -209,29 +211,32 @@ pub(super) async fn caller(context: &ServiceContext, token: &str) -> Result<Call
     context.authenticator.authenticate(&metadata).await.map_err(|refused| refused.error)
 }
 
-/// Refuses a change that another site has sent with the cookie of a person.
+/// Rejects a POST that did not come from one of the dashboard's own pages (CSRF protection).
 pub(super) fn check_origin(request: &Request) -> Result<(), PageError> {
     if request.method() != Method::POST {
         return Ok(());
     }
     let headers = request.headers();
     let host = request.uri().authority().map(Authority::as_str).or_else(|| said(headers, "host"));
-    let is_own = match (said(headers, "sec-fetch-site"), said(headers, "origin")) {
+    let is_same_origin = match (said(headers, "sec-fetch-site"), said(headers, "origin")) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => origin.split_once("://").map(|(_, from)| from) == host,
         (None, None) => false,
     };
-    if is_own {
+    if is_same_origin {
         return Ok(());
     }
-    Err(PageError::new(StatusCode::FORBIDDEN, "this was not sent from a page of this cluster".to_owned()))
+    Err(PageError::new(
+        StatusCode::FORBIDDEN,
+        "cross-origin requests are not allowed: submit the form from this cluster's dashboard".to_owned(),
+    ))
 }
 
 pub(super) fn said<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// A query parameter; empty if it is missing.
+/// Returns a query parameter, or an empty string if it is missing.
 pub(super) fn query(uri: &Uri, name: &str) -> String {
     let all: BTreeMap<String, String> =
         serde_urlencoded::from_str(uri.query().unwrap_or_default()).unwrap_or_default();
@@ -249,12 +254,12 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
         .find_map(|(key, value)| (key == name).then_some(value))
 }
 
-/// Browsers share cookies between the ports of a host, so each cluster has names of its own.
+/// Adds a per-cluster suffix to `name`, because browsers share cookies between all ports of a host.
 pub(super) fn cookie_name(context: &ServiceContext, name: &str) -> String {
     format!("{name}-{:x}", context.consensus.local().founded().0)
 }
 
-/// The session cookie; `None` if the token is not a valid cookie value.
+/// Builds the session cookie. Returns `None` if the token is not a valid cookie value.
 pub(super) fn keep(context: &ServiceContext, token: &str) -> Option<HeaderValue> {
     is_plain(token).then(|| set(context, &cookie_name(context, COOKIE), token, HOME, "Strict", IDLE))?
 }
@@ -269,12 +274,13 @@ pub(super) fn set(
     name: &str,
     value: &str,
     path: &str,
-    site: &str,
-    lasts: Duration,
+    same_site: &str,
+    ttl: Duration,
 ) -> Option<HeaderValue> {
     let secure = if context.tls.speaks_plain_text() { "" } else { "; Secure" };
-    let lasts = lasts.as_secs();
-    let text = format!("{name}={value}; Path={path}; Max-Age={lasts}; HttpOnly; SameSite={site}{secure}");
+    let max_age = ttl.as_secs();
+    let text =
+        format!("{name}={value}; Path={path}; Max-Age={max_age}; HttpOnly; SameSite={same_site}{secure}");
     let mut value = HeaderValue::from_str(&text).ok()?;
     value.set_sensitive(true);
     Some(value)
@@ -295,11 +301,11 @@ mod tests {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        check_origin(&request.body(Body::empty()).unwrap()).map_err(|trouble| trouble.status())
+        check_origin(&request.body(Body::empty()).unwrap()).map_err(|error| error.status())
     }
 
     #[test]
-    fn a_change_comes_from_a_page_of_this_cluster_or_not_at_all() {
+    fn only_same_origin_posts_are_accepted() {
         assert_eq!(sent(&[("sec-fetch-site", "same-origin")]), Ok(()));
         assert_eq!(sent(&[("origin", "https://node:7800")]), Ok(()));
         for other in [

@@ -1,4 +1,4 @@
-//! The revocation pages: proof that the target refuses the login, and what consumers have done.
+//! The revocation pages: proof that the target refuses the login, and each consumer's progress.
 
 mod answer_times;
 mod list;
@@ -39,48 +39,51 @@ use super::{
     request::PageRequest,
 };
 
-/// Most rows of a table: the worst.
+/// Maximum number of rows per table. The worst rows are shown.
 const ROWS: usize = 100;
 
-/// The page, or with `?as=svg` and `?as=text` a file for an incident.
-pub(super) async fn show(visit: PageRequest, Path(id): Path<String>) -> Page {
-    let state = visit.state().await?;
+/// Shows a revocation. With `?as=svg` or `?as=text`, returns a file to attach to an incident report.
+pub(super) async fn show(request: PageRequest, Path(id): Path<String>) -> Page {
+    let state = request.state().await?;
     let id: RevocationId = api::parse("id", &id)?;
     let row =
         state.revocations().get(&id).ok_or_else(|| PageError::unknown("revocation", &id.to_string()))?;
-    let mut theirs = owners_of(&state, &row.subject).into_iter().chain([""]);
-    if !theirs.any(|owner| owners::may_see(&visit, &state, owner)) {
-        let why = format!("your token is limited to other owners than those of {id}: sign in with another");
-        return Err(PageError::new(StatusCode::FORBIDDEN, why));
+    let mut subject_owners = owners_of(&state, &row.subject).into_iter().chain([""]);
+    if !subject_owners.any(|owner| owners::may_see(&request, &state, owner)) {
+        let message = format!(
+            "your token is limited to owners that {id} does not belong to: sign in with another token"
+        );
+        return Err(PageError::new(StatusCode::FORBIDDEN, message));
     }
     let (row, state) = (row.clone(), Arc::clone(&state));
-    let history = history::of(&visit, &format!("revocation/{id}")).await;
+    let history = history::of(&request, &format!("revocation/{id}")).await;
     off_thread(move || {
-        let report = Report::of(&state, &visit.context().answer_times, &row, visit.now);
-        match visit.asked("as") {
+        let report = Report::of(&state, &request.context().answer_times, &row, request.now);
+        match request.asked("as") {
             "svg" => Ok(file("image/svg+xml", &format!("{id}.svg"), picture::file(&report))),
             "text" => Ok(file("text/plain; charset=utf-8", &format!("{id}.txt"), report.text())),
             _ => page(
-                &visit,
+                &request,
                 &report.title(),
-                &html! { (live(&visit, &body(&visit, &report))) p.copied role="status" {} (history) },
+                &html! { (live(&request, &body(&request, &report))) p.copied role="status" {} (history) },
             ),
         }
     })
     .await?
 }
 
-/// A revocation of a thousand credentials with a thousand consumers must not hold up calls.
+/// Runs `work` on the blocking thread pool, so that a revocation with a thousand credentials and a thousand consumers
+/// does not delay other requests.
 async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PageError> {
     tokio::task::spawn_blocking(work).await.map_err(|error| {
         PageError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
-            format!("the page was not made: {error}; load it again"),
+            format!("failed to render the page: {error}; reload it"),
         )
     })
 }
 
-/// A person's grant belongs to the person who asked for it.
+/// Returns the owners of the revoked subject. A break-glass grant is owned by its requester.
 fn owners_of<'a>(state: &'a State, subject: &Subject) -> Vec<&'a str> {
     let of_identity = |name: &IdentityName| state.identities().get(name).map(|row| row.owner.as_str());
     let of_credential = |name: &CredentialName| of_identity(&state.credentials().get(name)?.identity);
@@ -98,23 +101,23 @@ fn owners_of<'a>(state: &'a State, subject: &Subject) -> Vec<&'a str> {
     }
 }
 
-fn file(kind: &str, name: &str, content: String) -> Response {
+fn file(content_type: &str, name: &str, content: String) -> Response {
     let disposition = format!("attachment; filename=\"{name}\"");
-    ([(header::CONTENT_TYPE, kind.to_owned()), (header::CONTENT_DISPOSITION, disposition)], content)
+    ([(header::CONTENT_TYPE, content_type.to_owned()), (header::CONTENT_DISPOSITION, disposition)], content)
         .into_response()
 }
 
-fn body(visit: &PageRequest, report: &Report<'_>) -> Markup {
+fn body(request: &PageRequest, report: &Report<'_>) -> Markup {
     let row = report.row;
-    let address = |form: &str| format!("/ui/revocations/{}?as={form}", row.id);
+    let address = |extension: &str| format!("/ui/revocations/{}?as={extension}", row.id);
     html! {
         p id="origin" {
             "Revocation " (row.id) " of "
             @if let Subject::Credentials(_) = row.subject { (row.subject) } @else { (object(&row.subject.to_string())) }
-            " · " (row.code.as_str()) " · by " (row.by) ", " (when(row.at.0, visit.now))
+            " · " (row.code.as_str()) " · by " (row.by) ", " (when(row.at.0, request.now))
         }
         p.revoked-why { (row.reason) }
-        @if let Some((at, by)) = &row.lifted { p { "Lifted by " (by) ", " (when(at.0, visit.now)) } }
+        @if let Some((at, by)) = &row.lifted { p { "Lifted by " (by) ", " (when(at.0, request.now)) } }
         (tiles(report))
         div.picture-frame id="picture" tabindex="0" role="region" aria-label="Time since the revocation" {
             (picture::inline(report))
@@ -125,7 +128,7 @@ fn body(visit: &PageRequest, report: &Report<'_>) -> Markup {
             a href=(address("svg")) download { "Download SVG" }
             a href=(address("text")) download { "Download text" }
         }
-        (lift(visit, row))
+        (lift(request, row))
         (checks(report))
         (consumers(report))
     }
@@ -157,13 +160,13 @@ fn tiles(report: &Report<'_>) -> Markup {
     }
 }
 
-fn lift(visit: &PageRequest, row: &Revocation) -> Markup {
+fn lift(request: &PageRequest, row: &Revocation) -> Markup {
     html! {
         @if row.code == ReasonCode::Hold && row.lifted.is_none() {
             @if let Subject::Identity(name) = &row.subject {
                 p { "It is the lock of an identity: unlock " (resource(Kind::Identity, name.as_str())) "." }
             } @else {
-                (button(visit, Change::Lift, &row.id.to_string()))
+                (button(request, Change::Lift, &row.id.to_string()))
             }
         }
     }
@@ -172,19 +175,19 @@ fn lift(visit: &PageRequest, row: &Revocation) -> Markup {
 fn checks(report: &Report<'_>) -> Markup {
     let all = &report.proof.checks;
     let rows = html! {
-        @for it in all.iter().take(ROWS) {
-            @let (tone, status) = it.status();
+        @for check in all.iter().take(ROWS) {
+            @let (tone, status) = check.status();
             tr {
                 td {
-                    @match it.version {
+                    @match check.version {
                         Some(version) => { (resource(Kind::Credential, version.credential.as_str())) "@" (version.number) },
-                        None if it.login.parse::<model::name::GrantId>().is_ok() => (object(&format!("grant/{}", it.login))),
-                        None => (it.login),
+                        None if check.login.parse::<model::name::GrantId>().is_ok() => (object(&format!("grant/{}", check.login))),
+                        None => (check.login),
                     }
                 }
-                td { (it.place) }
-                td { (badge(tone, status)) " " (it.note) }
-                td { (when(it.refused.unwrap_or_default().0, report.now)) }
+                td { (check.place) }
+                td { (badge(tone, status)) " " (check.note) }
+                td { (when(check.refused.unwrap_or_default().0, report.now)) }
             }
         }
     };
@@ -197,23 +200,23 @@ fn checks(report: &Report<'_>) -> Markup {
 fn consumers(report: &Report<'_>) -> Markup {
     let (shown, rest) = report.receipts.split_at(report.receipts.len().min(ROWS));
     let rows = html! {
-        @for it in shown {
-            @let (tone, status) = it.progress.status();
-            tr id={ "receipt-" (it.consumer.name) } {
-                td { (resource(Kind::Consumer, it.consumer.name.as_str())) }
+        @for receipt in shown {
+            @let (tone, status) = receipt.progress.status();
+            tr id={ "receipt-" (receipt.consumer.name) } {
+                td { (resource(Kind::Consumer, receipt.consumer.name.as_str())) }
                 td {
-                    (badge(tone, status)) " " (it.failure)
-                    @if let Some(at) = it.enforced { @if at > it.deadline { "late, " } "after " (proof::after(report.row, at)) }
+                    (badge(tone, status)) " " (receipt.failure)
+                    @if let Some(at) = receipt.enforced { @if at > receipt.deadline { "late, " } "after " (proof::after(report.row, at)) }
                 }
-                td { (it.consumer.owner) }
-                td { @if it.consumer.required { "yes" } @else { "no" } }
-                td { (when(it.deadline.0, report.now)) }
+                td { (receipt.consumer.owner) }
+                td { @if receipt.consumer.required { "yes" } @else { "no" } }
+                td { (when(receipt.deadline.0, report.now)) }
             }
         }
     };
-    let heads = ["Consumer", "State", "Owner", "Required", "Deadline"];
+    let headers = ["Consumer", "State", "Owner", "Required", "Deadline"];
     html! {
-        @if !shown.is_empty() { (table("Enforcement by consumers", &heads, &rows)) }
+        @if !shown.is_empty() { (table("Enforcement by consumers", &headers, &rows)) }
         @if !rest.is_empty() { p { "and " (rest.len()) " more: " (receipts::summary(rest)) } }
     }
 }

@@ -1,4 +1,4 @@
-//! The rotation pages: the list, and one rotation with what a person can do about it.
+//! The rotation pages: the list, and the detail page with the available actions.
 
 pub(super) mod progress;
 
@@ -27,12 +27,11 @@ use super::{
 
 const PATH: &str = "/ui/rotations";
 const ROWS: usize = 100;
-/// How many rotations one page looks through. One whose owner must be looked up counts as [`LOOKUP`] of them.
+/// Maximum number of rotations that one request scans. One that needs an owner lookup counts as [`LOOKUP`] more.
 const SEARCHED: usize = 200_000;
 const LOOKUP: usize = 20;
 const STATES: [&str; 6] = ["open", "stopped", "failing", "drain", "settled", "aborted"];
 
-/// What the list is narrowed to.
 struct Wanted {
     credential: String,
     text: String,
@@ -42,57 +41,57 @@ struct Wanted {
     before: RotationId,
 }
 
-pub(super) async fn list(visit: PageRequest) -> Page {
-    let state = visit.state().await?;
-    let wanted = Wanted {
-        credential: visit.asked("credential").to_owned(),
-        text: visit.asked("q").to_lowercase(),
-        state: visit.asked("state").to_owned(),
-        severity: visit.asked("severity").to_owned(),
-        selector: filter::selector(&visit, &state),
-        before: match visit.asked("before") {
+pub(super) async fn list(request: PageRequest) -> Page {
+    let state = request.state().await?;
+    let criteria = Wanted {
+        credential: request.asked("credential").to_owned(),
+        text: request.asked("q").to_lowercase(),
+        state: request.asked("state").to_owned(),
+        severity: request.asked("severity").to_owned(),
+        selector: filter::selector(&request, &state),
+        before: match request.asked("before") {
             "" => RotationId(u64::MAX),
             id => api::parse("before", id)?,
         },
     };
-    let searched = std::sync::Arc::clone(&state);
-    let found = tokio::task::spawn_blocking(move || wanted.find(&searched)).await;
+    let snapshot = std::sync::Arc::clone(&state);
+    let found = tokio::task::spawn_blocking(move || criteria.find(&snapshot)).await;
     let (found, last) =
         found.map_err(|error| PageError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     let rows: Vec<&Rotation> = found.iter().filter_map(|id| state.rotations().get(id)).collect();
     let stopped = rows.iter().filter(|row| row.stage == Stage::Quarantined);
     let stopped: Vec<String> = stopped.map(|row| row.id.to_string()).collect();
     let rows: Vec<_> = rows.into_iter().map(summary).collect();
-    let credential = visit.asked("credential");
+    let credential = request.asked("credential");
     let older = last.map(|id| {
         let id = id.to_string();
-        let kept = ["credential", "q", "state"].map(|field| (field, visit.asked(field)));
-        filter::address(&visit, PATH, &[&kept[..], &[("before", id.as_str())]].concat())
+        let preserved = ["credential", "q", "state"].map(|field| (field, request.asked(field)));
+        filter::address(&request, PATH, &[&preserved[..], &[("before", id.as_str())]].concat())
     });
     let body = html! {
         @if !credential.is_empty() { p { "Credential: " (resource(Kind::Credential, credential)) } }
-        @if stopped.len() > 1 { (changes::many(&visit, Change::Retry, &stopped, &format!("Retry the {} stopped ones", stopped.len()))) }
+        @if stopped.len() > 1 { (changes::many(&request, Change::Retry, &stopped, &format!("Retry the {} stopped ones", stopped.len()))) }
         @if state.rotations().is_empty() { p { "Nothing has rotated yet. " a href="/ui" { "Now" } " shows the first steps." } }
-        @else if !rows.is_empty() { (history(&rows, &visit)) }
+        @else if !rows.is_empty() { (history(&rows, &request)) }
         @else if older.is_some() { p { "None of the newest rotations matches." } }
         @else { p { "No rotations match." } }
         @if let Some(older) = older { p { a href=(older) { "Older rotations" } } }
     };
     let fields = html! {
-        label { "Credential " input #search name="q" type="search" value=(visit.asked("q")); }
+        label { "Credential " input #search name="q" type="search" value=(request.asked("q")); }
         label {
             "State "
             select name="state" {
                 option value="" { "any" }
-                @for it in STATES { option selected[visit.asked("state") == it] { (it) } }
+                @for it in STATES { option selected[request.asked("state") == it] { (it) } }
             }
         }
     };
-    page(&visit, "Rotations", &html! { (filter::form(&visit, PATH, &fields)) (live(&visit, &body)) })
+    page(&request, "Rotations", &html! { (filter::form(&request, PATH, &fields)) (live(&request, &body)) })
 }
 
 impl Wanted {
-    /// The newest that match, and where to go on if there may be more.
+    /// Returns the newest matching rotations, and the cursor for the next page if there may be more.
     fn find(&self, state: &State) -> (Vec<RotationId>, Option<RotationId>) {
         let is_open = matches!(self.state.as_str(), "open" | "stopped" | "failing" | "drain")
             || matches!(self.severity.as_str(), "critical" | "warning");
@@ -112,14 +111,14 @@ impl Wanted {
         state: &State,
         rows: impl Iterator<Item = &'a Rotation>,
     ) -> (Vec<RotationId>, Option<RotationId>) {
-        let (mut found, mut spent, mut last) = (Vec::new(), 0, None);
+        let (mut found, mut cost, mut last) = (Vec::new(), 0, None);
         for row in rows {
-            if found.len() == ROWS || spent >= SEARCHED {
+            if found.len() == ROWS || cost >= SEARCHED {
                 return (found, last);
             }
-            (spent, last) = (spent + 1, Some(row.id));
+            (cost, last) = (cost + 1, Some(row.id));
             if self.takes(row) {
-                spent += LOOKUP;
+                cost += LOOKUP;
                 if self.selector.is_empty() || selected(state, &self.selector, &row.credential).is_some() {
                     found.push(row.id);
                 }
@@ -130,13 +129,13 @@ impl Wanted {
 
     fn takes(&self, row: &Rotation) -> bool {
         let (name, severity) = (row.credential.as_str(), severity(row));
-        let stands = match self.state.as_str() {
+        let matches_state = match self.state.as_str() {
             "stopped" => severity == Severity::Critical,
             "failing" => severity == Severity::Warning,
             "drain" | "settled" | "aborted" => row.stage.as_str() == self.state,
             _ => true,
         };
-        stands
+        matches_state
             && (self.severity.is_empty() || self.severity == severity.as_str())
             && (self.credential.is_empty() || name == self.credential)
             && name.contains(&self.text)
@@ -153,7 +152,7 @@ fn severity(row: &Rotation) -> Severity {
     }
 }
 
-/// What [`history`] shows of a rotation. The whole message would look through all consumers.
+/// Converts only the fields that [`history`] shows. The full conversion would scan all consumers.
 fn summary(row: &Rotation) -> v1::Rotation {
     let cause = match row.cause {
         Cause::Due { .. } => "due",
@@ -173,16 +172,16 @@ fn summary(row: &Rotation) -> v1::Rotation {
     }
 }
 
-pub(super) fn history(rows: &[v1::Rotation], visit: &PageRequest) -> Markup {
+pub(super) fn history(rows: &[v1::Rotation], request: &PageRequest) -> Markup {
     let rows = html! {
-        @for it in rows {
-            tr id={ "row-" (it.id) } {
-                td { (link(&format!("{PATH}/{}", it.id), &it.id)) }
-                td { (resource(Kind::Credential, &it.credential)) }
-                td { (standing(it)) @if it.ended_ms == 0 && !it.failure.is_empty() { " " small { (prose(&it.failure)) } } }
-                td { (it.cause) }
-                td { (when(it.started_ms, visit.now)) }
-                td { (when(it.ended_ms, visit.now)) }
+        @for rotation in rows {
+            tr id={ "row-" (rotation.id) } {
+                td { (link(&format!("{PATH}/{}", rotation.id), &rotation.id)) }
+                td { (resource(Kind::Credential, &rotation.credential)) }
+                td { (standing(rotation)) @if rotation.ended_ms == 0 && !rotation.failure.is_empty() { " " small { (prose(&rotation.failure)) } } }
+                td { (rotation.cause) }
+                td { (when(rotation.started_ms, request.now)) }
+                td { (when(rotation.ended_ms, request.now)) }
             }
         }
     };
@@ -193,48 +192,48 @@ pub(super) fn history(rows: &[v1::Rotation], visit: &PageRequest) -> Markup {
     )
 }
 
-fn standing(it: &v1::Rotation) -> Markup {
-    let tone = match it.stage.as_str() {
+fn standing(rotation: &v1::Rotation) -> Markup {
+    let tone = match rotation.stage.as_str() {
         "settled" => Tone::Good,
         "quarantined" => Tone::Bad,
         "aborted" | "rollback" => Tone::Warn,
-        _ if !it.failure.is_empty() || !it.by_hand.is_empty() => Tone::Warn,
+        _ if !rotation.failure.is_empty() || !rotation.by_hand.is_empty() => Tone::Warn,
         _ => Tone::Plain,
     };
-    badge(tone, word(&it.stage))
+    badge(tone, word(&rotation.stage))
 }
 
-/// Findings say "stopped", so every page does.
+/// Returns the label of a stage. Findings call a quarantined rotation "stopped", so all pages use that word.
 fn word(stage: &str) -> &str {
     if stage == Stage::Quarantined.as_str() { "stopped" } else { stage }
 }
 
-pub(super) async fn show(visit: PageRequest, Path(id): Path<String>) -> Page {
-    let state = visit.state().await?;
+pub(super) async fn show(request: PageRequest, Path(id): Path<String>) -> Page {
+    let state = request.state().await?;
     let unknown = || PageError::unknown("rotation", &id);
     let row = id.parse().ok().and_then(|id| state.rotations().get(&id)).ok_or_else(unknown)?;
-    let passages = html! {
+    let step_rows = html! {
         @for it in &row.history {
-            tr { td { (when(it.at.0, visit.now)) } td { (word(it.stage.as_str())) } td { (prose(&it.note)) } }
+            tr { td { (when(it.at.0, request.now)) } td { (word(it.stage.as_str())) } td { (prose(&it.note)) } }
         }
     };
     let object = format!("rotation/{}", row.id);
     let body = html! {
         (progress::steps(row))
-        (progress::waits(&visit, &state, row))
-        (facts(&visit, &state, row))
-        (actions(&visit, row))
-        (findings::about(&visit, &object).await)
+        (progress::waits(&request, &state, row))
+        (facts(&request, &state, row))
+        (actions(&request, row))
+        (findings::about(&request, &object).await)
         @if !row.history.is_empty() {
             h2 #steps { "Steps" }
-            (table("The oldest step first", &["When", "Stage", "What was seen"], &passages))
+            (table("The oldest step first", &["When", "Stage", "What was seen"], &step_rows))
         }
-        (activity::of(&visit, &object).await)
+        (activity::of(&request, &object).await)
     };
-    page(&visit, &format!("Rotation {id}"), &live(&visit, &body))
+    page(&request, &format!("Rotation {id}"), &live(&request, &body))
 }
 
-fn facts(visit: &PageRequest, state: &State, row: &Rotation) -> Markup {
+fn facts(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
     let credential = state.credentials().get(&row.credential);
     let retry = &row.progress.retry;
     html! {
@@ -243,8 +242,8 @@ fn facts(visit: &PageRequest, state: &State, row: &Rotation) -> Markup {
             @if let Some(failure) = retry.last.as_ref().filter(|_| !row.stage.is_terminal()) {
                 dt { "Error" }
                 dd { (prose(&failure.message)) @if retry.count > 1 { " (" (counted(retry.count as usize, "attempt")) ")" } }
-                @if row.stage != Stage::Quarantined && retry.not_before > visit.now {
-                    dt { "Next attempt" } dd { (when(retry.not_before.0, visit.now)) }
+                @if row.stage != Stage::Quarantined && retry.not_before > request.now {
+                    dt { "Next attempt" } dd { (when(retry.not_before.0, request.now)) }
                 }
             }
             dt { "Credential" }
@@ -258,7 +257,7 @@ fn facts(visit: &PageRequest, state: &State, row: &Rotation) -> Markup {
             @if let Some(to) = row.to { dt { "New version" } dd { (to) } }
             dt { "Started" }
             dd {
-                (when(row.started.0, visit.now)) ", "
+                (when(row.started.0, request.now)) ", "
                 @match &row.cause {
                     Cause::Due { schedule, .. } => { "due by schedule " (resource(Kind::Schedule, schedule.as_str())) },
                     Cause::Triggered { schedule } => { "on request, ahead of schedule " (resource(Kind::Schedule, schedule.as_str())) },
@@ -266,30 +265,31 @@ fn facts(visit: &PageRequest, state: &State, row: &Rotation) -> Markup {
                     Cause::Departure => "because somebody who knows the value has left",
                 }
             }
-            @if let Some(ended) = row.ended { dt { "Ended" } dd { (when(ended.0, visit.now)) } }
+            @if let Some(ended) = row.ended { dt { "Ended" } dd { (when(ended.0, request.now)) } }
         }
     }
 }
 
-/// Only what the model would accept of this reader.
-fn actions(visit: &PageRequest, row: &Rotation) -> Markup {
+/// Renders only the actions that the model would accept from this user.
+fn actions(request: &PageRequest, row: &Rotation) -> Markup {
     let id = row.id.to_string();
-    let onward = html! { (button(visit, Change::Confirm, &id)) (button(visit, Change::Retry, &id)) };
-    let back = if row.passed.contains(Stage::Rollback) {
+    let continue_forms =
+        html! { (button(request, Change::Confirm, &id)) (button(request, Change::Retry, &id)) };
+    let rollback_form = if row.passed.contains(Stage::Rollback) {
         html! {}
     } else {
-        button(visit, Change::Abort, &id)
+        button(request, Change::Abort, &id)
     };
     html! {
-        @if !onward.0.is_empty() || !back.0.is_empty() { h2 #actions { "What you can do" } div { (onward) } }
-        @if !back.0.is_empty() {
+        @if !continue_forms.0.is_empty() || !rollback_form.0.is_empty() { h2 #actions { "What you can do" } div { (continue_forms) } }
+        @if !rollback_form.0.is_empty() {
             p {
                 @match row.from {
                     Some(from) => { "Rolling back ends the rotation, and version " (from) " stays in use." },
                     None => "Rolling back ends the rotation. There is no earlier version, so the credential stays without a login.",
                 }
             }
-            (back)
+            (rollback_form)
         }
     }
 }

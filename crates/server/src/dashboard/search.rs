@@ -1,4 +1,4 @@
-//! The search box and the filters of the lists.
+//! The search box and the filters of the list pages.
 
 pub(super) mod credentials;
 
@@ -11,29 +11,28 @@ use model::{State, resource::identity::Identity};
 
 use super::{layout::PageError, owners, request::PageRequest};
 
-/// Most words of one search.
 const WORDS: usize = 12;
-/// The parameters that links from other pages filter by.
+/// The filter parameters that links from other pages can set.
 const FILTERS: [&str; 5] = ["owner", "environment", "target", "identity", "label"];
 
-/// What a list is narrowed to. Empty fields match everything, and every word must match.
+/// The filter of a list page. Empty fields match everything, and every word must match.
 #[derive(Default)]
 pub(super) struct SearchFilter {
     words: Vec<Word>,
-    /// Lower case, like the next one.
+    /// Lowercase, as is `environment`.
     owner: String,
     environment: String,
     target: String,
     identity: String,
     state: String,
-    /// The owners that the reader stands for, if only theirs are wanted.
+    /// If set, only these owners match. They come from the token's limits or from the "Mine" checkbox.
     own: Option<Vec<String>>,
 }
 
 struct Word {
-    /// The only field that it is looked for in, as in `owner:payments`.
+    /// Restricts the word to one field, as in `owner:payments`.
     field: Option<Field>,
-    /// Lower case.
+    /// Lowercase.
     text: String,
     /// The key and value of `tier=1`. An empty value matches every value.
     label: Option<(String, String)>,
@@ -49,44 +48,45 @@ enum Field {
     Label,
 }
 
-/// One bit for each word that was found.
+/// A bit set with one bit for each search word that matched.
 type Found = u16;
 
 impl SearchFilter {
-    pub(super) fn of(visit: &PageRequest, state: &State) -> Result<Self, PageError> {
-        let mut words: Vec<Word> = visit.asked("q").split_whitespace().map(Word::new).collect();
+    pub(super) fn of(request: &PageRequest, state: &State) -> Result<Self, PageError> {
+        let mut words: Vec<Word> = request.asked("q").split_whitespace().map(Word::new).collect();
         if words.len() > WORDS {
             return Err(PageError::new(StatusCode::BAD_REQUEST, format!("search for at most {WORDS} words")));
         }
-        match visit.asked("label") {
+        match request.asked("label") {
             "" => {}
             label if label.contains('=') => words.push(Word::new(&format!("label:{label}"))),
             key => words.push(Word::new(&format!("label:{key}="))),
         }
         Ok(Self {
             words,
-            owner: visit.asked("owner").to_lowercase(),
-            environment: visit.asked("environment").to_lowercase(),
-            target: visit.asked("target").to_owned(),
-            identity: visit.asked("identity").to_owned(),
-            state: visit.asked("state").to_owned(),
-            own: limit(visit, state)
-                .or_else(|| wants_mine(visit).then(|| own_names(visit, state).map(str::to_owned).collect())),
+            owner: request.asked("owner").to_lowercase(),
+            environment: request.asked("environment").to_lowercase(),
+            target: request.asked("target").to_owned(),
+            identity: request.asked("identity").to_owned(),
+            state: request.asked("state").to_owned(),
+            own: limit(request, state).or_else(|| {
+                wants_mine(request).then(|| own_names(request, state).map(str::to_owned).collect())
+            }),
         })
     }
 
-    /// The credentials at a target, or of an identity.
-    pub(super) fn below(visit: &PageRequest, state: &State, kind: Kind, name: &str) -> Self {
-        let only = |wanted| if kind == wanted { name.to_owned() } else { String::new() };
+    /// Returns a filter for the credentials of one target or identity.
+    pub(super) fn below(request: &PageRequest, state: &State, kind: Kind, name: &str) -> Self {
+        let name_if = |expected| if kind == expected { name.to_owned() } else { String::new() };
         Self {
-            target: only(Kind::Target),
-            identity: only(Kind::Identity),
-            own: limit(visit, state),
+            target: name_if(Kind::Target),
+            identity: name_if(Kind::Identity),
+            own: limit(request, state),
             ..Self::default()
         }
     }
 
-    /// Whether the named resource matches. Credentials have a scan of their own.
+    /// Whether the named resource matches. Credentials are searched separately, in [`credentials`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
     pub(super) fn takes(&self, state: &State, kind: Kind, name: &str) -> bool {
         let mut found = self.found_in(Field::Name, name);
@@ -115,8 +115,8 @@ impl SearchFilter {
 
     pub(super) fn takes_identity(&self, state: &State, row: &Identity) -> bool {
         self.takes_place(row) && {
-            let (plain, labelled) = self.found_in_identity(state, row);
-            self.is_all(plain | labelled)
+            let (in_fields, in_labels) = self.found_in_identity(state, row);
+            self.is_all(in_fields | in_labels)
         }
     }
 
@@ -134,15 +134,15 @@ impl SearchFilter {
             && (self.environment.is_empty() || equals(&row.environment, &self.environment))
     }
 
-    /// The words in its fields, and those in its labels.
+    /// Returns the words that match the identity's fields, and the words that match its labels.
     fn found_in_identity(&self, state: &State, row: &Identity) -> (Found, Found) {
-        let plain = self.found_in(Field::Name, row.name.as_str())
+        let in_fields = self.found_in(Field::Name, row.name.as_str())
             | self.found_in(Field::Owner, &row.owner)
             | self.found_in(Field::Environment, &row.environment);
-        if self.is_all(plain) {
-            return (plain, 0);
+        if self.is_all(in_fields) {
+            return (in_fields, 0);
         }
-        (plain, self.found_in_labels(state, Kind::Identity, row.name.as_str(), 0))
+        (in_fields, self.found_in_labels(state, Kind::Identity, row.name.as_str(), 0))
     }
 
     fn found_in(&self, field: Field, text: &str) -> Found {
@@ -156,7 +156,7 @@ impl SearchFilter {
         found
     }
 
-    /// A label of its own replaces an `inherited` one with the same key.
+    /// Returns the words that match the resource's labels. Its labels override `inherited` ones with the same key.
     fn found_in_labels(&self, state: &State, kind: Kind, name: &str, inherited: Found) -> Found {
         let labels = state.labels_of(&[kind.as_str(), "/", name].concat());
         if labels.is_empty() {
@@ -164,9 +164,10 @@ impl SearchFilter {
         }
         let mut found = inherited;
         for (at, word) in self.words.iter().enumerate().filter(|(_, word)| word.is_for(Field::Label)) {
-            let is_there = match &word.label {
-                Some((wanted_key, wanted)) => match labels.iter().find(|(key, _)| equals(key, wanted_key)) {
-                    Some((_, value)) => wanted.is_empty() || equals(value, wanted),
+            let is_match = match &word.label {
+                Some((label_key, label_value)) => match labels.iter().find(|(key, _)| equals(key, label_key))
+                {
+                    Some((_, value)) => label_value.is_empty() || equals(value, label_value),
                     None => continue,
                 },
                 None => {
@@ -176,7 +177,7 @@ impl SearchFilter {
                             .any(|(key, value)| contains(key, &word.text) || contains(value, &word.text))
                 }
             };
-            found = if is_there { found | (1 << at) } else { found & !(1 << at) };
+            found = if is_match { found | (1 << at) } else { found & !(1 << at) };
         }
         found
     }
@@ -187,11 +188,11 @@ impl SearchFilter {
 }
 
 impl Word {
-    fn new(typed: &str) -> Self {
-        let typed = typed.to_lowercase();
-        let limited =
-            typed.split_once(':').and_then(|(field, text)| Some((Some(Field::named(field)?), text)));
-        let (field, text) = limited.unwrap_or((None, typed.as_str()));
+    fn new(input: &str) -> Self {
+        let input = input.to_lowercase();
+        let qualified =
+            input.split_once(':').and_then(|(field, text)| Some((Some(Field::named(field)?), text)));
+        let (field, text) = qualified.unwrap_or((None, input.as_str()));
         let label = text.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
         Self { field, text: text.to_owned(), label }
     }
@@ -215,7 +216,7 @@ impl Field {
     }
 }
 
-/// Ignores case, and allocates only for text beyond ASCII. `word` is lower case.
+/// A case-insensitive substring search that allocates only for non-ASCII text. `word` must be lowercase.
 fn contains(text: &str, word: &str) -> bool {
     if !text.is_ascii() {
         return text.to_lowercase().contains(word);
@@ -238,118 +239,123 @@ fn equals(one: &str, other: &str) -> bool {
     if one.is_ascii() { one.eq_ignore_ascii_case(other) } else { one.to_lowercase() == other.to_lowercase() }
 }
 
-/// Whether the reader is this owner: by name, by a group at their sign-in, or by the limits of their token.
-pub(super) fn mine(visit: &PageRequest, state: &State, owner: &str) -> bool {
-    own_names(visit, state).any(|name| equals(owner, name))
+/// Whether `owner` is the user's name, one of their sign-in groups, or an owner that their token is limited to.
+pub(super) fn mine(request: &PageRequest, state: &State, owner: &str) -> bool {
+    own_names(request, state).any(|name| equals(owner, name))
 }
 
-fn own_names<'a>(visit: &'a PageRequest, state: &'a State) -> impl Iterator<Item = &'a str> {
-    let token = state.tokens().get(&visit.caller.token);
+fn own_names<'a>(request: &'a PageRequest, state: &'a State) -> impl Iterator<Item = &'a str> {
+    let token = state.tokens().get(&request.caller.token);
     let others = token.into_iter().flat_map(|token| token.owners.iter().chain(token.groups()));
-    std::iter::once(&visit.caller.principal).chain(others).map(String::as_str)
+    std::iter::once(&request.caller.principal).chain(others).map(String::as_str)
 }
 
-/// The owners that the reader's token is limited to.
-fn limit(visit: &PageRequest, state: &State) -> Option<Vec<String>> {
-    Some(owners::limit(visit, state).to_vec()).filter(|owners| !owners.is_empty())
+/// Returns the owners that the user's token is limited to, if it has such a limit.
+fn limit(request: &PageRequest, state: &State) -> Option<Vec<String>> {
+    Some(owners::limit(request, state).to_vec()).filter(|owners| !owners.is_empty())
 }
 
-fn wants_mine(visit: &PageRequest) -> bool {
-    !matches!(visit.asked("mine"), "" | "0")
+fn wants_mine(request: &PageRequest) -> bool {
+    !matches!(request.asked("mine"), "" | "0")
 }
 
-/// Runs a scan off the threads that serve calls.
+/// Runs `work` on the blocking thread pool.
 pub(super) async fn scan<T: Send + 'static>(
     state: &Arc<State>,
     work: impl FnOnce(&State) -> T + Send + 'static,
 ) -> Result<T, PageError> {
     let state = Arc::clone(state);
-    let done = tokio::task::spawn_blocking(move || work(&state)).await;
-    done.map_err(|error| {
+    let result = tokio::task::spawn_blocking(move || work(&state)).await;
+    result.map_err(|error| {
         PageError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("the search failed: {error}"))
     })
 }
 
-/// The address of the first page of this list, with some parameters replaced. An empty value removes one.
-pub(super) fn address_with(visit: &PageRequest, changed: &[(&str, &str)]) -> String {
+/// Returns the URL of the list's first page with the `changed` parameters replaced. An empty value removes a parameter.
+pub(super) fn address_with(request: &PageRequest, changed: &[(&str, &str)]) -> String {
     let is_kept = |name: &str| {
         !["after", "from", "done"].contains(&name) && changed.iter().all(|(other, _)| *other != name)
     };
-    let kept = visit.query.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let all = kept.filter(|(name, _)| is_kept(name)).chain(changed.iter().copied());
+    let current = request.query.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let all = current.filter(|(name, _)| is_kept(name)).chain(changed.iter().copied());
     let all: Vec<(&str, &str)> = all.filter(|(_, value)| !value.is_empty()).collect();
-    let path = visit.address.split('?').next().unwrap_or_default();
+    let path = request.address.split('?').next().unwrap_or_default();
     match serde_urlencoded::to_string(all).unwrap_or_default().as_str() {
         "" => path.to_owned(),
         query => format!("{path}?{query}"),
     }
 }
 
-/// The search form. `choices` holds the name, label and options of each further field.
-pub(super) fn form(visit: &PageRequest, choices: &[(&str, &str, &[&str])]) -> Markup {
-    form_with(visit, "", choices, &html! {})
+/// Renders the search form. `choices` holds the name, label and options of each additional field.
+pub(super) fn form(request: &PageRequest, choices: &[(&str, &str, &[&str])]) -> Markup {
+    form_with(request, "", choices, &html! {})
 }
 
-/// The search form of a list of resources, with the filters that a link has brought.
-pub(super) fn form_of(visit: &PageRequest, kind: Kind, choices: &[(&str, &str, &[&str])]) -> Markup {
+/// Renders the search form of a resource list, including any filters set by the link that led here.
+pub(super) fn form_of(request: &PageRequest, kind: Kind, choices: &[(&str, &str, &[&str])]) -> Markup {
     let has_owner = [Kind::Credential, Kind::Identity, Kind::Schedule, Kind::Consumer].contains(&kind);
     let hint = match (kind == Kind::Credential, has_owner) {
         (true, _) => "name, user, owner, target, environment, label=value",
         (false, true) => "name, owner, label=value",
         (false, false) => "name, label=value",
     };
-    let is_set = |name: &&str| !visit.asked(name).is_empty();
-    let more = html! {
-        @if has_owner { label { input type="checkbox" name="mine" value="1" checked[wants_mine(visit)]; " Mine" } }
+    let is_set = |name: &&str| !request.asked(name).is_empty();
+    let extra_fields = html! {
+        @if has_owner { label { input type="checkbox" name="mine" value="1" checked[wants_mine(request)]; " Mine" } }
         @for name in FILTERS.into_iter().chain(["sort"]).filter(is_set) {
-            input type="hidden" name=(name) value=(visit.asked(name));
+            input type="hidden" name=(name) value=(request.asked(name));
         }
         @for name in FILTERS.into_iter().filter(is_set) {
-            a.chip href=(address_with(visit, &[(name, "")])) {
-                span.hidden { "Remove the filter " } (name) ": " (visit.asked(name)) span aria-hidden="true" { " ✕" }
+            a.chip href=(address_with(request, &[(name, "")])) {
+                span.hidden { "Remove the filter " } (name) ": " (request.asked(name)) span aria-hidden="true" { " ✕" }
             }
         }
     };
-    form_with(visit, hint, choices, &more)
+    form_with(request, hint, choices, &extra_fields)
 }
 
-fn form_with(visit: &PageRequest, hint: &str, choices: &[(&str, &str, &[&str])], more: &Markup) -> Markup {
+fn form_with(
+    request: &PageRequest,
+    hint: &str,
+    choices: &[(&str, &str, &[&str])],
+    extra_fields: &Markup,
+) -> Markup {
     html! {
         form.search role="search" {
             label.find {
                 "Find "
-                input id="search" name="q" type="search" value=(visit.asked("q")) placeholder=(hint) aria-keyshortcuts="/";
+                input id="search" name="q" type="search" value=(request.asked("q")) placeholder=(hint) aria-keyshortcuts="/";
             }
             @for (field, label, options) in choices {
                 label {
                     (label) " "
-                    @if options.is_empty() { input name=(field) value=(visit.asked(field)); }
+                    @if options.is_empty() { input name=(field) value=(request.asked(field)); }
                     @else {
                         select name=(field) {
                             option value="" { "any" }
                             @for option in *options {
-                                option selected[visit.asked(field) == *option] { (option) }
+                                option selected[request.asked(field) == *option] { (option) }
                             }
                         }
                     }
                 }
             }
-            (more)
+            (extra_fields)
             button { "Show" }
         }
     }
 }
 
-/// What stands in place of an empty list.
-pub(super) fn nothing(visit: &PageRequest, state: &State, kind: Kind) -> Markup {
-    let is_narrowed = visit.query.iter().any(|(name, value)| !value.is_empty() && name != "done");
+/// Renders the message shown instead of an empty list.
+pub(super) fn nothing(request: &PageRequest, state: &State, kind: Kind) -> Markup {
+    let is_filtered = request.query.iter().any(|(name, value)| !value.is_empty() && name != "done");
     html! {
-        @if is_narrowed {
+        @if is_filtered {
             p { "Nothing matches. " a href={ "/ui/" (kind.plural()) } { "Show all " (kind.plural()) } }
-            @if wants_mine(visit) && limit(visit, state).is_none() {
-                p { "“Mine” looks for these owners: " (own_names(visit, state).collect::<Vec<_>>().join(", ")) "." }
+            @if wants_mine(request) && limit(request, state).is_none() {
+                p { "“Mine” looks for these owners: " (own_names(request, state).collect::<Vec<_>>().join(", ")) "." }
             }
-        } @else if let Some(owners) = limit(visit, state) {
+        } @else if let Some(owners) = limit(request, state) {
             p { "There are none of " (owners.join(", ")) "." }
         } @else {
             p { "No " (kind.plural()) " are declared yet. The " a href="/ui" { "first page" } " shows how to begin." }

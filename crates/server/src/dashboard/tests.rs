@@ -1,4 +1,4 @@
-//! The pages of a node, as a browser asks for them.
+//! HTTP tests of the dashboard's routes and sign-in.
 
 use std::{
     sync::Arc,
@@ -40,7 +40,7 @@ const PAGES: [&str; 16] = [
     "/ui/audit?verify=yes",
 ];
 
-/// A cluster in which nothing is declared, and its pages.
+/// Starts a node with no resources and returns it with its dashboard router.
 pub(super) fn empty() -> (Node, Router) {
     let node = Node::start();
     node.issue("ann", Role::Admin, None, None);
@@ -63,7 +63,7 @@ pub(super) async fn text(response: Response) -> String {
 }
 
 #[tokio::test]
-async fn every_page_of_an_empty_cluster_says_so() {
+async fn every_page_renders_on_an_empty_cluster() {
     let (node, pages) = empty();
     let cookie = format!("revolve={}", token(&node, "ann"));
     for path in PAGES {
@@ -80,7 +80,7 @@ async fn every_page_of_an_empty_cluster_says_so() {
 }
 
 #[tokio::test]
-async fn people_enter_with_their_token_and_programs_do_not() {
+async fn people_can_sign_in_with_a_token_but_machines_cannot() {
     let (node, pages) = empty();
     let gate = PutConsumer {
         name: "gate".parse().unwrap(),
@@ -97,8 +97,8 @@ async fn people_enter_with_their_token_and_programs_do_not() {
     };
     node.cluster.apply("test", gate.into()).unwrap();
     node.issue("gate", Role::Consumer, Some("gate"), None);
-    let stranger = get(&pages, "/ui/cluster", "").await;
-    assert_eq!(stranger.headers()["location"], "/ui/enter?next=%2Fui%2Fcluster");
+    let anonymous = get(&pages, "/ui/cluster", "").await;
+    assert_eq!(anonymous.headers()["location"], "/ui/enter?next=%2Fui%2Fcluster");
     let enter = async |token: &str| {
         let form = serde_urlencoded::to_string([("token", token), ("next", "/ui/audit")]).unwrap();
         let request = Request::post("/ui/enter").header("sec-fetch-site", "same-origin");
@@ -111,29 +111,32 @@ async fn people_enter_with_their_token_and_programs_do_not() {
     );
     let cookie = entered.headers()["set-cookie"].to_str().unwrap();
     assert!(cookie.contains("; HttpOnly; SameSite=Strict"), "{cookie}");
-    for (token, said) in
-        [(token(&node, "gate"), "the token of a program"), ("rvlt_x.y".to_owned(), "not valid")]
+    for (token, expected) in
+        [(token(&node, "gate"), "is not allowed to use the dashboard"), ("rvlt_x.y".to_owned(), "not valid")]
     {
         let refused = enter(&token).await;
         assert!(
             refused.status() == StatusCode::UNAUTHORIZED && !refused.headers().contains_key("set-cookie")
         );
         let page = text(refused).await;
-        assert!(page.contains(said) && !page.contains(&token), "{page}");
+        assert!(page.contains(expected) && !page.contains(&token), "{page}");
     }
 }
 
 #[tokio::test]
-async fn an_address_without_a_page_says_so() {
-    let ask = async |path: &str, kind: &str| {
+async fn unknown_paths_return_not_found_or_redirect() {
+    let send = async |path: &str, kind: &str| {
         let request = Request::get(path).header("content-type", kind).body(Body::empty()).unwrap();
         unknown(request).await
     };
-    let missing = ask("/nope", "").await;
+    let missing = send("/nope", "").await;
     assert!(missing.status() == StatusCode::NOT_FOUND && missing.headers().contains_key("x-frame-options"));
     assert!(text(missing).await.contains("there is no page <code>/nope</code>"));
-    assert_eq!(ask("/ui/credentials/", "").await.headers()["location"], "/ui/credentials");
-    assert_eq!(ask("/revolve.v1.AdminService/Nope", "application/grpc").await.headers()["grpc-status"], "12");
+    assert_eq!(send("/ui/credentials/", "").await.headers()["location"], "/ui/credentials");
+    assert_eq!(
+        send("/revolve.v1.AdminService/Nope", "application/grpc").await.headers()["grpc-status"],
+        "12"
+    );
 }
 
 mod suite_scale {
@@ -144,7 +147,7 @@ mod suite_scale {
 
     #[tokio::test]
     #[ignore = "`cargo xtask test scale` runs it"]
-    async fn every_page_of_a_large_cluster_begins_at_once() {
+    async fn every_page_of_a_large_cluster_responds_within_the_budget() {
         let (node, pages) = empty();
         testing::declare(&node.cluster, &node.context.keys, (0..100_000).map(|at| format!("login-{at:05}")));
         let cookie = format!("revolve={}", token(&node, "ann"));

@@ -1,4 +1,4 @@
-//! The calendar: what rotates in the next day, week or month, and what windows and freezes move.
+//! The calendar page: the rotations of the next day, week or month, and how windows and freezes defer them.
 
 mod cache;
 mod forecast;
@@ -23,43 +23,47 @@ use super::{
     request::PageRequest,
 };
 
-/// Most rows of a table under the grid. An opened cell shows all that were kept.
+/// Maximum number of rows per table below the grid. The page of a single cell shows all rows that the forecast kept.
 const ROWS: usize = 15;
 
-pub(super) async fn show(visit: PageRequest) -> Page {
-    let state = visit.state().await?;
-    let query = Query::of(&visit, &state)?;
-    let calendar = cache::get(visit.context(), &state, &query).await?;
-    let found = html! {
+pub(super) async fn show(request: PageRequest) -> Page {
+    let state = request.state().await?;
+    let query = Query::of(&request, &state)?;
+    let calendar = cache::get(request.context(), &state, &query).await?;
+    let content = html! {
         @match &calendar {
-            Some(calendar) => (body(&visit, &state, &query, calendar)),
+            Some(calendar) => (body(&request, &state, &query, calendar)),
             None => p role="status" { "The calendar is being worked out. It appears here when it is ready." },
         }
     };
     if query.opened.is_none() {
-        let form = owners::form(&visit, &["span", "by"]);
-        return page(&visit, "Calendar", &html! { (choices(&visit, &query)) (form) (live(&visit, &found)) });
+        let form = owners::form(&request, &["span", "by"]);
+        return page(
+            &request,
+            "Calendar",
+            &html! { (choices(&request, &query)) (form) (live(&request, &content)) },
+        );
     }
     let lane = if query.lane.is_empty() { "Rotations" } else { &query.lane };
-    let title = format!("{lane}, {} UTC", grid::name(query.columns(visit.now), 0));
-    let back = html! { p { a href=(address(&visit, &query, "", None)) { "Back to the calendar" } } };
-    page(&visit, &title, &html! { (back) (live(&visit, &found)) })
+    let title = format!("{lane}, {} UTC", grid::name(query.columns(request.now), 0));
+    let back = html! { p { a href=(address(&request, &query, "", None)) { "Back to the calendar" } } };
+    page(&request, &title, &html! { (back) (live(&request, &content)) })
 }
 
-/// The address of the calendar, or of the cell of `lane` that starts `at`.
-fn address(visit: &PageRequest, query: &Query, lane: &str, at: Option<Time>) -> String {
+/// Returns the URL of the calendar, or of the cell in `lane` that starts at `at`.
+fn address(request: &PageRequest, query: &Query, lane: &str, at: Option<Time>) -> String {
     let at = at.map(|at| at.0.to_string()).unwrap_or_default();
     let by = if query.by_owner { "owner" } else { "" };
     owners::address(
-        visit,
+        request,
         "/ui/timeline",
         &[("span", query.period.names().0), ("by", by), ("lane", lane), ("at", &at)],
     )
 }
 
-fn choices(visit: &PageRequest, query: &Query) -> Markup {
+fn choices(request: &PageRequest, query: &Query) -> Markup {
     let choice = |other: Query, label: &str| {
-        html! { a href=(address(visit, &other, "", None)) aria-current=[(other == *query).then_some("true")] { (label) } }
+        html! { a href=(address(request, &other, "", None)) aria-current=[(other == *query).then_some("true")] { (label) } }
     };
     html! {
         div.calendar-choices {
@@ -74,8 +78,8 @@ fn choices(visit: &PageRequest, query: &Query) -> Markup {
     }
 }
 
-fn body(visit: &PageRequest, state: &State, query: &Query, calendar: &Calendar) -> Markup {
-    let now = visit.now;
+fn body(request: &PageRequest, state: &State, query: &Query, calendar: &Calendar) -> Markup {
+    let now = request.now;
     let rows = if query.opened.is_some() { usize::MAX } else { ROWS };
     html! {
         @if calendar.incomplete > 0 {
@@ -85,7 +89,7 @@ fn body(visit: &PageRequest, state: &State, query: &Query, calendar: &Calendar) 
             }
         }
         @if calendar.lanes.is_empty() { p { "No rotations are scheduled in this period." } }
-        @else if query.opened.is_none() { (grid::grid(visit, query, calendar)) }
+        @else if query.opened.is_none() { (grid::grid(request, query, calendar)) }
         @if query.opened.is_some() { (listed("Credentials that rotate", &calendar.starting, rows, now)) }
         (freezes(state, calendar.columns, now))
         (windows(calendar))
@@ -98,31 +102,31 @@ fn body(visit: &PageRequest, state: &State, query: &Query, calendar: &Calendar) 
     }
 }
 
-fn listed(about: &str, list: &Listed, most: usize, now: Time) -> Markup {
+fn listed(caption: &str, list: &Listed, max_rows: usize, now: Time) -> Markup {
     let rows = html! {
-        @for it in list.rows.iter().take(most) {
+        @for entry in list.rows.iter().take(max_rows) {
             tr {
-                td { (resource(Kind::Credential, it.credential.as_str())) }
-                td { (when(it.first.0, now)) }
-                td { (it.starts) @if it.collides { " " (badge(Tone::Warn, "another in the same minute")) } }
-                td { (resource(Kind::Target, it.target.as_str())) }
-                td { (it.owner) }
+                td { (resource(Kind::Credential, entry.credential.as_str())) }
+                td { (when(entry.first.0, now)) }
+                td { (entry.starts) @if entry.collides { " " (badge(Tone::Warn, "another in the same minute")) } }
+                td { (resource(Kind::Target, entry.target.as_str())) }
+                td { (entry.owner) }
             }
         }
     };
     bounded(
-        about,
+        caption,
         &["Credential", "First", "Rotations", "Target", "Owner"],
         &rows,
-        list.rows.len().min(most),
+        list.rows.len().min(max_rows),
         list.all,
     )
 }
 
-/// For each schedule one rotation that starts after it is due; those that are late come first.
-fn moved(list: &Listed, most: usize, now: Time) -> Markup {
+/// Renders one deferred rotation per schedule. Those that exceed `maxDelay` come first.
+fn moved(list: &Listed, max_rows: usize, now: Time) -> Markup {
     let rows = html! {
-        @for (it, moved) in list.rows.iter().filter_map(|it| Some((it, it.moved.as_ref()?))).take(most) {
+        @for (it, moved) in list.rows.iter().filter_map(|it| Some((it, it.moved.as_ref()?))).take(max_rows) {
             tr {
                 td { (resource(Kind::Credential, it.credential.as_str())) }
                 td { (when(moved.due.0, now)) }
@@ -143,7 +147,7 @@ fn moved(list: &Listed, most: usize, now: Time) -> Markup {
         "Moved rotations",
         &["Credential", "Due", "Starts", "Moved by"],
         &rows,
-        list.rows.len().min(most),
+        list.rows.len().min(max_rows),
         list.all,
     )
 }
@@ -182,10 +186,11 @@ fn windows(calendar: &Calendar) -> Markup {
     )
 }
 
-/// A table that shows at most `shown` of `all` rows; nothing where there are none.
-fn bounded(about: &str, heads: &[&str], rows: &Markup, shown: usize, all: usize) -> Markup {
+/// Renders a table and the number of omitted rows, given that at most `shown` of `total` rows are in `rows`.
+/// The result is empty if `total` is 0.
+fn bounded(caption: &str, headers: &[&str], rows: &Markup, shown: usize, total: usize) -> Markup {
     html! {
-        @if all > 0 { (table(about, heads, rows)) }
-        @if all > shown { p { "and " (all - shown) " more" } }
+        @if total > 0 { (table(caption, headers, rows)) }
+        @if total > shown { p { "and " (total - shown) " more" } }
     }
 }

@@ -1,9 +1,9 @@
-//! What a reader asks of the audit log.
+//! The filters of the audit log page.
 
 use jiff::tz::TimeZone;
 use model::{State, audit::AuditRecord, command::who, time::Time};
 
-use super::period::Period;
+use super::period::{Period, PeriodError};
 use crate::dashboard::{
     history::{
         index::{Among, AuditIndex, Found, Search},
@@ -13,11 +13,10 @@ use crate::dashboard::{
     request::PageRequest,
 };
 
-/// The most words of a search.
 const WORDS: usize = 16;
 const REFUSED: &str = "refused";
 
-/// The value of each kind, its label, and how its actions begin.
+/// Each kind of record: its query value, its label and the prefixes of its actions.
 pub(super) const KINDS: [(&str, &str, &[&str]); 9] = [
     ("rotation", "Rotations and schedules", &["rotation.", "schedule.", "attempt."]),
     (
@@ -34,10 +33,20 @@ pub(super) const KINDS: [(&str, &str, &[&str]); 9] = [
     (REFUSED, "Refused", &[]),
 ];
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AuditFilterError {
+    #[error("the search has {count} words: use at most {max}", max = WORDS)]
+    TooManyWords { count: usize },
+    #[error("unknown record kind `{kind}`: choose one from the list")]
+    UnknownKind { kind: String },
+    #[error(transparent)]
+    Period(#[from] PeriodError),
+}
+
 /// Empty fields match everything.
 pub(super) struct Filter {
     pub(super) period: Period,
-    /// Lower case, like the next. Each must occur somewhere in a record.
+    /// Lowercase, as is `person`. Each word must occur somewhere in a record.
     words: Vec<String>,
     person: String,
     kind: String,
@@ -46,32 +55,33 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    pub(super) fn of(visit: &PageRequest, zone: &TimeZone) -> Result<Self, String> {
-        let text = visit.asked("q").to_lowercase();
+    pub(super) fn of(request: &PageRequest, zone: &TimeZone) -> Result<Self, AuditFilterError> {
+        let text = request.asked("q").to_lowercase();
         let mut words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         if words.len() > WORDS {
-            return Err(format!("there are {} words: search for at most {WORDS}", words.len()));
+            return Err(AuditFilterError::TooManyWords { count: words.len() });
         }
-        let kind = visit.asked("kind");
-        if !kind.is_empty() && !KINDS.iter().any(|(known, ..)| *known == kind) {
-            return Err(format!("`{kind}` is no kind of record: choose one from the list"));
+        let kind = request.asked("kind");
+        if !kind.is_empty() && !KINDS.iter().any(|(value, ..)| *value == kind) {
+            return Err(AuditFilterError::UnknownKind { kind: kind.to_owned() });
         }
-        let period = match visit.asked("when") {
-            "" => take_period(&mut words, visit.now, zone).unwrap_or(Period::ALWAYS),
-            text => Period::parse(text, visit.now, zone)?,
+        let period = match request.asked("when") {
+            "" => take_period(&mut words, request.now, zone).unwrap_or(Period::ALWAYS),
+            text => Period::parse(text, request.now, zone)?,
         };
         Ok(Self {
             period,
             words,
-            person: visit.asked("person").to_lowercase(),
+            person: request.asked("person").to_lowercase(),
             kind: kind.to_owned(),
-            object: visit.asked("object").to_owned(),
-            with_nodes: !visit.asked("nodes").is_empty(),
+            object: request.asked("object").to_owned(),
+            with_nodes: !request.asked("nodes").is_empty(),
         })
     }
 
-    /// The newest records before the sequence `before`.
-    pub(super) fn find(&self, state: &State, index: &AuditIndex, before: u64, most: (usize, u64)) -> Found {
+    /// Returns the newest matching records with a sequence number below `before`.
+    /// `limits` holds the maximum numbers of records to return and to read.
+    pub(super) fn find(&self, state: &State, index: &AuditIndex, before: u64, limits: (usize, u64)) -> Found {
         let is_named = self.object.split_once('/').is_some_and(|(_, name)| !name.is_empty());
         let related = is_named.then(|| Related::to(state, &self.object));
         let among = match &related {
@@ -80,14 +90,14 @@ impl Filter {
             None => Among::People,
         };
         let from = self.period.from.max(related.as_ref().map_or(Time(0), |it| it.began));
-        let (most_found, most_read) = most;
+        let (most_found, most_read) = limits;
         let search = Search { among, from, until: self.period.until, before, most_found, most_read };
-        let part = self.object.to_lowercase();
-        let is_about = |record: &AuditRecord| match &related {
+        let substring = self.object.to_lowercase();
+        let matches_object = |record: &AuditRecord| match &related {
             Some(related) => related.contains(record),
-            None => part.is_empty() || about(state, record).to_lowercase().contains(&part),
+            None => substring.is_empty() || about(state, record).to_lowercase().contains(&substring),
         };
-        index.search(state, &search, |it| self.takes(state, it) && is_about(it))
+        index.search(state, &search, |it| self.takes(state, it) && matches_object(it))
     }
 
     fn takes(&self, state: &State, record: &AuditRecord) -> bool {
@@ -104,7 +114,7 @@ impl Filter {
             None => true,
             Some((REFUSED, ..)) => record.refused.is_some(),
             Some(("declaration", ..)) if declares => true,
-            Some((.., beginnings)) => beginnings.iter().any(|it| action.starts_with(it)),
+            Some((.., prefixes)) => prefixes.iter().any(|it| action.starts_with(it)),
         }
     }
 
@@ -125,13 +135,13 @@ fn about(state: &State, record: &AuditRecord) -> String {
     format!("{} {}", record.object, meaning(state, &record.object).unwrap_or_default())
 }
 
-/// Takes a date or `last night` out of the words.
+/// Removes the first date or named period, such as `last night`, from the search words and returns it.
 fn take_period(words: &mut Vec<String>, now: Time, zone: &TimeZone) -> Option<Period> {
-    let places = (0..words.len()).flat_map(|at| [at..at + 2, at..at + 1]);
-    let read = |place: std::ops::Range<usize>| {
-        Some((Period::named(&words.get(place.clone())?.join(" "), now, zone)?, place))
+    let ranges = (0..words.len()).flat_map(|at| [at..at + 2, at..at + 1]);
+    let parse = |range: std::ops::Range<usize>| {
+        Some((Period::named(&words.get(range.clone())?.join(" "), now, zone)?, range))
     };
-    let (period, place) = places.into_iter().find_map(read)?;
-    words.drain(place);
+    let (period, range) = ranges.into_iter().find_map(parse)?;
+    words.drain(range);
     Some(period)
 }

@@ -1,4 +1,4 @@
-//! The audit log and the evidence, as an auditor asks for them.
+//! Tests of the audit log and evidence pages.
 
 use axum::http::StatusCode;
 use model::{
@@ -59,7 +59,7 @@ async fn records_are_found_by_time_person_kind_object_and_words() {
 }
 
 #[tokio::test]
-async fn nodes_and_programs_are_left_out_unless_asked_for() {
+async fn records_of_machines_are_hidden_by_default() {
     let site = Site::start();
     let gate = PutConsumer {
         name: "gate".parse().unwrap(),
@@ -100,7 +100,7 @@ async fn nodes_and_programs_are_left_out_unless_asked_for() {
 }
 
 #[tokio::test]
-async fn only_those_who_may_read_the_log_get_it_or_evidence() {
+async fn audit_and_evidence_pages_require_the_audit_permission() {
     let site = Site::start();
     for path in ["/ui/audit", "/ui/audit?format=csv", "/ui/evidence?identity=orders&format=json"] {
         for reader in ["operator", "approver"] {
@@ -113,7 +113,7 @@ async fn only_those_who_may_read_the_log_get_it_or_evidence() {
 }
 
 #[tokio::test]
-async fn evidence_has_all_of_an_identity_as_a_page_and_as_files() {
+async fn evidence_covers_an_identity_as_html_json_and_csv() {
     let site = Site::start();
     site.pause("olga", "=1+1");
     let subject = Subject::Version("other-db".parse().unwrap(), 1);

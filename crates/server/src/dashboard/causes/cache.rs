@@ -1,4 +1,5 @@
-//! Keeps the last survey of each selection, because one of a large cluster takes longer than a page may.
+//! Caches the latest findings summary for each selector, because on a large cluster computing one takes longer than a
+//! page may wait.
 
 use std::{
     collections::VecDeque,
@@ -16,19 +17,20 @@ use crate::{
 };
 
 const SELECTIONS: usize = 32;
-/// Up to this many credentials every page gets a survey of its own state. A consumer counts as [`CONSUMER_WEIGHT`] of them.
+/// Up to this many credentials, each page waits for a summary of the exact state that it shows.
+/// A consumer counts as [`CONSUMER_WEIGHT`] credentials.
 const SMALL: usize = 5_000;
 const CONSUMER_WEIGHT: usize = 10;
-/// Deadlines pass while the state stays the same.
+/// A summary expires even if the state is unchanged, because deadlines pass.
 const FRESH_FOR: Span = Span::seconds(1);
-/// How long a page of a large cluster waits for a new survey.
+/// How long a page waits for a new summary on a large cluster.
 const PATIENCE: Duration = Duration::from_millis(40);
-/// After a survey of a large cluster its selection rests this many times as long as it took.
+/// On a large cluster, a selector is not refreshed again for this multiple of the time that its last refresh took.
 const REST: u32 = 4;
 const AT_ONCE: usize = 2;
 
 pub(crate) struct SurveyCache {
-    /// The one that was used last comes first.
+    /// Most recently used first.
     slots: Mutex<VecDeque<Arc<Slot>>>,
     running: Arc<Semaphore>,
 }
@@ -45,38 +47,38 @@ impl Default for SurveyCache {
     }
 }
 
-/// The survey of `state`. Of a large cluster it may be an earlier one, or none yet.
+/// Returns the summary of `state`. On a large cluster this may be an older summary, or `None` if there is none yet.
 pub(in crate::dashboard) async fn current(
-    visit: &PageRequest,
+    request: &PageRequest,
     state: &Arc<State>,
     selector: &Selector,
 ) -> Option<Arc<Survey>> {
-    let slot = visit.context().surveys.slot(selector);
-    if let Some(fresh) = slot.fresh(visit, state) {
+    let slot = request.context().surveys.slot(selector);
+    if let Some(fresh) = slot.fresh(request, state) {
         return Some(fresh);
     }
     if is_small(state) {
-        let (context, state) = (Arc::clone(visit.context()), Arc::clone(state));
+        let (context, state) = (Arc::clone(request.context()), Arc::clone(state));
         return slot.renew_aside(context, state).await;
     }
-    let mut renewed = slot.last.subscribe();
-    if slot.renew_later(visit.context(), state) {
-        // Too late is as good as done: the last one is shown either way.
-        let _ = tokio::time::timeout(PATIENCE, renewed.changed()).await;
+    let mut updates = slot.last.subscribe();
+    if slot.renew_later(request.context(), state) {
+        // A timeout is not an error: the latest summary is returned either way.
+        let _ = tokio::time::timeout(PATIENCE, updates.changed()).await;
     }
     slot.last.borrow().clone()
 }
 
-/// Like [`current`], for what this node knows, and without waiting for a large cluster.
-pub(in crate::dashboard) fn latest(visit: &PageRequest, selector: &Selector) -> Option<Arc<Survey>> {
-    let (slot, state) = (visit.context().surveys.slot(selector), visit.local_state());
-    if let Some(fresh) = slot.fresh(visit, &state) {
+/// Like [`current`], but uses this node's local state and does not wait on a large cluster.
+pub(in crate::dashboard) fn latest(request: &PageRequest, selector: &Selector) -> Option<Arc<Survey>> {
+    let (slot, state) = (request.context().surveys.slot(selector), request.local_state());
+    if let Some(fresh) = slot.fresh(request, &state) {
         return Some(fresh);
     }
     if is_small(&state) {
-        return Some(slot.renew(visit.context(), &state));
+        return Some(slot.renew(request.context(), &state));
     }
-    slot.renew_later(visit.context(), &state);
+    slot.renew_later(request.context(), &state);
     slot.last.borrow().clone()
 }
 
@@ -87,8 +89,8 @@ fn is_small(state: &State) -> bool {
 impl SurveyCache {
     fn slot(&self, selector: &Selector) -> Arc<Slot> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = slots.iter().position(|it| it.selector == *selector).and_then(|at| slots.remove(at));
-        let slot = known.unwrap_or_else(|| {
+        let existing = slots.iter().position(|it| it.selector == *selector).and_then(|at| slots.remove(at));
+        let slot = existing.unwrap_or_else(|| {
             let (last, turn) = (watch::Sender::new(None), Arc::new(Semaphore::new(1)));
             Arc::new(Slot { selector: selector.clone(), last, turn })
         });
@@ -99,40 +101,44 @@ impl SurveyCache {
 }
 
 impl Slot {
-    fn fresh(&self, visit: &PageRequest, state: &State) -> Option<Arc<Survey>> {
+    fn fresh(&self, request: &PageRequest, state: &State) -> Option<Arc<Survey>> {
         let last = self.last.borrow().clone();
-        last.filter(|it| it.digest == state.digest() && visit.now.since(it.at) < FRESH_FOR)
+        last.filter(|it| it.digest == state.digest() && request.now.since(it.at) < FRESH_FOR)
     }
 
     fn renew(&self, context: &ServiceContext, state: &State) -> Arc<Survey> {
         let now = context.consensus.now();
-        let away = silent(&context.consensus.view(), now);
-        let survey = Arc::new(Survey::take(state, &self.selector, now, &away));
-        self.last.send_replace(Some(Arc::clone(&survey)));
-        survey
+        let silent_nodes = silent(&context.consensus.view(), now);
+        let summary = Arc::new(Survey::take(state, &self.selector, now, &silent_nodes));
+        self.last.send_replace(Some(Arc::clone(&summary)));
+        summary
     }
 
-    /// Off the threads that serve calls.
+    /// Refreshes the summary on the blocking thread pool.
     async fn renew_aside(
         self: Arc<Self>,
         context: Arc<ServiceContext>,
         state: Arc<State>,
     ) -> Option<Arc<Survey>> {
-        let done = tokio::task::spawn_blocking(move || self.renew(&context, &state)).await;
-        done.inspect_err(|error| tracing::error!("the dashboard cannot list findings: {error}")).ok()
+        let result = tokio::task::spawn_blocking(move || self.renew(&context, &state)).await;
+        result
+            .inspect_err(|error| tracing::error!("failed to compute findings for the dashboard: {error}"))
+            .ok()
     }
 
-    /// Says whether a new survey has begun.
+    /// Starts a refresh in the background unless a limit prevents it. Returns whether one was started.
     fn renew_later(self: &Arc<Self>, context: &Arc<ServiceContext>, state: &Arc<State>) -> bool {
-        let Ok(turn) = Arc::clone(&self.turn).try_acquire_owned() else { return false };
-        let Ok(running) = Arc::clone(&context.surveys.running).try_acquire_owned() else { return false };
-        let renewal = Arc::clone(self).renew_aside(Arc::clone(context), Arc::clone(state));
+        let Ok(slot_permit) = Arc::clone(&self.turn).try_acquire_owned() else { return false };
+        let Ok(global_permit) = Arc::clone(&context.surveys.running).try_acquire_owned() else {
+            return false;
+        };
+        let refresh = Arc::clone(self).renew_aside(Arc::clone(context), Arc::clone(state));
         tokio::spawn(async move {
-            let began = Instant::now();
-            renewal.await;
-            drop(running);
-            tokio::time::sleep(began.elapsed() * REST).await;
-            drop(turn);
+            let started = Instant::now();
+            refresh.await;
+            drop(global_permit);
+            tokio::time::sleep(started.elapsed() * REST).await;
+            drop(slot_permit);
         });
         true
     }

@@ -1,4 +1,4 @@
-//! Rotations that have stopped or fail, by target and class of failure, and what the others are doing.
+//! Groups stopped and failing rotations by target and failure class, and summarizes the healthy ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,20 +17,20 @@ use crate::dashboard::{changes::Change, rotations::progress::next_stage};
 
 const LATELY: Span = Span::days(1);
 
-/// The rotations that need nobody.
+/// A summary of the rotations that are neither stopped nor failing.
 #[derive(Default)]
 pub(in crate::dashboard) struct Activity {
-    /// Those that take a step, or wait for a consumer, a job or a person. The oldest come first.
+    /// Rotations that are running a step or waiting for a consumer, a job or a person, oldest first.
     pub(in crate::dashboard) moving: Vec<RotationId>,
-    /// How many only wait for the end of their overlap, and when the first ends.
+    /// The number of rotations that are only waiting for their overlap to end, and the earliest such end.
     pub(in crate::dashboard) overlapping: usize,
     pub(in crate::dashboard) next_end: Option<Time>,
-    /// Of those that began within a day.
+    /// This count and the next cover the rotations that started in the last 24 hours.
     pub(in crate::dashboard) settled: usize,
     pub(in crate::dashboard) aborted: usize,
 }
 
-/// What went wrong, and where.
+/// Why a rotation is stopped or failing.
 #[derive(Clone, Copy)]
 enum Trouble<'a> {
     Target(&'a TargetName, FailureClass),
@@ -39,8 +39,8 @@ enum Trouble<'a> {
     OldLoginWorks(&'a TargetName),
 }
 
-pub(super) fn causes(search: Search<'_>, awaited: &BTreeSet<u64>) -> (Vec<Cause>, Activity) {
-    let Search { state, selector, now } = search;
+pub(super) fn causes(scope: Search<'_>, awaited: &BTreeSet<u64>) -> (Vec<Cause>, Activity) {
+    let Search { state, selector, now } = scope;
     let (mut causes, mut activity) = (BTreeMap::<Key, (Trouble<'_>, Cause)>::new(), Activity::default());
     for job in state.open_jobs() {
         let Job::Rotation(id) = job else { continue };
@@ -53,9 +53,9 @@ pub(super) fn causes(search: Search<'_>, awaited: &BTreeSet<u64>) -> (Vec<Cause>
             continue;
         }
         let kind = if is_stopped { Kind::RotationQuarantined } else { Kind::RotationFailing };
-        let trouble = Trouble::of(row, &credential.target);
-        let key = Key { severity: kind.severity(), urgency: Urgency::Other, kind, label: trouble.label() };
-        let new = || (trouble, Cause::new(key.clone(), trouble.advice(is_stopped)));
+        let problem = Trouble::of(row, &credential.target);
+        let key = Key { severity: kind.severity(), urgency: Urgency::Other, kind, label: problem.label() };
+        let new = || (problem, Cause::new(key.clone(), problem.advice(is_stopped)));
         let (_, cause) = causes.entry(key.clone()).or_insert_with(new);
         cause.add(row.last_moved(), std::slice::from_ref(&identity.owner), || Item {
             object: format!("rotation/{id}"),
@@ -65,21 +65,21 @@ pub(super) fn causes(search: Search<'_>, awaited: &BTreeSet<u64>) -> (Vec<Cause>
             ..Item::default()
         });
     }
-    let lately = state.rotations().values().rev().take_while(|row| now.since(row.started) <= LATELY);
+    let recent = state.rotations().values().rev().take_while(|row| now.since(row.started) <= LATELY);
     for row in
-        lately.filter(|row| selector.is_empty() || selected(state, selector, &row.credential).is_some())
+        recent.filter(|row| selector.is_empty() || selected(state, selector, &row.credential).is_some())
     {
         activity.settled += usize::from(row.stage == Stage::Settled);
         activity.aborted += usize::from(row.stage == Stage::Aborted);
     }
-    let titled = causes.into_values().map(|(trouble, cause)| {
-        let what = match (cause.kind() == Kind::RotationQuarantined, cause.total) {
+    let titled = causes.into_values().map(|(problem, cause)| {
+        let status = match (cause.kind() == Kind::RotationQuarantined, cause.total) {
             (true, _) => "stopped",
             (false, 1) => "is failing",
             (false, _) => "are failing",
         };
-        let title = format!("{}: {} {what}", trouble.title(), counted(cause.total, "rotation"));
-        Cause { title, target: trouble.target().cloned(), ..cause }
+        let title = format!("{}: {} {status}", problem.title(), counted(cause.total, "rotation"));
+        Cause { title, target: problem.target().cloned(), ..cause }
     });
     (titled.collect(), activity)
 }
@@ -156,10 +156,10 @@ impl<'a> Trouble<'a> {
 }
 
 fn describe(row: &Rotation, has_login: bool) -> String {
-    let why = match &row.progress.retry.last {
+    let reason = match &row.progress.retry.last {
         Some(failure) => failure.message.as_str(),
         None => row.history.last().map_or("", |last| last.note.as_str()),
     };
     let login = if has_login { "" } else { ", which has no login meanwhile" };
-    format!("“{why}” in `{}` of `{}`{login}.", next_stage(row).as_str(), row.credential)
+    format!("“{reason}” in `{}` of `{}`{login}.", next_stage(row).as_str(), row.credential)
 }

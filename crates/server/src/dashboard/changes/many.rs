@@ -1,4 +1,4 @@
-//! One change for many objects: a confirmation that names them all, then a result for each.
+//! Bulk changes: a confirmation page that lists the selected objects, then a report with the result for each.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -31,13 +31,13 @@ use crate::{
     transport::http::problem::Problem,
 };
 
-/// So many names fit into one form.
+/// Maximum number of objects in a bulk change. Their names must fit in one form.
 pub(in crate::dashboard) const MOST_AT_ONCE: usize = 400;
 const CONCURRENT: usize = 8;
-/// A node keeps the results of so many confirmations.
+/// The number of batches whose results a node keeps.
 const KEPT: usize = 64;
 
-/// A confirmation that is sent twice finds its batch here, and does nothing again.
+/// Recent batches. A confirmation that is submitted twice finds its batch here and is not applied again.
 static BATCHES: Mutex<VecDeque<Batch>> = Mutex::new(VecDeque::new());
 static CONFIRMATIONS: AtomicU64 = AtomicU64::new(0);
 
@@ -50,25 +50,25 @@ struct Batch {
 struct Report {
     change: Change,
     back: String,
-    /// Each name with the page of its result. `None` for those that were not tried.
+    /// Each name with the URL of its result page or its error. `None` if the change was not attempted.
     results: Vec<(String, Option<Result<String, Problem>>)>,
 }
 
-/// A button that leads to one confirmation for all of `names`.
+/// Renders a button that opens one confirmation page for all of `names`.
 pub(in crate::dashboard) fn many(
-    visit: &PageRequest,
+    request: &PageRequest,
     change: Change,
     names: &[String],
     label: &str,
 ) -> Markup {
-    let state = visit.local_state();
+    let state = request.local_state();
     let mut offered =
-        names.iter().map(String::as_str).filter(|name| offer::is_offered(visit, &state, change, name));
+        names.iter().map(String::as_str).filter(|name| offer::is_offered(request, &state, change, name));
     let first: Vec<&str> = offered.by_ref().take(MOST_AT_ONCE).collect();
     html! {
         @if !first.is_empty() && change.is_for_many() {
             form.change method="post" action={ "/ui/do/" (change.path()) } {
-                (hidden_fields(visit))
+                (hidden_fields(request))
                 input type="hidden" name="name" value=(first.join(" "));
                 button { (label) }
                 @if offered.next().is_some() { small { "the first " (MOST_AT_ONCE) } }
@@ -77,19 +77,19 @@ pub(in crate::dashboard) fn many(
     }
 }
 
-/// A form around checkboxes named `credential`, with a button for each change.
+/// Renders a form around `rows`, which contain checkboxes named `credential`, with a button for each change.
 pub(in crate::dashboard) fn for_ticked(
-    visit: &PageRequest,
+    request: &PageRequest,
     changes: &[Change],
-    tick_all: &Markup,
+    select_all: &Markup,
     rows: &Markup,
 ) -> Markup {
     html! {
         form.selection method="post" {
-            (hidden_fields(visit))
+            (hidden_fields(request))
             div.for-ticked role="group" aria-label="Actions for the selected credentials" {
-                (tick_all)
-                @for change in changes.iter().filter(|change| visit.may(change.action())) {
+                (select_all)
+                @for change in changes.iter().filter(|change| request.may(change.action())) {
                     button formaction={ "/ui/do/" (change.path()) } { (change.label()) "…" }
                 }
             }
@@ -98,39 +98,42 @@ pub(in crate::dashboard) fn for_ticked(
     }
 }
 
-fn hidden_fields(visit: &PageRequest) -> Markup {
+fn hidden_fields(request: &PageRequest) -> Markup {
     html! {
         input type="hidden" name="many" value="1";
-        input type="hidden" name="back" value=(crate::dashboard::search::address_with(visit, &[]));
+        input type="hidden" name="back" value=(crate::dashboard::search::address_with(request, &[]));
     }
 }
 
-pub(super) async fn make(visit: PageRequest, change: Change, form: Form) -> Page {
-    let refused = |why: String| PageError::new(StatusCode::BAD_REQUEST, why);
-    check_role(visit.caller.role, change.action())
+pub(super) async fn make(request: PageRequest, change: Change, form: Form) -> Page {
+    let bad_request = |message: String| PageError::new(StatusCode::BAD_REQUEST, message);
+    check_role(request.caller.role, change.action())
         .map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?;
     if !change.is_for_many() {
-        return Err(refused(format!("`{}` is done one at a time", change.label())));
+        return Err(bad_request(format!(
+            "`{}` cannot be applied in bulk: do it for one object at a time",
+            change.label()
+        )));
     }
     let (names, credentials) = (words(&form, "name"), words(&form, "credential"));
     if names.len() + credentials.len() > MOST_AT_ONCE {
-        return Err(refused(format!("select at most {MOST_AT_ONCE}: nothing was changed")));
+        return Err(bad_request(format!("select at most {MOST_AT_ONCE}: nothing was changed")));
     }
     let id = form.get("confirmation").to_owned();
     if id.is_empty() {
-        let state = visit.state().await?;
-        let (taken, left_out) = choose(&visit, &state, change, names, credentials);
-        return confirm(&visit, change, &form, &taken, &left_out, "");
+        let state = request.state().await?;
+        let (eligible, skipped) = choose(&request, &state, change, names, credentials);
+        return confirm(&request, change, &form, &eligible, &skipped, "");
     }
     if names.is_empty() || id.len() > 64 || !id.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
-        return Err(refused("this confirmation is not valid: select them again".to_owned()));
+        return Err(bad_request("this confirmation is not valid: select them again".to_owned()));
     }
     if change.asks().is_some() && form.get("text").is_empty() {
-        return confirm(&visit, change, &form, &names, &[], "Give a reason: nothing was changed.");
+        return confirm(&request, change, &form, &names, &[], "Give a reason: nothing was changed.");
     }
     if change.is_guarded() && form.get("sure") != names.len().to_string() {
         return confirm(
-            &visit,
+            &request,
             change,
             &form,
             &names,
@@ -138,56 +141,56 @@ pub(super) async fn make(visit: PageRequest, change: Change, form: Form) -> Page
             "Type their number to confirm: nothing was changed.",
         );
     }
-    let to = format!("/ui/done/{id}");
-    start(visit, change, form, names, id).await;
-    Ok(Redirect::to(&to).into_response())
+    let report_url = format!("/ui/done/{id}");
+    start(request, change, form, names, id).await;
+    Ok(Redirect::to(&report_url).into_response())
 }
 
-/// The names in a field, which may be repeated and may hold several.
+/// Returns the distinct names in a field. The field may be repeated, and each value may hold several names.
 fn words(form: &Form, field: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let all = form.all(field).into_iter().flat_map(str::split_whitespace);
     all.filter(|name| seen.insert(*name)).map(str::to_owned).collect()
 }
 
-/// The names that the change can work for, and the others with the reason.
+/// Splits the selection into the names that the change can be applied to, and the skipped names with a reason each.
 fn choose(
-    visit: &PageRequest,
+    request: &PageRequest,
     state: &State,
     change: Change,
     mut names: Vec<String>,
     credentials: Vec<String>,
 ) -> (Vec<String>, Vec<(String, String)>) {
-    let (mut taken, mut left_out) = (Vec::new(), Vec::new());
+    let (mut eligible, mut skipped) = (Vec::new(), Vec::new());
     for name in credentials {
         match name.parse().ok().and_then(|name| state.schedule_of(&name)) {
             _ if change == Change::Revoke => names.push(name),
             Some(schedule) => names.push(schedule.name.to_string()),
-            None => left_out.push((name, "it has no schedule".to_owned())),
+            None => skipped.push((name, "it has no schedule".to_owned())),
         }
     }
     for name in names {
-        match offer::obstacle(visit, state, change, &name) {
-            Some(why) => left_out.push((name, why)),
-            None => taken.push(name),
+        match offer::obstacle(request, state, change, &name) {
+            Some(reason) => skipped.push((name, reason)),
+            None => eligible.push(name),
         }
     }
-    (taken, left_out)
+    (eligible, skipped)
 }
 
 fn confirm(
-    visit: &PageRequest,
+    request: &PageRequest,
     change: Change,
     form: &Form,
     names: &[String],
-    left_out: &[(String, String)],
-    mistake: &str,
+    skipped: &[(String, String)],
+    error: &str,
 ) -> Page {
-    let (state, back) = (visit.local_state(), back(form).unwrap_or(HOME));
-    let id = format!("{}-{}", visit.now.0, CONFIRMATIONS.fetch_add(1, Ordering::Relaxed));
+    let (state, back) = (request.local_state(), back(form).unwrap_or(HOME));
+    let id = format!("{}-{}", request.now.0, CONFIRMATIONS.fetch_add(1, Ordering::Relaxed));
     let body = html! {
-        @if !mistake.is_empty() { p role="alert" { (mistake) } }
-        @if names.is_empty() && left_out.is_empty() { p { "Nothing is selected. Tick at least one row." } }
+        @if !error.is_empty() { p role="alert" { (error) } }
+        @if names.is_empty() && skipped.is_empty() { p { "Nothing is selected. Tick at least one row." } }
         @if !names.is_empty() {
             ul.named { @for name in names { li { (named(&state, change, name)) } } }
             form.again method="post" action={ "/ui/do/" (change.path()) } {
@@ -204,20 +207,20 @@ fn confirm(
                 button { (change.label()) " (" (names.len()) ")" }
             }
         }
-        @if !left_out.is_empty() {
+        @if !skipped.is_empty() {
             h2 { "Left out" }
-            ul { @for (name, why) in left_out { li { (name) ": " (refusal::linked(why)) } } }
+            ul { @for (name, reason) in skipped { li { (name) ": " (refusal::linked(reason)) } } }
         }
         p { a href=(back) { "Cancel" } }
     };
-    let mut page = page(visit, &format!("{}: {} selected", change.label(), names.len()), &body)?;
-    if !mistake.is_empty() {
+    let mut page = page(request, &format!("{}: {} selected", change.label(), names.len()), &body)?;
+    if !error.is_empty() {
         *page.status_mut() = StatusCode::BAD_REQUEST;
     }
     Ok(page)
 }
 
-/// A link to the object, and the credential where the name does not tell it.
+/// Renders a link to the object, followed by its credential if that has a different name.
 fn named(state: &State, change: Change, name: &str) -> Markup {
     let credential = if [Change::Abort, Change::Retry].contains(&change) {
         name.parse().ok().and_then(|id| state.rotations().get(&id)).map(|row| &row.credential)
@@ -232,20 +235,22 @@ fn named(state: &State, change: Change, name: &str) -> Markup {
     }
 }
 
-/// Starts the batch unless it is known, and returns its end. It goes on if the browser goes away.
+/// Starts the batch unless it already exists, and returns a future that resolves when it finishes.
+/// The batch keeps running if the browser disconnects.
 fn start(
-    visit: PageRequest,
+    request: PageRequest,
     change: Change,
     form: Form,
     names: Vec<String>,
     id: String,
 ) -> impl Future<Output = ()> {
-    let (mut batches, caller) = (batches(), visit.caller.clone());
-    let known = batches.iter().find(|it| it.token == caller.token && it.id == id).map(|it| it.report.clone());
-    let report = known.unwrap_or_else(|| {
+    let (mut batches, caller) = (batches(), request.caller.clone());
+    let existing =
+        batches.iter().find(|it| it.token == caller.token && it.id == id).map(|it| it.report.clone());
+    let report = existing.unwrap_or_else(|| {
         let token = caller.token.clone();
-        let task = tokio::spawn(AUTHENTICATED.scope(Ok(caller), run(visit, change, form, names)));
-        let report = task.map(|ended| ended.ok().map(Arc::new)).boxed().shared();
+        let task = tokio::spawn(AUTHENTICATED.scope(Ok(caller), run(request, change, form, names)));
+        let report = task.map(|result| result.ok().map(Arc::new)).boxed().shared();
         batches.truncate(KEPT - 1);
         batches.push_front(Batch { token, id, report: report.clone() });
         report
@@ -257,20 +262,21 @@ fn batches() -> MutexGuard<'static, VecDeque<Batch>> {
     BATCHES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn run(visit: PageRequest, change: Change, form: Form, names: Vec<String>) -> Report {
+async fn run(request: PageRequest, change: Change, form: Form, names: Vec<String>) -> Report {
     let mut results = Vec::new();
     if change == Change::Revoke && names.len() > 1 {
-        results = vec![revoke_together(&visit, &form, &names).await; names.len()];
+        results = vec![revoke_together(&request, &form, &names).await; names.len()];
     } else {
-        for some in names.chunks(CONCURRENT) {
+        for chunk in names.chunks(CONCURRENT) {
             let mut calls = Vec::new();
-            for name in some {
-                calls.push(commit(&visit, change, name, &form));
+            for name in chunk {
+                calls.push(commit(&request, change, name, &form));
             }
-            let ended = join_all(calls).await;
-            let is_down = ended.iter().all(|it| it.as_ref().is_err_and(|it| it.status().is_server_error()));
-            results.extend(ended);
-            // Without a leader each call would wait for seconds.
+            let outcomes = join_all(calls).await;
+            let is_down =
+                outcomes.iter().all(|it| it.as_ref().is_err_and(|it| it.status().is_server_error()));
+            results.extend(outcomes);
+            // Stop early: without a leader, each remaining call would block for seconds.
             if is_down {
                 break;
             }
@@ -281,9 +287,9 @@ async fn run(visit: PageRequest, change: Change, form: Form, names: Vec<String>)
     Report { change, back: back(&form).unwrap_or(HOME).to_owned(), results }
 }
 
-/// One revocation, so that one page follows the whole incident.
-async fn revoke_together(visit: &PageRequest, form: &Form, names: &[String]) -> Result<String, Problem> {
-    let request = v1::RevokeCredentialsRequest {
+/// Revokes all credentials in a single revocation, so that one page tracks the whole incident.
+async fn revoke_together(request: &PageRequest, form: &Form, names: &[String]) -> Result<String, Problem> {
+    let message = v1::RevokeCredentialsRequest {
         credentials: names.to_vec(),
         reason_code: form.get("code").to_owned(),
         reason: form.get("text").to_owned(),
@@ -291,32 +297,34 @@ async fn revoke_together(visit: &PageRequest, form: &Form, names: &[String]) -> 
     };
     Ok(format!(
         "/ui/revocations/{}",
-        visit.service.revoke_credentials(visit.with(request)).await?.into_inner().id
+        request.service.revoke_credentials(request.with(message)).await?.into_inner().id
     ))
 }
 
-/// The result for each object, the refused first.
-pub(in crate::dashboard) async fn report(visit: PageRequest, Path(id): Path<String>) -> Page {
-    let known =
-        batches().iter().find(|it| it.token == visit.caller.token && it.id == id).map(|it| it.report.clone());
-    let gone = || {
-        let why = "this node has no such results: the page of each object shows what was done";
-        PageError::new(StatusCode::NOT_FOUND, why.to_owned())
+/// Shows the result for each object, with the unsuccessful ones first.
+pub(in crate::dashboard) async fn report(request: PageRequest, Path(id): Path<String>) -> Page {
+    let existing = batches()
+        .iter()
+        .find(|it| it.token == request.caller.token && it.id == id)
+        .map(|it| it.report.clone());
+    let not_found = || {
+        let message = "these results were not found on this node: check the page of each object instead";
+        PageError::new(StatusCode::NOT_FOUND, message.to_owned())
     };
-    let report = known.ok_or_else(gone)?.await.ok_or_else(gone)?;
-    let (state, change) = (visit.local_state(), report.change);
-    let (done, others): (Vec<_>, Vec<_>) =
+    let report = existing.ok_or_else(not_found)?.await.ok_or_else(not_found)?;
+    let (state, change) = (request.local_state(), report.change);
+    let (accepted, others): (Vec<_>, Vec<_>) =
         report.results.iter().partition(|(_, it)| matches!(it, Some(Ok(_))));
     let rows = html! {
-        @for (name, result) in others.iter().chain(&done) {
+        @for (name, result) in others.iter().chain(&accepted) {
             tr {
                 th scope="row" { span { (named(&state, change, name)) } }
                 td {
                     span {
                         @match result {
-                            Some(Ok(to)) => {
+                            Some(Ok(url)) => {
                                 (badge(Tone::Good, "accepted"))
-                                @if *to != place(change, name) { " " a href=(to) { (to.rsplit('/').next().unwrap_or_default()) } }
+                                @if *url != place(change, name) { " " a href=(url) { (url.rsplit('/').next().unwrap_or_default()) } }
                             },
                             Some(Err(problem)) => {
                                 (badge(Tone::Bad, if problem.status().is_server_error() { "failed" } else { "refused" }))
@@ -330,5 +338,9 @@ pub(in crate::dashboard) async fn report(visit: PageRequest, Path(id): Path<Stri
         }
     };
     let body = html! { (table("The result for each", &["Name", "Result"], &rows)) p { a href=(report.back) { "Back" } } };
-    page(&visit, &format!("{}: {} of {} accepted", change.label(), done.len(), report.results.len()), &body)
+    page(
+        &request,
+        &format!("{}: {} of {} accepted", change.label(), accepted.len(), report.results.len()),
+        &body,
+    )
 }

@@ -1,4 +1,4 @@
-//! Decides whether a change can work, so that no page offers one that cannot.
+//! Decides whether a change is possible, so that pages do not offer changes that would be refused.
 
 use maud::{Markup, html};
 use model::{
@@ -20,37 +20,40 @@ use super::Change;
 use crate::dashboard::request::PageRequest;
 
 pub(in crate::dashboard) fn is_offered(
-    visit: &PageRequest,
+    request: &PageRequest,
     state: &State,
     change: Change,
     name: &str,
 ) -> bool {
-    obstacle(visit, state, change, name).is_none()
+    obstacle(request, state, change, name).is_none()
 }
 
-/// Whether the object is of the owners and environments that the reader's token is limited to.
+/// Whether the object belongs to the owners and environments that the user's token is limited to.
 pub(in crate::dashboard) fn is_within_limits(
-    visit: &PageRequest,
+    request: &PageRequest,
     state: &State,
     change: Change,
     name: &str,
 ) -> bool {
-    let token = state.tokens().get(&visit.caller.token).filter(|token| !token.is_unlimited());
+    let token = state.tokens().get(&request.caller.token).filter(|token| !token.is_unlimited());
     token.is_none_or(|token| same_scope(change, name).is_none_or(|it| state.beyond(token, &it).is_none()))
 }
 
-/// Why the change would be refused, as far as the state tells.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the pages of the others offer them by their stage")]
-pub(super) fn obstacle(visit: &PageRequest, state: &State, change: Change, name: &str) -> Option<String> {
-    if !visit.may(change.action()) {
+/// Returns the reason why the change would be refused, as far as the state shows one.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "pages offer the other changes based on the object's stage"
+)]
+pub(super) fn obstacle(request: &PageRequest, state: &State, change: Change, name: &str) -> Option<String> {
+    if !request.may(change.action()) {
         return Some("your role may not do this".to_owned());
     }
-    if !is_within_limits(visit, state, change, name) {
+    if !is_within_limits(request, state, change, name) {
         return Some("it is outside the limits of your token".to_owned());
     }
     let allows = |row: &Rotation, event| transition(row.stage, event, row.order, row.passed).is_ok();
     let schedule = || state.schedules().get(&name.parse().ok()?);
-    let (is_blocked, why) = match change {
+    let (is_blocked, reason) = match change {
         Change::Trigger => {
             return keeps_from_rotating(state, state.credentials().get(&schedule()?.credential)?);
         }
@@ -72,10 +75,10 @@ pub(super) fn obstacle(visit: &PageRequest, state: &State, change: Change, name:
         Change::Unlock => (!state.is_locked(&name.parse().ok()?), "it is not locked"),
         _ => return None,
     };
-    is_blocked.then(|| why.to_owned())
+    is_blocked.then(|| reason.to_owned())
 }
 
-/// The command for a rotation that waits for its new value. No page takes a secret.
+/// Renders the CLI command for a rotation that is waiting for its new value. The dashboard never accepts secrets.
 pub(super) fn hand_over(state: &State, id: &str) -> Option<Markup> {
     (step_by_hand(state, id) == Some(Step::Install)).then(|| {
         html! {
@@ -103,7 +106,7 @@ fn keeps_from_rotating(state: &State, row: &Credential) -> Option<String> {
     }
 }
 
-/// A command that touches what the change touches. It is never applied.
+/// Builds a command that affects the same object as the change, to check the token's limits. It is never applied.
 fn same_scope(change: Change, name: &str) -> Option<Command> {
     let reason = String::new();
     Some(match change {

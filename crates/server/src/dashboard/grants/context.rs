@@ -1,4 +1,5 @@
-//! What an approver needs to decide or review: whose systems the role opens, what it may do, and what this person had before.
+//! Background for an approver's decision or review: the owners and environments at the target, the role's rights, and
+//! the requester's earlier grants.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,34 +27,34 @@ use crate::dashboard::{
     request::PageRequest,
 };
 
-/// The most names in a list, rights of a role, and earlier grants.
+/// Display limits for names in a list, rights of a role, and earlier grants.
 const NAMES: usize = 8;
 const RIGHTS: usize = 30;
 const EARLIER: usize = 5;
 const RECENT: Span = Span::days(30);
 
-/// Whose logins a target has.
+/// The environments and owners of the identities that have logins at a target.
 #[derive(Default)]
 pub(super) struct Tenants {
     pub(super) environments: BTreeSet<String>,
     owners: BTreeSet<String>,
 }
 
-/// The tenants of those of `targets` that have credentials or lease templates.
+/// Returns the tenants of each of `targets` that has credentials or lease templates.
 pub(super) async fn tenants(
-    visit: &PageRequest,
+    request: &PageRequest,
     state: &Arc<State>,
     targets: BTreeSet<TargetName>,
 ) -> Result<BTreeMap<TargetName, Tenants>, PageError> {
     if targets.is_empty() {
         return Ok(BTreeMap::new());
     }
-    scan(visit, state, move |state, _| {
-        let standing = state.credentials().values().map(|row| (&row.target, &row.identity));
+    scan(request, state, move |state, _| {
+        let permanent = state.credentials().values().map(|row| (&row.target, &row.identity));
         let leased =
             state.templates().values().flat_map(|row| row.identities.iter().map(|it| (&row.target, it)));
         let mut found: BTreeMap<&TargetName, (BTreeSet<&str>, BTreeSet<&str>)> = BTreeMap::new();
-        for (target, identity) in standing.chain(leased).filter(|(target, _)| targets.contains(*target)) {
+        for (target, identity) in permanent.chain(leased).filter(|(target, _)| targets.contains(*target)) {
             let Some(identity) = state.identities().get(identity) else { continue };
             let (environments, owners) = found.entry(target).or_default();
             environments.insert(&identity.environment);
@@ -75,16 +76,17 @@ pub(super) fn names(all: &BTreeSet<String>) -> Markup {
     }
 }
 
-/// `may_decide` says whether the target is asked for the rights of the role.
+/// Renders the background of a grant. The target is queried for the role's rights only if `may_decide` is set.
 pub(super) async fn of(
-    visit: &PageRequest,
+    request: &PageRequest,
     state: &Arc<State>,
     row: &Grant,
     may_decide: bool,
 ) -> Result<Markup, PageError> {
-    let tenants = tenants(visit, state, [row.target.clone()].into()).await?.remove(&row.target);
+    let tenants = tenants(request, state, [row.target.clone()].into()).await?.remove(&row.target);
     let object = format!("target/{}/{}", row.target, row.role);
-    let grown = state.findings().values().find(|it| it.kind == Kind::PrivilegeGrown && it.object == object);
+    let privilege_finding =
+        state.findings().values().find(|it| it.kind == Kind::PrivilegeGrown && it.object == object);
     Ok(html! {
         h2 { "What it opens" }
         dl id="opens" {
@@ -94,21 +96,21 @@ pub(super) async fn of(
             } @else {
                 dt { "Environment" } dd { "Unknown: no identity has a credential or a lease template at this target." }
             }
-            @if may_decide { dt { "The role may" } dd { (rights(RoleRights::of(visit.context(), &row.target, &row.role))) } }
-            @if let Some(grown) = grown {
-                dt { "Changed" } dd { (badge(Tone::Warn, "more rights")) " " (prose(&grown.text)) ", " (when(grown.since.0, visit.now)) }
+            @if may_decide { dt { "The role may" } dd { (rights(RoleRights::of(request.context(), &row.target, &row.role))) } }
+            @if let Some(privilege_finding) = privilege_finding {
+                dt { "Changed" } dd { (badge(Tone::Warn, "more rights")) " " (prose(&privilege_finding.text)) ", " (when(privilege_finding.since.0, request.now)) }
             }
         }
-        (earlier(visit, state, row))
+        (earlier(request, state, row))
     })
 }
 
-fn rights(answer: Answer) -> Markup {
+fn rights(status: Answer) -> Markup {
     html! {
-        @match answer {
+        @match status {
             Answer::Awaited => "The target is being asked. Its answer appears here in a moment.",
             Answer::Untold => "The target does not list the rights of this role. Ask its owners.",
-            Answer::Failed(why) => { (badge(Tone::Warn, "unknown")) " The target did not say: " (prose(&why)) },
+            Answer::Failed(error) => { (badge(Tone::Warn, "unknown")) " The target did not say: " (prose(&error)) },
             Answer::Rights(rights) if rights.is_empty() => "The target lists no rights for it.",
             Answer::Rights(rights) => ul.rights {
                 @for right in rights.iter().take(RIGHTS) { li { code { (right) } } }
@@ -118,32 +120,33 @@ fn rights(answer: Answer) -> Markup {
     }
 }
 
-fn earlier(visit: &PageRequest, state: &State, row: &Grant) -> Markup {
+fn earlier(request: &PageRequest, state: &State, row: &Grant) -> Markup {
     let before = state.grants().range(..row.id).rev().map(|(_, it)| it);
-    let own: Vec<&Grant> = before.filter(|it| state.is_same_person(&it.requester, &row.requester)).collect();
-    let recent = own.iter().filter(|it| visit.now.since(it.requested) <= RECENT).count();
-    let count = |stage: GrantStage| own.iter().filter(|it| it.stage == stage).count();
+    let previous: Vec<&Grant> =
+        before.filter(|it| state.is_same_person(&it.requester, &row.requester)).collect();
+    let recent = previous.iter().filter(|it| request.now.since(it.requested) <= RECENT).count();
+    let count = |stage: GrantStage| previous.iter().filter(|it| it.stage == stage).count();
     let rows = html! {
-        @for it in own.iter().take(EARLIER) {
+        @for grant in previous.iter().take(EARLIER) {
             tr {
-                td { (link(&format!("/ui/grants/{}", it.id), &it.id.to_string())) }
-                td { (when(it.requested.0, visit.now)) }
-                td { (it.role) " at " (it.target) }
-                td { (it.reason) }
-                td { (standing(it)) @if let Some(review) = &it.review { " " (review.by) ": " (review.note) } }
+                td { (link(&format!("/ui/grants/{}", grant.id), &grant.id.to_string())) }
+                td { (when(grant.requested.0, request.now)) }
+                td { (grant.role) " at " (grant.target) }
+                td { (grant.reason) }
+                td { (standing(grant)) @if let Some(review) = &grant.review { " " (review.by) ": " (review.note) } }
             }
         }
     };
     html! {
         h2 { "Earlier access of " (row.requester) }
-        @if own.is_empty() { p { "None is on record." } }
+        @if previous.is_empty() { p { "None is on record." } }
         @else {
             p {
-                (own.len()) " on record, " (recent) " in the last 30 days: " (count(GrantStage::Denied)) " denied, "
+                (previous.len()) " on record, " (recent) " in the last 30 days: " (count(GrantStage::Denied)) " denied, "
                 (count(GrantStage::AwaitingReview)) " not reviewed."
             }
             div.records { (table("Earlier requests", &["Grant", "Requested", "Where", "Reason", "State"], &rows)) }
-            @if own.len() > EARLIER { p { "and " (own.len() - EARLIER) " more" } }
+            @if previous.len() > EARLIER { p { "and " (previous.len() - EARLIER) " more" } }
         }
     }
 }
@@ -153,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_list_of_rights_is_cut_and_stays_text() {
+    fn a_long_list_of_rights_is_truncated_and_escaped() {
         let all = (0..RIGHTS + 2).map(|at| format!("SELECT on <t{at:02}>")).collect();
         let shown = rights(Answer::Rights(Arc::new(all))).into_string();
         assert!(

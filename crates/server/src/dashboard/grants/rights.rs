@@ -1,5 +1,7 @@
-//! What a break-glass role may do, as its target says. The state has only fingerprints of rights, so the target is asked while
-//! somebody has to decide, and its answer is kept for a minute. No page waits for it.
+//! Fetches the rights of a break-glass role from its target.
+//!
+//! The state holds only fingerprints of rights, so the target is queried when an approver needs them, and the result
+//! is cached for a minute. Pages never wait for the query.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,21 +10,35 @@ use std::{
 };
 
 use model::name::TargetName;
+use provider_sdk::Fault;
 
-use crate::{reconcile::task, service::context::ServiceContext};
+use crate::{
+    reconcile::task::{self, TaskError},
+    service::context::ServiceContext,
+};
 
 const TTL: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// After this long, an answer is not shown even while a new one is awaited.
+/// A result older than this is discarded, and is not shown even while a new one is being fetched.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 
 #[derive(Clone)]
 pub(super) enum Answer {
     Awaited,
     Rights(Arc<BTreeSet<String>>),
-    /// Targets of this kind do not say.
+    /// The target does not report the rights of this role.
     Untold,
     Failed(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RoleRightsError {
+    #[error("targets are not contacted until the restore is confirmed")]
+    RestoreUnconfirmed,
+    #[error(transparent)]
+    Task(#[from] TaskError),
+    #[error(transparent)]
+    Target(#[from] Fault),
 }
 
 type Answers = BTreeMap<(TargetName, String), (Instant, Answer)>;
@@ -31,21 +47,22 @@ type Answers = BTreeMap<(TargetName, String), (Instant, Answer)>;
 pub(crate) struct RoleRights(Mutex<Answers>);
 
 impl RoleRights {
-    /// The last answer. It asks again when that is too old.
+    /// Returns the cached result, and starts a refresh in the background if it is missing or has expired.
     pub(super) fn of(context: &Arc<ServiceContext>, target: &TargetName, role: &str) -> Answer {
         let key = (target.clone(), role.to_owned());
-        let mut answers = context.role_rights.lock();
-        answers.retain(|_, (asked, _)| asked.elapsed() < FORGOTTEN_AFTER);
-        let last = match answers.get(&key) {
-            Some((asked, answer)) if asked.elapsed() < TTL => return answer.clone(),
-            Some((_, answer)) => answer.clone(),
+        let mut entries = context.role_rights.lock();
+        entries.retain(|_, (updated, _)| updated.elapsed() < FORGOTTEN_AFTER);
+        let last = match entries.get(&key) {
+            Some((updated, status)) if updated.elapsed() < TTL => return status.clone(),
+            Some((_, status)) => status.clone(),
             None => Answer::Awaited,
         };
-        answers.insert(key.clone(), (Instant::now(), last.clone()));
+        entries.insert(key.clone(), (Instant::now(), last.clone()));
         let context = Arc::clone(context);
         tokio::spawn(async move {
-            let answer = ask(&context, &key.0, &key.1).await.unwrap_or_else(Answer::Failed);
-            context.role_rights.lock().insert(key, (Instant::now(), answer));
+            let result = ask(&context, &key.0, &key.1).await;
+            let status = result.unwrap_or_else(|error| Answer::Failed(error.to_string()));
+            context.role_rights.lock().insert(key, (Instant::now(), status));
         });
         last
     }
@@ -55,15 +72,15 @@ impl RoleRights {
     }
 }
 
-async fn ask(context: &ServiceContext, target: &TargetName, role: &str) -> Result<Answer, String> {
+async fn ask(context: &ServiceContext, target: &TargetName, role: &str) -> Result<Answer, RoleRightsError> {
     let state = context.consensus.local();
     if state.is_observing() {
-        return Err("no target is asked until the restore is confirmed".to_owned());
+        return Err(RoleRightsError::RestoreUnconfirmed);
     }
-    let check = task::check(&state, &*context.keys, target, None).map_err(|error| error.to_string())?;
+    let check = task::check(&state, &*context.keys, target, None)?;
     let watched = Some([role.to_owned()].into());
-    let survey = workers::survey(check, watched, Arc::clone(&context.tools), TIMEOUT).await;
-    let accounts = survey.map_err(|fault| fault.message)?.and_then(|survey| survey.accounts);
+    let survey = workers::survey(check, watched, Arc::clone(&context.tools), TIMEOUT).await?;
+    let accounts = survey.and_then(|survey| survey.accounts);
     let rights = accounts.and_then(|mut accounts| accounts.rights.remove(role));
     Ok(rights.map_or(Answer::Untold, |rights| Answer::Rights(Arc::new(rights))))
 }

@@ -1,4 +1,4 @@
-//! What an approver is shown.
+//! Tests of the grant pages.
 
 use model::{
     access::token::Role,
@@ -10,8 +10,8 @@ use model::{
 
 use crate::dashboard::history::tests::Site;
 
-/// Olga was denied `bg-1`, somebody else asked for `bg-2`, and Olga waits for `bg-3`. No kind of target has the provider's name, so
-/// asking it reaches nothing.
+/// Olga's request `bg-1` was denied, another user requested `bg-2`, and Olga's `bg-3` is pending. The target's
+/// provider does not exist, so querying the role's rights fails without opening a connection.
 fn asked_again() -> Site {
     let site = Site::start();
     let target = PutTarget {
@@ -61,7 +61,7 @@ fn asked_again() -> Site {
 async fn an_approver_decides_with_context() {
     let site = asked_again();
     let page = site.read("approver", "/ui/grants/bg-3").await;
-    for said in [
+    for expected in [
         "<dt>Environment</dt><dd><strong>test</strong>",
         "<dt>Owners</dt><dd>team-orders",
         "<dt>Request ends</dt>",
@@ -71,29 +71,29 @@ async fn an_approver_decides_with_context() {
         "<strong>olga</strong> requested break-glass",
         "/ui/do/approve",
     ] {
-        assert!(page.contains(said), "no {said} in {page}");
+        assert!(page.contains(expected), "no {expected} in {page}");
     }
     assert!(!page.contains("unrelated"), "{page}");
-    let answered = async {
+    let query_failed = async {
         while !site.read("approver", "/ui/grants/bg-3").await.contains("The target did not say") {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(30), answered).await.unwrap();
+    tokio::time::timeout(std::time::Duration::from_secs(30), query_failed).await.unwrap();
 }
 
 #[tokio::test]
-async fn those_who_cannot_decide_are_told_why_and_get_no_button() {
+async fn users_who_cannot_decide_see_the_reason_and_no_button() {
     let site = asked_again();
     site.node.issue_within("elsewhere", Role::Approver, None, None, &["production"]);
-    for (reader, why) in [
+    for (reader, reason) in [
         ("olga", "This is your request"),
         ("auditor", "Approvers and admins decide"),
         ("elsewhere", "Your token is limited"),
     ] {
         let page = site.read(reader, "/ui/grants/bg-3").await;
         assert!(
-            page.contains(why) && !page.contains("/ui/do/approve") && !page.contains("The role may"),
+            page.contains(reason) && !page.contains("/ui/do/approve") && !page.contains("The role may"),
             "{page}"
         );
     }
@@ -102,7 +102,7 @@ async fn those_who_cannot_decide_are_told_why_and_get_no_button() {
 }
 
 #[tokio::test]
-async fn what_ended_without_a_review_is_not_called_reviewed() {
+async fn a_grant_that_ended_without_a_review_is_not_labelled_reviewed() {
     let state = asked_again().node.context.consensus.local();
     let ended = Grant { stage: GrantStage::Reviewed, ..state.grants().values().next().unwrap().clone() };
     assert!(super::standing(&ended).into_string().ends_with(" ended</span>"));

@@ -1,5 +1,7 @@
-//! Finds people's records in an audit log that is mostly the work of nodes. A node remembers which objects people have touched in
-//! each block of the log, and a search skips the other blocks. A block that is not indexed yet is read, so the index only saves time.
+//! Finds the records that people made in an audit log that mostly holds records of nodes.
+//!
+//! For each block of the log, the index stores which objects people changed, so that a search can skip the other
+//! blocks. Blocks that are not indexed yet are always read, so the index affects only speed, never results.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher as _},
@@ -15,57 +17,57 @@ use model::{State, audit::AuditRecord, time::Time};
 use super::record::{is_by_person, subject};
 use crate::service::context::ServiceContext;
 
-/// The log unpacks this many records together.
+/// The audit log decodes records in blocks of this size.
 const BLOCK: u64 = 64;
 const INDEX_EVERY: Duration = Duration::from_secs(5);
 
 pub(in crate::dashboard) type Key = u32;
 
-/// It takes 16 bytes for a block and at most 8 for a person's record, a small part of what the log takes.
+/// Uses 16 bytes per block and at most 8 per record made by a person, which is small compared with the log.
 #[derive(Default)]
 pub(crate) struct AuditIndex {
-    /// By block, the sorted keys of people's records; `None` until the block is indexed.
+    /// For each block, the sorted keys of the records made by people. `None` until the block is indexed.
     blocks: RwLock<Vec<Option<Box<[Key]>>>>,
     is_started: AtomicBool,
 }
 
-/// The records that a search can want. Its filter has the last word.
+/// Selects the blocks that a search reads. The search's predicate still decides which records match.
 pub(in crate::dashboard) enum Among {
     All,
     People,
-    /// People's records with one of these keys.
+    /// Records made by people that have one of these keys.
     Keys(Vec<Key>),
 }
 
 pub(in crate::dashboard) struct Search {
     pub(in crate::dashboard) among: Among,
     pub(in crate::dashboard) from: Time,
-    /// The first instant that is not wanted.
+    /// Exclusive.
     pub(in crate::dashboard) until: Time,
-    /// The first sequence that is not wanted.
+    /// An exclusive upper bound for the sequence number.
     pub(in crate::dashboard) before: u64,
     pub(in crate::dashboard) most_found: usize,
-    /// The most records that it reads.
     pub(in crate::dashboard) most_read: u64,
 }
 
 #[derive(Default)]
 pub(in crate::dashboard) struct Found {
-    /// The newest first.
+    /// Newest first.
     pub(in crate::dashboard) records: Vec<AuditRecord>,
-    /// The oldest sequence that was looked at, and its time, if the search stopped before its end.
+    /// If the search hit a limit, the sequence number and time of the oldest record that it examined.
     pub(in crate::dashboard) stopped: Option<(u64, Time)>,
 }
 
 pub(super) fn key(value: impl Hash) -> Key {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
-    // Half of the hash is enough: a collision costs one block that is read in vain.
+    // Half of the hash is enough: a collision only causes one block to be read unnecessarily.
     hasher.finish() as Key
 }
 
 impl AuditIndex {
-    /// Keeps the index up to date from now on. A node whose dashboard nobody opens builds none.
+    /// Starts the task that keeps the index up to date, unless it is running.
+    /// The index is therefore built only on nodes whose dashboard is used.
     pub(super) fn start(context: &Arc<ServiceContext>) {
         if context.audit_index.is_started.swap(true, Ordering::Relaxed) {
             return;
@@ -73,11 +75,12 @@ impl AuditIndex {
         let context = Arc::clone(context);
         tokio::spawn(async move {
             loop {
-                let own = Arc::clone(&context);
-                let fill =
-                    move || own.audit_index.fill(&own.consensus.local(), || own.shutdown.is_cancelled());
+                let shared = Arc::clone(&context);
+                let fill = move || {
+                    shared.audit_index.fill(&shared.consensus.local(), || shared.shutdown.is_cancelled())
+                };
                 if let Err(error) = tokio::task::spawn_blocking(fill).await {
-                    tracing::warn!(%error, "the audit log is not indexed any more");
+                    tracing::warn!(%error, "failed to index the audit log; indexing has stopped");
                     return;
                 }
                 if context.shutdown.run_until_cancelled(tokio::time::sleep(INDEX_EVERY)).await.is_none() {
@@ -87,7 +90,7 @@ impl AuditIndex {
         });
     }
 
-    /// Indexes the complete blocks that are missing, the newest first.
+    /// Indexes all complete blocks that are not indexed yet, newest first.
     pub(in crate::dashboard) fn fill(&self, state: &State, should_stop: impl Fn() -> bool) {
         let complete = ((state.audit_head().sequence + 1) / BLOCK) as usize;
         let missing: Vec<usize> = {
@@ -107,12 +110,12 @@ impl AuditIndex {
         }
     }
 
-    /// Reads backwards. Call it off the threads that serve calls.
+    /// Searches from the newest record to the oldest. This blocks, so run it on the blocking thread pool.
     pub(in crate::dashboard) fn search(
         &self,
         state: &State,
         search: &Search,
-        is_wanted: impl Fn(&AuditRecord) -> bool,
+        is_match: impl Fn(&AuditRecord) -> bool,
     ) -> Found {
         let (first, end) = (first_at(state, search.from), first_at(state, search.until).min(search.before));
         let (mut found, mut read) = (Found::default(), 0);
@@ -128,14 +131,14 @@ impl AuditIndex {
             read += BLOCK;
             let sequences = (block * BLOCK).max(first)..=((block + 1) * BLOCK).min(end) - 1;
             for record in state.audit().range(sequences).rev() {
-                let place = (record.sequence, record.at);
-                if is_wanted(&record) {
+                let position = (record.sequence, record.at);
+                if is_match(&record) {
                     if found.records.len() == search.most_found {
                         return Found { stopped: Some(oldest), ..found };
                     }
                     found.records.push(record);
                 }
-                oldest = place;
+                oldest = position;
             }
         }
         found
@@ -147,12 +150,14 @@ impl AuditIndex {
             (None, _) | (_, Among::All) => true,
             (Some([]), _) => false,
             (Some(_), Among::People) => true,
-            (Some(keys), Among::Keys(wanted)) => wanted.iter().any(|key| keys.binary_search(key).is_ok()),
+            (Some(keys), Among::Keys(search_keys)) => {
+                search_keys.iter().any(|key| keys.binary_search(key).is_ok())
+            }
         })
     }
 }
 
-/// The sequence of the first record at or after `at`. The times of records never go back.
+/// Returns the sequence number of the first record at or after `at`. Record times never decrease.
 fn first_at(state: &State, at: Time) -> u64 {
     let (mut low, mut high) = (1, state.audit_head().sequence + 1);
     if at > state.now() {

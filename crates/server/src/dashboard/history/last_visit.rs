@@ -1,4 +1,4 @@
-//! Remembers in a cookie when the reader was last here, so that it holds across restarts of the node.
+//! Tracks the time of the user's last visit. It is stored in a cookie so that it survives node restarts.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use crate::dashboard::{
     request::{self, PageRequest},
 };
 
-/// A pause of this length ends a visit.
+/// A visit ends after this much inactivity.
 const PAUSE: Span = Span::minutes(30);
 const COOKIE_TTL: Duration = Duration::from_secs(90 * 86_400);
 
-/// Notes each page that a person opens. Live refreshes do not count: nobody may be looking.
-pub(in crate::dashboard) async fn remember(visit: PageRequest, request: Request, next: Next) -> Response {
-    let is_opened = !visit.is_posted && !visit.renews;
+/// Middleware that records the time of each page view. Live refreshes do not count, because the user may be away.
+pub(in crate::dashboard) async fn remember(page: PageRequest, request: Request, next: Next) -> Response {
+    let is_page_view = !page.is_posted && !page.renews;
     let mut response = next.run(request).await;
-    if is_opened {
-        let value = format!("{}.{}", ended(&visit).unwrap_or_default().0, visit.now.0);
-        let cookie = request::set(visit.context(), &name(&visit), &value, HOME, "Strict", COOKIE_TTL);
+    if is_page_view {
+        let value = format!("{}.{}", ended(&page).unwrap_or_default().0, page.now.0);
+        let cookie = request::set(page.context(), &name(&page), &value, HOME, "Strict", COOKIE_TTL);
         if let Some(cookie) = cookie {
             response.headers_mut().append(header::SET_COOKIE, cookie);
         }
@@ -29,15 +29,15 @@ pub(in crate::dashboard) async fn remember(visit: PageRequest, request: Request,
     response
 }
 
-/// When the visit before this one ended; `None` during the first.
-pub(super) fn ended(visit: &PageRequest) -> Option<Time> {
-    let (earlier, latest) = visit.cookie(&name(visit))?.split_once('.')?;
+/// Returns when the previous visit ended, or `None` during the first visit.
+pub(super) fn ended(request: &PageRequest) -> Option<Time> {
+    let (earlier, latest) = request.cookie(&name(request))?.split_once('.')?;
     let (earlier, latest) = (Time(earlier.parse().ok()?), Time(latest.parse().ok()?));
-    let ended = if visit.now.since(latest) > PAUSE { latest } else { earlier };
-    (Time(1)..=visit.now).contains(&ended).then_some(ended)
+    let ended = if request.now.since(latest) > PAUSE { latest } else { earlier };
+    (Time(1)..=request.now).contains(&ended).then_some(ended)
 }
 
-/// People who share a browser each have their own.
-fn name(visit: &PageRequest) -> String {
-    request::cookie_name(visit.context(), &format!("seen-{:x}", key(&visit.caller.principal)))
+/// The name includes a hash of the principal, so that users who share a browser have separate cookies.
+fn name(request: &PageRequest) -> String {
+    request::cookie_name(request.context(), &format!("seen-{:x}", key(&request.caller.principal)))
 }

@@ -1,4 +1,4 @@
-//! Reads one audit record: whether a person made it, what it is about, and how to say it.
+//! Interprets and renders a single audit record: whether a person made it, and which object it is about.
 
 use std::borrow::Cow;
 
@@ -14,7 +14,7 @@ use model::{
 
 use crate::dashboard::components::badge;
 
-/// What only programs do. It decides where the token of a record is gone.
+/// Actions that only machines perform. Used to classify a record whose token no longer exists.
 const ROUTINE: [&str; 10] = [
     "lease.issue",
     "lease.renew",
@@ -28,7 +28,7 @@ const ROUTINE: [&str; 10] = [
     "worker.enroll",
 ];
 
-/// What follows the name of the person, and precedes the object.
+/// The phrase for each action, shown between the person's name and the object.
 const VERBS: [(&str, &str); 28] = [
     ("schedule.pause", "paused"),
     ("schedule.resume", "resumed"),
@@ -60,21 +60,21 @@ const VERBS: [(&str, &str); 28] = [
     ("token.revoke", "revoked"),
 ];
 
-/// False for nodes, consumers, workloads and other programs.
+/// Whether a person made the record, as opposed to a node, consumer, workload or other machine.
 pub(in crate::dashboard) fn is_by_person(state: &State, record: &AuditRecord) -> bool {
     let (principal, token) = who(&record.actor);
     if principal == "system" || principal.starts_with("node-") {
         return false;
     }
     let token = token.unwrap_or(principal).parse().ok().and_then(|name| state.tokens().get(&name));
-    // A later token of the same name says nothing about this record.
+    // Ignore a token that was issued later under the same name.
     match token.filter(|token| token.principal == principal && token.issued <= record.at) {
         Some(token) => matches!(token.role, Role::Admin | Role::Operator | Role::Approver | Role::Auditor),
         None => !ROUTINE.contains(&record.action.as_str()),
     }
 }
 
-/// The object with a page that `object` is, or is a part of: `credential/db` for `version/db@3`.
+/// Returns the object whose page covers `object`, such as `credential/db` for `version/db@3`.
 pub(super) fn subject(object: &str) -> Cow<'_, str> {
     let end = object.match_indices(['/', '@']).nth(1).map_or(object.len(), |(at, _)| at);
     match object[..end].split_once('/') {
@@ -84,7 +84,7 @@ pub(super) fn subject(object: &str) -> Cow<'_, str> {
     }
 }
 
-/// The action in words; as the log has it where there are none, or where it was refused.
+/// Returns the phrase for the record's action, or the raw action name if it has no phrase or was refused.
 pub(in crate::dashboard) fn verb(record: &AuditRecord) -> &str {
     let action = record.action.as_str();
     if record.refused.is_some() {
@@ -93,11 +93,11 @@ pub(in crate::dashboard) fn verb(record: &AuditRecord) -> &str {
     match action.rsplit_once('.') {
         Some((_, "put")) => "declared",
         Some((_, "remove")) => "removed",
-        _ => VERBS.iter().find(|(known, _)| *known == action).map_or(action, |(_, verb)| verb),
+        _ => VERBS.iter().find(|(name, _)| *name == action).map_or(action, |(_, verb)| verb),
     }
 }
 
-/// What a number such as `rot-7` stands for, while the state knows it.
+/// Describes the object behind an ID such as `rot-7`, if it is still in the state.
 pub(in crate::dashboard) fn meaning(state: &State, object: &str) -> Option<String> {
     match object.split_once('/')? {
         ("rotation", id) => Some(format!("of {}", state.rotations().get(&id.parse().ok()?)?.credential)),
@@ -110,7 +110,7 @@ pub(in crate::dashboard) fn meaning(state: &State, object: &str) -> Option<Strin
     }
 }
 
-/// What was done, and to what.
+/// Renders the record's action and its object.
 pub(in crate::dashboard) fn deed(state: &State, record: &AuditRecord) -> Markup {
     html! {
         @if let Some(code) = &record.refused { (badge(Tone::Bad, &format!("refused: {code}"))) " " }
@@ -119,13 +119,13 @@ pub(in crate::dashboard) fn deed(state: &State, record: &AuditRecord) -> Markup 
             Some(page) => a href=(page) { (record.object) },
             None => (record.object),
         }
-        @if let Some(meaning) = meaning(state, &record.object) { " " small { (meaning) } }
+        @if let Some(description) = meaning(state, &record.object) { " " small { (description) } }
     }
 }
 
-/// The detail, with links to the rotations, revocations and grants that it names.
+/// Renders a record's detail text, linking the IDs of rotations, revocations and grants.
 pub(in crate::dashboard) fn detail(state: &State, text: &str) -> Markup {
-    let is_gap = |c: char| !c.is_alphanumeric() && c != '-';
+    let is_separator = |c: char| !c.is_alphanumeric() && c != '-';
     let page = |word: &str| {
         let kind = match word.split_once('-')?.0 {
             "rot" => "rotation",
@@ -136,8 +136,8 @@ pub(in crate::dashboard) fn detail(state: &State, text: &str) -> Markup {
         page_of(state, &format!("{kind}/{word}"))
     };
     html! {
-        @for piece in text.split_inclusive(is_gap) {
-            @let word = piece.trim_end_matches(is_gap);
+        @for piece in text.split_inclusive(is_separator) {
+            @let word = piece.trim_end_matches(is_separator);
             @match page(word) {
                 Some(page) => { a href=(page) { (word) } (piece[word.len()..]) },
                 None => (piece),
@@ -146,10 +146,10 @@ pub(in crate::dashboard) fn detail(state: &State, text: &str) -> Markup {
     }
 }
 
-/// `None` where the object has no page, or is gone.
+/// Returns the URL of the object's page, or `None` if it has no page or no longer exists.
 fn page_of(state: &State, object: &str) -> Option<String> {
     let (noun, name) = object.split_once('/')?;
-    let (place, exists) = match noun {
+    let (segment, exists) = match noun {
         "rotation" => ("rotations".to_owned(), state.rotations().contains(&name.parse::<RotationId>().ok()?)),
         "revocation" => {
             ("revocations".to_owned(), state.revocations().contains(&name.parse::<RevocationId>().ok()?))
@@ -163,5 +163,5 @@ fn page_of(state: &State, object: &str) -> Option<String> {
             (kind.plural(), kind.contains(state, name).ok()?)
         }
     };
-    exists.then(|| format!("/ui/{place}/{name}"))
+    exists.then(|| format!("/ui/{segment}/{name}"))
 }

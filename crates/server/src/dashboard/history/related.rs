@@ -1,4 +1,4 @@
-//! Which audit records belong to the history of an object, and which of them a reader may see.
+//! Decides which audit records belong to an object's history, and which of them a user may see.
 
 use std::collections::BTreeSet;
 
@@ -18,19 +18,20 @@ use super::{
     record::{is_by_person, subject},
 };
 
-/// Beside resources, the objects that everyone with a page may read.
+/// Object kinds, in addition to resources, whose history every dashboard user may read.
 const READABLE: [&str; 7] = ["rotation", "revocation", "grant", "credentials", "finding", "task", "owner"];
 
 pub(in crate::dashboard) struct Related {
     objects: BTreeSet<String>,
-    /// Records that are about another object, by their time and that object: a grant begins with a request at its target.
+    /// The time and object of records that belong to this history but name another object. For example, the request
+    /// that creates a grant is recorded against its target.
     origins: BTreeSet<(Time, String)>,
-    /// Nothing of it is older.
+    /// No related record is older than this.
     pub(in crate::dashboard) began: Time,
 }
 
 impl Related {
-    /// It scans tables: call it off the threads that serve calls.
+    /// Collects what is related to `object`. This scans tables, so run it on the blocking thread pool.
     pub(in crate::dashboard) fn to(state: &State, object: &str) -> Self {
         let object = subject(object).into_owned();
         let mut related = Self { objects: BTreeSet::new(), origins: BTreeSet::new(), began: Time(0) };
@@ -49,13 +50,13 @@ impl Related {
         Among::Keys(objects.chain(self.origins.iter().map(|(at, _)| key(at))).collect())
     }
 
-    /// `None` when the state does not know the object.
+    /// Returns `None` if the object is not in the state.
     fn add(&mut self, state: &State, object: &str) -> Option<()> {
         match object.split_once('/')? {
             ("credential", name) => self.add_credential(state, &name.parse().ok()?),
             ("identity", name) => {
-                let own = Subject::Identity(name.parse().ok()?);
-                self.add_revocations(state.revocations().values().filter(|row| row.subject == own));
+                let identity = Subject::Identity(name.parse().ok()?);
+                self.add_revocations(state.revocations().values().filter(|row| row.subject == identity));
             }
             ("rotation", id) => self.add_rotation(state, state.rotations().get(&id.parse().ok()?)?),
             ("revocation", id) => {
@@ -69,7 +70,7 @@ impl Related {
                 let row = state.grants().get(&id.parse::<GrantId>().ok()?)?;
                 let identity = row.lease.as_ref().map(|lease| format!("identity/{}", lease.identity));
                 self.began = row.requested;
-                // A lease also ends with its task, or with all of its identity.
+                // A lease can also be ended together with its task, or with all leases of its identity.
                 if let (Some(lease), Some(identity), Some((_, at))) = (&row.lease, &identity, &row.ended) {
                     self.origins.extend([(*at, identity.clone()), (*at, format!("task/{}", lease.task))]);
                 }
@@ -93,8 +94,8 @@ impl Related {
         if let Cause::Triggered { schedule } = &row.cause {
             self.origins.insert((row.started, format!("schedule/{schedule}")));
         }
-        let lasted = row.started..=row.ended.unwrap_or(Time::MAX);
-        self.add_revocations(revocations_of(state, &row.credential).filter(|it| lasted.contains(&it.at)));
+        let lifetime = row.started..=row.ended.unwrap_or(Time::MAX);
+        self.add_revocations(revocations_of(state, &row.credential).filter(|it| lifetime.contains(&it.at)));
     }
 
     fn add_revocations<'a>(&mut self, rows: impl Iterator<Item = &'a Revocation>) {
@@ -115,8 +116,9 @@ fn revocations_of<'a>(state: &'a State, name: &'a CredentialName) -> impl Iterat
     })
 }
 
-/// Whether the holder of `token` sees the record outside of the audit log: changes that people made to what has a page. Refusals,
-/// reads of secrets, tokens, certificates, keys and nodes are for those who may read the log.
+/// Whether the holder of `token` may see the record outside the audit log page. This is true only for changes that
+/// people made to objects that have a page. Refusals, secret reads and records about tokens, certificates, keys and
+/// nodes require permission to read the audit log.
 pub(super) fn is_shown(state: &State, token: &Token, record: &AuditRecord) -> bool {
     let object = subject(&record.object);
     let Some((noun, name)) = object.split_once('/') else { return false };
@@ -127,7 +129,7 @@ pub(super) fn is_shown(state: &State, token: &Token, record: &AuditRecord) -> bo
         && (token.is_unlimited() || is_within(state, token, noun, name) == Some(true))
 }
 
-/// Whether the object is within the limits of the token; `None` where it is gone or has no owner.
+/// Whether the object is within the token's limits. `None` if it no longer exists or has no owner.
 fn is_within(state: &State, token: &Token, noun: &str, name: &str) -> Option<bool> {
     let is_in = |list: &[String], text: &str| {
         list.is_empty() || list.iter().any(|one| one.to_lowercase() == text.to_lowercase())
@@ -157,7 +159,7 @@ fn is_within(state: &State, token: &Token, noun: &str, name: &str) -> Option<boo
             let (noun, name) = revoked.split_once('/')?;
             is_within(state, token, noun, name)
         }
-        // The record names them all, so all must be within.
+        // The record names all of the credentials, so all of them must be within the limits.
         "credentials" => {
             Some(name.split(',').all(|name| name.parse().is_ok_and(|name| credential(&name) == Some(true))))
         }

@@ -1,4 +1,4 @@
-//! The history of objects, and a small site for the tests of the audit, evidence and grant pages.
+//! Tests of object histories, and a fixture that the audit, evidence and grant tests share.
 
 use axum::{
     Router,
@@ -46,13 +46,13 @@ async fn an_operator_sees_who_changed_an_object_and_why_and_nothing_else_of_the_
     site.act("admin", LockIdentity { name: "orders".parse().unwrap(), reason: "laptop stolen".into() });
 
     let credential = site.part("operator", "/ui/credentials/orders-db", "history").await;
-    for said in [
+    for expected in [
         "<strong>olga</strong> paused",
         "&lt;b&gt;maintenance",
         "<strong>admin</strong> locked",
         "laptop stolen",
     ] {
-        assert!(credential.contains(said), "no {said} in {credential}");
+        assert!(credential.contains(expected), "no {expected} in {credential}");
     }
     for hidden in ["mallory", "read the secret", "other-db", "/ui/audit"] {
         assert!(!credential.contains(hidden), "{hidden} in {credential}");
@@ -71,7 +71,7 @@ async fn an_operator_sees_who_changed_an_object_and_why_and_nothing_else_of_the_
 }
 
 #[tokio::test]
-async fn a_limited_token_sees_the_history_of_its_own_only() {
+async fn a_limited_token_sees_only_history_within_its_limits() {
     let site = Site::start();
     site.node.issue_within("own", Role::Operator, None, None, &["test"]);
     site.node.issue_within("other", Role::Operator, None, None, &["production"]);
@@ -82,7 +82,7 @@ async fn a_limited_token_sees_the_history_of_its_own_only() {
 }
 
 #[tokio::test]
-async fn the_first_page_tells_what_others_did_since_the_last_visit() {
+async fn the_home_page_shows_what_others_did_since_the_last_visit() {
     let site = Site::start();
     site.pause("olga", "before the visit");
     let first = site.ask("operator", "/ui/cluster", "").await;
@@ -102,7 +102,7 @@ async fn the_first_page_tells_what_others_did_since_the_last_visit() {
 }
 
 #[tokio::test]
-async fn a_search_is_bounded_and_the_index_lets_it_pass_over_the_records_of_nodes() {
+async fn a_search_is_bounded_and_the_index_skips_records_of_nodes() {
     let site = Site::start();
     site.pause("olga", "long ago");
     site.refuse("node-1", "credential/orders-db", 2 * READ as usize);
@@ -128,7 +128,8 @@ async fn a_search_is_bounded_and_the_index_lets_it_pass_over_the_records_of_node
     }
 }
 
-/// Credentials `orders-db` and `other-db` of identity `orders`, a schedule `nightly` for the first, and an operator `olga`.
+/// A node with the credentials `orders-db` and `other-db` of identity `orders`, a schedule `nightly` for the first,
+/// and an operator `olga`.
 pub(in crate::dashboard) struct Site {
     pub(in crate::dashboard) node: Node,
     pages: Router,
@@ -169,7 +170,7 @@ impl Site {
         );
     }
 
-    /// Writes so many records of refusals.
+    /// Appends `records` refusals to the audit log.
     pub(in crate::dashboard) fn refuse(&self, actor: &str, object: &str, records: usize) {
         let (action, code) = ("resource.remove".to_owned(), "permission_denied".to_owned());
         let refusal = EdgeRefusal { actor: actor.into(), action, object: object.into(), code, count: 1 };

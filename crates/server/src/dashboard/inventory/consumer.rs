@@ -1,4 +1,4 @@
-//! The page of one consumer: what it has not acted on, and what can be done about it.
+//! The detail page of a consumer: its outstanding events and the available actions.
 
 use api::{document::Tone, resource::Kind};
 use maud::{Markup, html};
@@ -16,7 +16,7 @@ use crate::dashboard::{
     request::PageRequest,
 };
 
-/// The worst first.
+/// The status of an outstanding event, ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Answer {
     Failed,
@@ -25,7 +25,7 @@ enum Answer {
 }
 
 impl Answer {
-    /// Only a required consumer is overdue, as in the findings.
+    /// As in the findings, only a required consumer can be overdue.
     fn of(row: &Consumer, event: &Event, now: Time) -> Self {
         match (row.failed.contains_key(&event.revision), row.required && row.deadline(event) <= now) {
             (true, _) => Self::Failed,
@@ -43,33 +43,33 @@ impl Answer {
     }
 }
 
-/// A badge if it has failed to act on an event, or is overdue with one.
+/// Returns a badge if the consumer has failed on an event or is overdue with one.
 pub(super) fn trouble(state: &State, row: &Consumer, now: Time) -> Option<Markup> {
     let worst = state.outstanding_of(row).map(|event| Answer::of(row, event, now)).min()?;
     (worst != Answer::Pending).then(|| worst.badge())
 }
 
-pub(super) fn show(visit: &PageRequest, state: &State, row: &Consumer) -> Markup {
+pub(super) fn show(request: &PageRequest, state: &State, row: &Consumer) -> Markup {
     let name = row.name.as_str();
-    let mut open: Vec<&Event> = state.outstanding_of(row).collect();
-    open.sort_by_cached_key(|event| (Answer::of(row, event, visit.now), event.revocation.is_none()));
-    let may_waive = is_offered(visit, state, Change::Waive, name);
-    let heads = ["Event", "What", "Answer", "Since", "Due"].into_iter().chain(may_waive.then_some("Waive"));
+    let mut outstanding: Vec<&Event> = state.outstanding_of(row).collect();
+    outstanding.sort_by_cached_key(|event| (Answer::of(row, event, request.now), event.revocation.is_none()));
+    let may_waive = is_offered(request, state, Change::Waive, name);
+    let headers = ["Event", "What", "Answer", "Since", "Due"].into_iter().chain(may_waive.then_some("Waive"));
     let rows = html! {
-        @for event in open.iter().take(BESIDE) {
+        @for event in outstanding.iter().take(BESIDE) {
             tr id={ "event-" (event.revision) } {
                 th scope="row" { (event.revision) }
                 td { (subject(event)) }
                 td {
                     div {
-                        (Answer::of(row, event, visit.now).badge())
+                        (Answer::of(row, event, request.now).badge())
                         @if let Some(reason) = row.failed.get(&event.revision) { span.below { (reason) } }
                     }
                 }
-                td { (when(event.at.0, visit.now)) }
-                td { (when(row.deadline(event).0, visit.now)) }
+                td { (when(event.at.0, request.now)) }
+                td { (when(row.deadline(event).0, request.now)) }
                 @if may_waive {
-                    td { (form(visit, Change::Waive, name, &html! { input type="hidden" name="revision" value=(event.revision); })) }
+                    td { (form(request, Change::Waive, name, &html! { input type="hidden" name="revision" value=(event.revision); })) }
                 }
             }
         }
@@ -77,7 +77,7 @@ pub(super) fn show(visit: &PageRequest, state: &State, row: &Consumer) -> Markup
     let waived: Vec<String> = row.waived.iter().rev().take(BESIDE).map(u64::to_string).collect();
     html! {
         dl id="facts" {
-            dt { "Last answer" } dd { (when(row.last_answer.map_or(0, |at| at.0), visit.now)) }
+            dt { "Last answer" } dd { (when(row.last_answer.map_or(0, |at| at.0), request.now)) }
             @if !row.silence.contact.is_empty() { dt { "Contact" } dd { (row.silence.contact) } }
             @if !row.undelivered.is_empty() { dt { "Delivery" } dd { (badge(Tone::Bad, "not delivered")) " " (row.undelivered) } }
             @if !waived.is_empty() {
@@ -85,12 +85,12 @@ pub(super) fn show(visit: &PageRequest, state: &State, row: &Consumer) -> Markup
                 dd { (waived.join(", ")) @if row.waived.len() > BESIDE { " and " (row.waived.len() - BESIDE) " more" } }
             }
         }
-        @if open.is_empty() { p { "No events are pending." } }
+        @if outstanding.is_empty() { p { "No events are pending." } }
         @else {
-            @if row.channel.webhook().is_some() { div.actions id="actions" { (button(visit, Change::Wake, name)) } }
+            @if row.channel.webhook().is_some() { div.actions id="actions" { (button(request, Change::Wake, name)) } }
             h2 { "Unacknowledged events" }
-            (table("Events that it has not acted on, the worst first", &heads.collect::<Vec<_>>(), &rows))
-            @if open.len() > BESIDE { p { "and " (open.len() - BESIDE) " more" } }
+            (table("Events that it has not acted on, the worst first", &headers.collect::<Vec<_>>(), &rows))
+            @if outstanding.len() > BESIDE { p { "and " (outstanding.len() - BESIDE) " more" } }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The page of one credential.
+//! The detail page of a credential.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,37 +20,37 @@ use crate::dashboard::{
     search::{self, credentials::Holds},
 };
 
-/// Versions and rotations that are shown unasked.
+/// The number of versions and rotations shown by default.
 const FEW: usize = 5;
 const MOST_VERSIONS: usize = 200;
 
 pub(super) async fn show(
-    visit: &PageRequest,
+    request: &PageRequest,
     state: &Arc<State>,
     row: &Credential,
 ) -> Result<Markup, PageError> {
     let name = row.name.clone();
-    let (past, more) = search::scan(state, move |state| {
+    let (recent, more) = search::scan(state, move |state| {
         let mut all = state.rotations().values().rev().filter(|it| it.credential == name);
-        let past: Vec<v1::Rotation> =
+        let recent: Vec<v1::Rotation> =
             all.by_ref().take(FEW).map(|it| api::document::rotation::to_wire(state, it)).collect();
-        (past, all.count())
+        (recent, all.count())
     })
     .await?;
     Ok(html! {
-        (facts(visit, state, row))
+        (facts(request, state, row))
         div.actions id="actions" {
-            @if let Some(schedule) = state.schedule_of(&row.name) { (steer(visit, schedule)) }
-            (check(visit, Kind::Credential, row.name.as_str()))
-            (guarded(visit, Change::Revoke, row.name.as_str(), "Revoke it"))
+            @if let Some(schedule) = state.schedule_of(&row.name) { (steer(request, schedule)) }
+            (check(request, Kind::Credential, row.name.as_str()))
+            (guarded(request, Change::Revoke, row.name.as_str(), "Revoke it"))
         }
-        (versions(visit, state, row))
-        @if !past.is_empty() { h2 { "Rotations" } (history(&past, visit)) }
+        (versions(request, state, row))
+        @if !recent.is_empty() { h2 { "Rotations" } (history(&recent, request)) }
         @if more > 0 { p { a href={ "/ui/rotations?credential=" (row.name) } { "and " (more) " more" } } }
     })
 }
 
-fn facts(visit: &PageRequest, state: &State, row: &Credential) -> Markup {
+fn facts(request: &PageRequest, state: &State, row: &Credential) -> Markup {
     let (schedule, identity) = (state.schedule_of(&row.name), state.identities().get(&row.identity));
     let workloads: BTreeSet<&str> =
         row.workloads.iter().chain(identity.map(|it| &it.workload)).map(String::as_str).collect();
@@ -68,12 +68,12 @@ fn facts(visit: &PageRequest, state: &State, row: &Credential) -> Markup {
             dt { "State" } dd { (credentials::standing(state, &Holds::of(state), row)) }
             @for it in holds.take(FEW) {
                 dt { "On hold" }
-                dd { (hold(visit, it)) " Consumers cannot read it, and its schedule waits until the hold is lifted." }
+                dd { (hold(request, it)) " Consumers cannot read it, and its schedule waits until the hold is lifted." }
             }
-            dt { "Age" } dd { (credentials::age(state, row, visit.now)) }
+            dt { "Age" } dd { (credentials::age(state, row, request.now)) }
             dt { "Next rotation" }
             dd {
-                (credentials::next(schedule, visit.now))
+                (credentials::next(schedule, request.now))
                 @if let Some(it) = schedule {
                     @if let Some(reason) = &it.paused { " " q { (reason) } }
                     ", schedule " (resource(Kind::Schedule, it.name.as_str()))
@@ -96,22 +96,22 @@ fn facts(visit: &PageRequest, state: &State, row: &Credential) -> Markup {
     }
 }
 
-/// The newest versions, and all that still log in.
-fn versions(visit: &PageRequest, state: &State, row: &Credential) -> Markup {
-    let wants_all = visit.asked("versions") == "all";
-    let most = if wants_all { MOST_VERSIONS } else { FEW };
+/// Renders the newest versions, and all older ones that are still valid.
+fn versions(request: &PageRequest, state: &State, row: &Credential) -> Markup {
+    let show_all = request.asked("versions") == "all";
+    let limit = if show_all { MOST_VERSIONS } else { FEW };
     let all = || state.versions_of(&row.name).rev();
     let shown: Vec<&Version> =
-        all().enumerate().filter(|(at, it)| *at < most || it.state.is_live()).map(|(_, it)| it).collect();
+        all().enumerate().filter(|(at, it)| *at < limit || it.state.is_live()).map(|(_, it)| it).collect();
     let more = all().count() - shown.len();
     let rows = html! {
-        @for it in &shown {
-            tr id={ "version-" (it.number) } {
-                th scope="row" { "v" (it.number) }
-                td { (badge(if it.state == VersionState::Active { Tone::Good } else { Tone::Plain }, it.state.as_str())) }
-                td { (it.principal) }
-                td { (when(it.created.0, visit.now)) }
-                td { (test_login(visit, state, it)) }
+        @for version in &shown {
+            tr id={ "version-" (version.number) } {
+                th scope="row" { "v" (version.number) }
+                td { (badge(if version.state == VersionState::Active { Tone::Good } else { Tone::Plain }, version.state.as_str())) }
+                td { (version.principal) }
+                td { (when(version.created.0, request.now)) }
+                td { (test_login(request, state, version)) }
             }
         }
     };
@@ -120,18 +120,18 @@ fn versions(visit: &PageRequest, state: &State, row: &Credential) -> Markup {
             h2 { "Versions" }
             (table("Versions, the newest first", &["Version", "State", "User", "Made", "Test login"], &rows))
         }
-        @if more > 0 && wants_all { p { "and " (more) " more" } }
+        @if more > 0 && show_all { p { "and " (more) " more" } }
         @else if more > 0 { p { a href={ "/ui/credentials/" (row.name) "?versions=all" } { "and " (more) " more" } } }
     }
 }
 
-fn test_login(visit: &PageRequest, state: &State, row: &Version) -> Markup {
+fn test_login(request: &PageRequest, state: &State, row: &Version) -> Markup {
     let after_restore = state.login_checks().get(&(row.credential.clone(), row.number));
     html! {
         div {
             @match (row.refused, row.verified) {
-                (Some(at), _) => { "refused " (when(at.0, visit.now)) },
-                (None, Some(at)) => { "worked " (when(at.0, visit.now)) },
+                (Some(at), _) => { "refused " (when(at.0, request.now)) },
+                (None, Some(at)) => { "worked " (when(at.0, request.now)) },
                 (None, None) => "none yet",
             }
             @for it in row.places.iter().map(v1::AtPlace::from) { small.below { (it.place) ": " (it.found) " " (it.note) } }

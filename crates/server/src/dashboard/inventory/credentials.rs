@@ -26,53 +26,53 @@ use crate::{
     },
 };
 
-/// Credentials on the page of a target or identity.
+/// Maximum number of credentials on the page of a target or identity.
 const BESIDE: usize = 10;
-/// A calendar is read for this many gaps, which shows the weekend of one that runs on weekdays.
+/// The number of upcoming gaps used to find a schedule's interval. Seven include the weekend of a weekday schedule.
 const GAPS: usize = 7;
-/// Where the mark for the schedule's interval stands in the bar of the age, and where the bar ends.
+/// The x position of the interval marker in the age bar, and the bar's width.
 const MARK: u64 = 64;
 const BAR: u64 = 96;
 const HEADS: [&str; 7] = ["Credential", "State", "Age", "Next rotation", "Owner", "Target", "Consumers"];
 
-pub(super) async fn list(visit: &PageRequest, state: &Arc<State>) -> Page {
-    let (filter, order) = (SearchFilter::of(visit, state)?, Order::named(visit.asked("sort")));
+pub(super) async fn list(request: &PageRequest, state: &Arc<State>) -> Page {
+    let (filter, order) = (SearchFilter::of(request, state)?, Order::named(request.asked("sort")));
     let window = Window {
-        skip: visit.asked("from").parse().unwrap_or_default(),
-        after: visit.asked("after").to_owned(),
+        skip: request.asked("from").parse().unwrap_or_default(),
+        after: request.asked("after").to_owned(),
         take: MOST_AT_ONCE,
     };
     let found = search::scan(state, move |state| find(state, &filter, order, &window)).await?;
     let shown = &found.names[..found.names.len().min(ROWS)];
-    let may_change = visit.may(Action::ControlSchedule);
-    let rows = rows(visit, state, shown, may_change);
+    let may_change = request.may(Action::ControlSchedule);
+    let rows = rows(request, state, shown, may_change);
     let all = state.credentials().len();
     let body = html! {
-        (search::form_of(visit, Kind::Credential, &[("state", "State", &STATES)]))
-        @if shown.is_empty() { (search::nothing(visit, state, Kind::Credential)) }
+        (search::form_of(request, Kind::Credential, &[("state", "State", &STATES)]))
+        @if shown.is_empty() { (search::nothing(request, state, Kind::Credential)) }
         @else {
             div.list-head {
                 p id="count" {
                     strong { (found.total) } @if found.total < all { " of " (all) }
                     @if all == 1 { " credential" } @else { " credentials" }
                 }
-                (sorting(visit, order))
+                (sorting(request, order))
             }
-            @if may_change { (selection(visit, &found, &rows)) } @else { (rows) }
-            (paging(visit, &found, shown.len()))
+            @if may_change { (selection(request, &found, &rows)) } @else { (rows) }
+            (paging(request, &found, shown.len()))
         }
     };
-    page(visit, "Credentials", &body)
+    page(request, "Credentials", &body)
 }
 
-/// The credentials at a target or of an identity, the worst first.
+/// Renders the credentials of a target or identity, worst state first.
 pub(super) async fn below(
-    visit: &PageRequest,
+    request: &PageRequest,
     state: &Arc<State>,
     kind: Kind,
     name: &str,
 ) -> Result<Markup, PageError> {
-    let filter = SearchFilter::below(visit, state, kind, name);
+    let filter = SearchFilter::below(request, state, kind, name);
     let window = Window { skip: 0, after: String::new(), take: BESIDE };
     let found =
         search::scan(state, move |state| find(state, &filter, Order::named("state"), &window)).await?;
@@ -80,7 +80,7 @@ pub(super) async fn below(
     Ok(html! {
         h2 { "Credentials" }
         @if found.total == 0 { p { "None." } } @else {
-            (rows(visit, state, &found.names, false))
+            (rows(request, state, &found.names, false))
             p {
                 a href={ "/ui/credentials?" (kind.as_str()) "=" (name) "&sort=state" } {
                     @if more > 0 { "and " (more) " more" } @else { "Open them in the list" }
@@ -90,17 +90,17 @@ pub(super) async fn below(
     })
 }
 
-fn sorting(visit: &PageRequest, order: Order) -> Markup {
+fn sorting(request: &PageRequest, order: Order) -> Markup {
     html! {
         p.sorting {
             "Sort by "
             @for (column, name) in Column::ALL {
-                @let is_here = column == order.column;
-                @let next = if is_here && !order.is_reversed { format!("-{name}") } else { name.to_owned() };
-                a href=(address_with(visit, &[("sort", &next)])) aria-current=[is_here.then_some("true")] {
+                @let is_current = column == order.column;
+                @let next = if is_current && !order.is_reversed { format!("-{name}") } else { name.to_owned() };
+                a href=(address_with(request, &[("sort", &next)])) aria-current=[is_current.then_some("true")] {
                     (name)
-                    @if is_here && order.is_reversed { span aria-hidden="true" { " ↑" } span.hidden { ", reversed" } }
-                    @else if is_here { span aria-hidden="true" { " ↓" } }
+                    @if is_current && order.is_reversed { span aria-hidden="true" { " ↑" } span.hidden { ", reversed" } }
+                    @else if is_current { span aria-hidden="true" { " ↓" } }
                 }
                 " "
             }
@@ -108,40 +108,40 @@ fn sorting(visit: &PageRequest, order: Order) -> Markup {
     }
 }
 
-/// The table as a form, with the buttons for what is ticked.
-fn selection(visit: &PageRequest, found: &Matches, table: &Markup) -> Markup {
-    let is_whole = found.names.len() == found.total;
+/// Wraps the table in a form with bulk actions for the selected rows.
+fn selection(request: &PageRequest, found: &Matches, table: &Markup) -> Markup {
+    let has_all_matches = found.names.len() == found.total;
     let all: Vec<&str> = found
         .names
         .iter()
-        .take(if is_whole { found.total } else { ROWS })
+        .take(if has_all_matches { found.total } else { ROWS })
         .map(CredentialName::as_str)
         .collect();
-    let tick_all = html! {
+    let select_all = html! {
         label {
             input type="checkbox" id="all" name="credential" value=(all.join(" "));
-            " All " (all.len()) @if !is_whole { " on this page" }
+            " All " (all.len()) @if !has_all_matches { " on this page" }
         }
     };
     let offered = [Change::Trigger, Change::Pause, Change::Resume, Change::Revoke];
-    changes::for_ticked(visit, &offered, &tick_all, table)
+    changes::for_ticked(request, &offered, &select_all, table)
 }
 
-fn paging(visit: &PageRequest, found: &Matches, shown: usize) -> Markup {
-    let (end, to) =
-        (found.skipped + shown, |from: usize| address_with(visit, &[("from", &from.to_string())]));
+fn paging(request: &PageRequest, found: &Matches, shown: usize) -> Markup {
+    let (end, page_url) =
+        (found.skipped + shown, |from: usize| address_with(request, &[("from", &from.to_string())]));
     html! {
         @if shown < found.total {
             p.paging {
-                @if found.skipped > 0 { a href=(to(found.skipped.saturating_sub(ROWS))) rel="prev" { "Back" } }
+                @if found.skipped > 0 { a href=(page_url(found.skipped.saturating_sub(ROWS))) rel="prev" { "Back" } }
                 span { (found.skipped + 1) " to " (end) }
-                @if end < found.total { a href=(to(end)) rel="next" { "and " (found.total - end) " more" } }
+                @if end < found.total { a href=(page_url(end)) rel="next" { "and " (found.total - end) " more" } }
             }
         }
     }
 }
 
-fn rows(visit: &PageRequest, state: &State, names: &[CredentialName], has_ticks: bool) -> Markup {
+fn rows(request: &PageRequest, state: &State, names: &[CredentialName], has_checkboxes: bool) -> Markup {
     let holds = Holds::of(state);
     let rows = html! {
         @for row in names.iter().filter_map(|name| state.credentials().get(name)) {
@@ -149,15 +149,15 @@ fn rows(visit: &PageRequest, state: &State, names: &[CredentialName], has_ticks:
             tr id={ "credential-" (name) } {
                 th scope="row" {
                     div.ticked {
-                        @if has_ticks && changes::is_within_limits(visit, state, Change::Revoke, name) {
+                        @if has_checkboxes && changes::is_within_limits(request, state, Change::Revoke, name) {
                             input type="checkbox" name="credential" value=(name) aria-label={ "Select " (name) };
                         }
                         div { (resource(Kind::Credential, name)) small.below { (row.strategy.usernames().join(", ")) } }
                     }
                 }
                 td { (standing(state, &holds, row)) }
-                td { (age(state, row, visit.now)) }
-                td { (next(schedule, visit.now)) }
+                td { (age(state, row, request.now)) }
+                td { (next(schedule, request.now)) }
                 td {
                     @if let Some(identity) = state.identities().get(&row.identity) {
                         div { (identity.owner) small.below { (identity.environment) } }
@@ -193,7 +193,7 @@ pub(super) fn standing(state: &State, holds: &Holds<'_>, row: &Credential) -> Ma
     }
 }
 
-/// The age of the current version, drawn against the interval of its schedule.
+/// Renders the age of the current version as a bar, relative to the interval of its schedule.
 pub(super) fn age(state: &State, row: &Credential, now: Time) -> Markup {
     let version = row.current.and_then(|number| state.versions().get(&(row.name.clone(), number)));
     let Some(version) = version else { return html! { "–" } };
@@ -215,14 +215,14 @@ pub(super) fn age(state: &State, row: &Credential, now: Time) -> Markup {
     }
 }
 
-/// The longest of the next gaps between its rotations.
+/// Returns the longest of the schedule's upcoming gaps between rotations.
 fn interval(state: &State, schedule: &Schedule, now: Time) -> Option<Span> {
     let after = |at: &Time| schedule.timing.next_by(state.clock(), *at);
     let fires: Vec<Time> = std::iter::successors(after(&now), after).take(GAPS + 1).collect();
     fires.windows(2).map(|pair| pair[1].since(pair[0])).max().filter(|gap| gap.0 > 0)
 }
 
-/// Whole minutes, so that a live page does not change with every refresh.
+/// Rounds down to whole minutes, or to seconds below a minute, so that a live page does not change on every refresh.
 fn rough(span: Span) -> Span {
     let unit = if span < Span::minutes(1) { Span::seconds(1) } else { Span::minutes(1) };
     Span(span.0 - span.0 % unit.0)
@@ -240,12 +240,12 @@ pub(super) fn next(schedule: Option<&Schedule>, now: Time) -> Markup {
 
 fn consumers(state: &State, row: &Credential) -> Markup {
     let rotation = row.rotation.and_then(|id| state.rotations().get(&id));
-    let (asked, awaited) =
+    let (required, pending) =
         rotation.map_or((0, 0), |it| (state.asked_of(it).count(), state.awaited_by(it).count()));
     let all =
         state.consumers().values().filter(|it| it.subscription.covers_credential(&row.name, &row.target));
     html! {
-        @if asked > 0 { (asked - awaited) " of " (asked) " moved" }
+        @if required > 0 { (required - pending) " of " (required) " moved" }
         @else { @match all.count() { 0 => "none", count => (count), } }
     }
 }

@@ -1,4 +1,4 @@
-//! The lists, the pages of resources and their changes, as a browser asks for them.
+//! HTTP tests of the list pages, the detail pages and their forms.
 
 use axum::{
     Router,
@@ -41,7 +41,7 @@ struct Fleet {
 }
 
 #[tokio::test]
-async fn one_box_finds_by_every_field_and_by_the_labels_of_the_identity() {
+async fn search_matches_every_field_and_the_labels_of_the_identity() {
     let fleet = Fleet::start();
     for (query, expected) in [
         ("", &["cart", "orders-a", "orders-b", "till"][..]),
@@ -96,23 +96,27 @@ async fn the_list_sorts_pages_and_draws_the_age() {
 }
 
 #[tokio::test]
-async fn many_are_named_once_changed_once_and_reported_each() {
+async fn a_bulk_change_is_deduplicated_applied_once_and_reported_per_object() {
     let fleet = Fleet::start();
-    let ticked = [
+    let selected = [
         ("many", "1"),
         ("credential", "orders-a orders-b"),
         ("credential", "cart"),
         ("credential", "orders-a"),
     ];
-    let asked = text(fleet.post("operator", "trigger", &ticked).await).await;
+    let confirmation_page = text(fleet.post("operator", "trigger", &selected).await).await;
     assert!(
-        asked.contains("Rotate now: 2 selected") && asked.contains("cart: it has no schedule"),
-        "{asked}"
+        confirmation_page.contains("Rotate now: 2 selected")
+            && confirmation_page.contains("cart: it has no schedule"),
+        "{confirmation_page}"
     );
     assert!(fleet.node.cluster.local().rotations().is_empty());
     fleet.put(TriggerSchedule { name: "orders-b".parse().unwrap() });
-    let confirmed =
-        [("many", "1"), ("name", value(&asked, "name")), ("confirmation", value(&asked, "confirmation"))];
+    let confirmed = [
+        ("many", "1"),
+        ("name", value(&confirmation_page, "name")),
+        ("confirmation", value(&confirmation_page, "confirmation")),
+    ];
     for _ in 0..2 {
         let to = location(&fleet.post("operator", "trigger", &confirmed).await);
         let report = fleet.read("operator", &to).await;
@@ -125,7 +129,7 @@ async fn many_are_named_once_changed_once_and_reported_each() {
 }
 
 #[tokio::test]
-async fn revoking_many_needs_their_number_and_makes_one_revocation() {
+async fn a_bulk_revocation_requires_the_count_and_creates_one_revocation() {
     let fleet = Fleet::start();
     let form = |sure| {
         let names = ("name", "orders-a orders-b");
@@ -141,7 +145,7 @@ async fn revoking_many_needs_their_number_and_makes_one_revocation() {
 }
 
 #[tokio::test]
-async fn no_button_is_offered_that_cannot_work() {
+async fn only_possible_changes_are_offered() {
     let fleet = Fleet::start();
     fleet.node.issue_within("elsewhere", Role::Operator, None, None, &["production"]);
     let path = "/ui/credentials/orders-a";
@@ -163,7 +167,7 @@ async fn no_button_is_offered_that_cannot_work() {
 }
 
 #[tokio::test]
-async fn a_change_leads_back_only_to_a_page_of_the_dashboard() {
+async fn a_change_redirects_only_to_a_page_of_the_dashboard() {
     let fleet = Fleet::start();
     for (back, to) in [("/ui/credentials/orders-a", "credentials"), ("//elsewhere.invalid/ui", "schedules")] {
         let done =
@@ -173,7 +177,7 @@ async fn a_change_leads_back_only_to_a_page_of_the_dashboard() {
 }
 
 #[tokio::test]
-async fn a_lock_needs_the_name_and_the_page_tells_who_and_why() {
+async fn locking_requires_the_name_and_the_page_shows_the_actor_and_reason() {
     let fleet = Fleet::start();
     let form = |sure| [("name", "orders"), ("text", "laptop stolen"), ("sure", sure)];
     let refused = fleet.post("operator", "lock", &form("pasted-by-mistake")).await;
@@ -187,7 +191,7 @@ async fn a_lock_needs_the_name_and_the_page_tells_who_and_why() {
 }
 
 #[tokio::test]
-async fn what_was_typed_as_evidence_is_never_shown_again() {
+async fn the_text_of_a_rotation_confirmation_is_never_echoed() {
     let fleet = Fleet::start();
     fleet.put(TriggerSchedule { name: "orders-a".parse().unwrap() });
     for is_leaderless in [false, true] {
@@ -240,7 +244,7 @@ async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
 }
 
 #[tokio::test]
-async fn a_second_approver_is_told_who_was_first() {
+async fn a_second_approver_sees_who_already_approved() {
     let fleet = Fleet::start();
     let ask =
         |duration| [("login", "erp/dba"), ("duration", duration), ("ticket", "INC-1"), ("text", "outage")];

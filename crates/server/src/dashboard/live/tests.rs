@@ -1,4 +1,4 @@
-//! The frame of a page and its refresh, as a browser sees them.
+//! Tests of the page frame and of live refreshes.
 
 use std::io::Read as _;
 
@@ -17,12 +17,12 @@ use crate::{
 };
 
 #[tokio::test]
-async fn a_refresh_is_empty_until_more_than_time_has_changed() {
+async fn a_refresh_is_empty_if_only_the_time_has_changed() {
     let refresh = async |shown: &str, now: u64, state: &str| {
         let page = respond(StatusCode::OK, html! { (when(5_000, Time(now))) (state) });
-        let mut asked = HeaderMap::new();
-        asked.insert(SHOWN, shown.parse().unwrap());
-        deliver(&asked, Time(now), page).await
+        let mut headers = HeaderMap::new();
+        headers.insert(SHOWN, shown.parse().unwrap());
+        deliver(&headers, Time(now), page).await
     };
     let first = refresh("-", 6_000, "waits").await;
     let shown = said(first.headers(), SHOWN).unwrap();
@@ -41,10 +41,11 @@ async fn a_refresh_is_compressed_and_does_not_prolong_the_session() {
         pages.clone().oneshot(request).await.unwrap()
     };
     for (path, has_content) in [("/ui/cluster", true), ("/ui/pulse", false)] {
-        let answer = refresh(path, &cookie).await;
-        assert!(!answer.headers().contains_key("set-cookie"), "{path}");
-        let (packed, mut page) = (to_bytes(answer.into_body(), PAGE_BYTES).await.unwrap(), String::new());
-        GzDecoder::new(&packed[..]).read_to_string(&mut page).unwrap();
+        let response = refresh(path, &cookie).await;
+        assert!(!response.headers().contains_key("set-cookie"), "{path}");
+        let (compressed, mut page) =
+            (to_bytes(response.into_body(), PAGE_BYTES).await.unwrap(), String::new());
+        GzDecoder::new(&compressed[..]).read_to_string(&mut page).unwrap();
         assert!(page.contains(r#"id="count""#) && !page.contains("<nav"), "{page}");
         assert_eq!(page.contains(r#"class="live""#), has_content, "{page}");
         assert_eq!(refresh(path, "").await.status(), StatusCode::UNAUTHORIZED);
@@ -114,7 +115,7 @@ impl Jar {
         text(response).await
     }
 
-    /// Returns where the answer leads.
+    /// Submits a form and returns the redirect location.
     async fn post(&mut self, pages: &Router, path: &str, form: &[(&str, &str)]) -> String {
         let request = Request::post(path).header("sec-fetch-site", "same-origin");
         let request = request.header("referer", "https://node/ui/credentials/login");

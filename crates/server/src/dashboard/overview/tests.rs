@@ -1,4 +1,4 @@
-//! Now, Findings and the rotation pages of a cluster with planted troubles.
+//! Tests of the Now, Findings and rotation pages on a cluster with injected failures.
 
 use std::time::{Duration, Instant};
 
@@ -46,10 +46,10 @@ async fn one_refused_login_is_one_cause_with_one_button_for_all() {
     }
     let now = fleet.read("operator", "/ui").await;
     assert_eq!(now.matches("cause is-critical").count(), 1, "{now}");
-    for said in
+    for expected in
         ["administrative login: 60 rotations stopped", "Try one, rot-1:", "Retry: all 60", "And 55 more"]
     {
-        assert!(now.contains(said), "{said}: {now}");
+        assert!(now.contains(expected), "{expected}: {now}");
     }
     assert!(
         now.contains("1 cause needs a person") && now.contains("<title>(1)") && !now.contains("<b>token")
@@ -98,7 +98,9 @@ async fn a_consumer_that_failed_on_a_leak_comes_before_all_that_are_late() {
         "And 114 more",
         "1 rotation stopped",
     ];
-    assert!(order.map(|said| now.find(said).unwrap_or_else(|| panic!("{said}: {now}"))).is_sorted());
+    assert!(
+        order.map(|expected| now.find(expected).unwrap_or_else(|| panic!("{expected}: {now}"))).is_sorted()
+    );
     assert!(!now.contains("Resend events"), "none of them has a webhook");
     assert!(
         fleet
@@ -137,10 +139,10 @@ async fn filters_and_the_limits_of_a_token_narrow_all_three_pages() {
 }
 
 #[tokio::test]
-async fn rotations_that_only_wait_are_one_line() {
+async fn rotations_in_overlap_are_summarized_in_one_line() {
     let fleet = Fleet::with(0);
     (0..12).for_each(|at| fleet.credential(&format!("login-{at:02}"), "db"));
-    // The first rotation of each has no old version to wait for.
+    // The first rotation of each credential has no old version to wait for.
     for at in (0..12).chain(0..12) {
         let id = fleet.begin(&format!("login-{at:02}"));
         for step in [Step::Install, Step::Verify, Step::Publish] {
@@ -153,15 +155,15 @@ async fn rotations_that_only_wait_are_one_line() {
 }
 
 #[tokio::test]
-async fn a_rotation_offers_only_what_can_work() {
+async fn a_rotation_offers_only_possible_actions() {
     let fleet = Fleet::with(0);
     fleet.credential("fresh", "db");
     let id = fleet.stop("fresh");
     let page = fleet.read("operator", "/ui/rotations/rot-1").await;
-    for said in
+    for expected in
         ["install: stopped here", "has no login", "no earlier version", "/ui/do/retry", "/ui/do/abort"]
     {
-        assert!(page.contains(said), "{said}: {page}");
+        assert!(page.contains(expected), "{expected}: {page}");
     }
     assert!(!page.contains("still works") && !page.contains("end the old value"), "{page}");
     assert!(!fleet.read("approver", "/ui/rotations/rot-1").await.contains("What you can do"));
@@ -188,9 +190,9 @@ async fn a_rotation_that_waits_for_a_secret_has_no_field_to_paste_it_into() {
 #[tokio::test]
 async fn the_first_steps_follow_the_state() {
     let fleet = Fleet::empty();
-    let expect = async |said: &str| {
+    let expect = async |expected: &str| {
         let now = fleet.read("operator", "/ui").await;
-        assert!(now.contains(said), "{said}: {now}");
+        assert!(now.contains(expected), "{expected}: {now}");
     };
     expect("kind: Target").await;
     fleet.target("erp", "postgres");
@@ -221,7 +223,7 @@ async fn the_first_steps_follow_the_state() {
 }
 
 #[tokio::test]
-async fn a_large_cluster_shows_its_troubles_a_moment_later() {
+async fn a_large_cluster_shows_its_findings_after_a_delay() {
     let fleet = Fleet::with(5_001);
     for name in ["login-00", "login-01"] {
         let id = fleet.stop(name);
@@ -284,7 +286,7 @@ impl Fleet {
         });
     }
 
-    /// One without a value.
+    /// Declares a credential without a value.
     fn credential(&self, name: &str, target: &str) {
         self.apply(PutCredential {
             name: name.parse().unwrap(),
@@ -342,7 +344,7 @@ impl Fleet {
         id
     }
 
-    /// Takes a rotation as far as `install`.
+    /// Starts a rotation and advances it to `install`.
     fn begin(&self, name: &str) -> RotationId {
         let (id, credential) = (self.trigger(name), name.parse().unwrap());
         let state = self.node.cluster.local();

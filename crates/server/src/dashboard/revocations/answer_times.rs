@@ -1,4 +1,5 @@
-//! Finds when consumers enforced a revocation. The state only says whether they did; the audit log says when.
+//! Finds when consumers enforced a revocation. The state records only whether they did, so the times come from the
+//! audit log.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,11 +18,11 @@ use model::{
 
 use super::receipts::{Progress, Receipt};
 
-/// Most audit records that one request reads. The next request goes on from there.
+/// Maximum number of audit records that one request reads. The next request continues from there.
 const READ: usize = 10_000;
-/// For so many revocations it is remembered what was read.
+/// The number of revocations whose scan progress is cached.
 const KEPT: usize = 16;
-/// A detail that is this long may end in the middle of a number.
+/// A detail of at least this length may have been truncated in the middle of a number.
 const CLIPPED_FROM: usize = caps::AUDIT_TEXT_BYTES - 8;
 
 #[derive(Default)]
@@ -29,34 +30,34 @@ pub(crate) struct AnswerTimes(Mutex<VecDeque<Reading>>);
 
 struct Reading {
     of: (RevocationId, Time),
-    /// The first record that was not read.
+    /// The sequence number of the next record to read.
     next: u64,
-    /// By consumer: when it enforced which range of revisions.
+    /// For each consumer, the revision ranges that it enforced, as `(time, first, last)`.
     answers: HashMap<String, Vec<(Time, u64, u64)>>,
 }
 
 impl AnswerTimes {
-    /// Sets the time of those that have enforced it, as far as it is known. It blocks while it reads.
+    /// Sets the enforcement time of each enforced receipt, where it can be found. Blocks while it reads the audit log.
     pub(super) fn fill(&self, state: &State, row: &Revocation, receipts: &mut [Receipt<'_>]) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = kept.iter().position(|it| it.of == (row.id, row.at));
-        let mut reading = place.and_then(|place| kept.remove(place)).unwrap_or_else(|| Reading {
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let position = cache.iter().position(|it| it.of == (row.id, row.at));
+        let mut scan = position.and_then(|position| cache.remove(position)).unwrap_or_else(|| Reading {
             of: (row.id, row.at),
             next: first_record(state, row.at),
             answers: HashMap::new(),
         });
         let mut enforced: Vec<_> =
             receipts.iter_mut().filter(|it| it.progress == Progress::Enforced).collect();
-        if enforced.iter().any(|it| reading.time_of(it).is_none()) {
-            reading.go_on(state, row);
+        if enforced.iter().any(|it| scan.time_of(it).is_none()) {
+            scan.go_on(state, row);
         }
         for receipt in &mut enforced {
-            // The log does not say which instance has answered.
-            let logged = reading.time_of(receipt).filter(|_| receipt.consumer.instances <= 1);
+            // The log does not record which instance acknowledged, so it is used only for single-instance consumers.
+            let logged = scan.time_of(receipt).filter(|_| receipt.consumer.instances <= 1);
             receipt.enforced = logged.or_else(|| measured(state, receipt));
         }
-        kept.push_front(reading);
-        kept.truncate(KEPT);
+        cache.push_front(scan);
+        cache.truncate(KEPT);
     }
 }
 
@@ -75,19 +76,19 @@ impl Reading {
 
     fn note(&mut self, record: &AuditRecord, first: u64, last: u64) {
         if record.refused.is_some() {
-            // An answer that was refused stands in the record of its batch too.
+            // A refused acknowledgement also appears in the record of its batch, so remove it again.
             let refused = record.object.strip_prefix("consumer/").and_then(|name| self.answers.get_mut(name));
-            if let Some(answers) = refused {
-                answers.retain(|(at, ..)| *at != record.at);
+            if let Some(ranges) = refused {
+                ranges.retain(|(at, ..)| *at != record.at);
             }
             return;
         }
         for (name, from, to) in enforced_ranges(&record.detail) {
             let (from, to) = (from.max(first), to.min(last));
             if from <= to {
-                let answers = self.answers.entry(name.to_owned()).or_default();
-                if !answers.iter().any(|(_, start, end)| *start <= from && to <= *end) {
-                    answers.push((record.at, from, to));
+                let ranges = self.answers.entry(name.to_owned()).or_default();
+                if !ranges.iter().any(|(_, start, end)| *start <= from && to <= *end) {
+                    ranges.push((record.at, from, to));
                 }
             }
         }
@@ -103,15 +104,15 @@ impl Reading {
     }
 }
 
-/// The enforced ranges in a detail such as `gate enforced 3-5,7 reports received 4`.
+/// Parses the enforced ranges from a detail such as `gate enforced 3-5,7 reports received 4`.
 fn enforced_ranges(detail: &str) -> Vec<(&str, u64, u64)> {
     let mut words: Vec<&str> = detail.split(' ').collect();
     if detail.len() >= CLIPPED_FROM {
         words.pop();
     }
     let mut found = Vec::new();
-    for answer in words.chunks(3) {
-        let [name, "enforced", ranges] = answer else { continue };
+    for entry in words.chunks(3) {
+        let [name, "enforced", ranges] = entry else { continue };
         let bounds = ranges.split(',').map(|range| range.split_once('-').unwrap_or((range, range)));
         found.extend(
             bounds.filter_map(|(from, to)| Some((*name, from.parse::<u64>().ok()?, to.parse::<u64>().ok()?))),
@@ -120,15 +121,15 @@ fn enforced_ranges(detail: &str) -> Vec<(&str, u64, u64)> {
     found
 }
 
-/// A consumer's row says how long its newest event took.
+/// Derives the enforcement time from the consumer's row, which records how long its newest event took.
 fn measured(state: &State, receipt: &Receipt<'_>) -> Option<Time> {
     let (enforced, took) = (&receipt.consumer.enforced, receipt.consumer.enforced_after);
     let newest = enforced.ranges().last().map_or(enforced.cursor(), |(_, last)| *last);
-    let is_ours = receipt.revisions.last() == Some(&newest) && took > Span(0);
-    state.events().get(&newest).filter(|_| is_ours).map(|event| event.at.plus(took))
+    let is_this_revocation = receipt.revisions.last() == Some(&newest) && took > Span(0);
+    state.events().get(&newest).filter(|_| is_this_revocation).map(|event| event.at.plus(took))
 }
 
-/// The number of the first record from `at` on.
+/// Returns the sequence number of the first record at or after `at`.
 fn first_record(state: &State, at: Time) -> u64 {
     let (mut low, mut high) = (1, state.audit_head().sequence + 1);
     while low < high {
@@ -147,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whole_enforced_answers_are_read() {
+    fn only_complete_enforced_ranges_are_parsed() {
         let detail = "hook undelivered  gate enforced 3-5,7 enforced received 4 x enforced 1-y";
         assert_eq!(enforced_ranges(detail), [("gate", 3, 5), ("gate", 7, 7)]);
         let clipped = format!("{} enforced 9 gate enforced 12", "a".repeat(CLIPPED_FROM));

@@ -1,4 +1,4 @@
-//! The list of revocations: the proof first, and the consumers as counts.
+//! The list of revocations. Each row shows the verdict and the number of consumers in each state.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -19,45 +19,47 @@ use crate::dashboard::{
 
 const PATH: &str = "/ui/revocations";
 const ROWS: usize = 25;
-/// Most revocations that one page looks through for an owner.
+/// Maximum number of revocations that one request scans when it filters by owner.
 const LOOKED_AT: usize = 5_000;
 
-pub(in crate::dashboard) async fn list(visit: PageRequest) -> Page {
-    let state = visit.state().await?;
-    let before = match visit.asked("before") {
+pub(in crate::dashboard) async fn list(request: PageRequest) -> Page {
+    let state = request.state().await?;
+    let before = match request.asked("before") {
         "" => Bound::Unbounded,
         id => Bound::Excluded(api::parse::<RevocationId>("before", id)?),
     };
     off_thread(move || {
-        let wanted = owners::wanted(&visit, &state);
-        let (rows, last) = newest(&state, before, wanted.as_ref());
+        let owner_filter = owners::wanted(&request, &state);
+        let (rows, last) = newest(&state, before, owner_filter.as_ref());
         let holdings = Holdings::of(&state, &rows);
-        let lines = html! { @for it in &rows { (line(&state, &holdings, it, visit.now)) } };
-        let found = html! {
+        let lines = html! { @for it in &rows { (line(&state, &holdings, it, request.now)) } };
+        let content = html! {
             @if !rows.is_empty() { (table("Newest first", &["Proof", "What", "Consumers", "When", "Why"], &lines)) }
             @else if state.revocations().is_empty() { p { "Nothing was revoked yet." } }
             @else { p { "No revocation matches." } }
             @if let Some(last) = last {
-                p { a href=(owners::address(&visit, PATH, &[("before", last.to_string().as_str())])) { "Older" } }
+                p { a href=(owners::address(&request, PATH, &[("before", last.to_string().as_str())])) { "Older" } }
             }
         };
-        page(&visit, "Revocations", &html! { (owners::form(&visit, &[])) (live(&visit, &found)) })
+        page(&request, "Revocations", &html! { (owners::form(&request, &[])) (live(&request, &content)) })
     })
     .await?
 }
 
-/// One page, and where the next one begins.
+/// Returns one page of revocations, newest first, and the cursor for the next page.
 fn newest<'a>(
     state: &'a State,
     before: Bound<RevocationId>,
-    wanted: Option<&BTreeSet<String>>,
+    owner_filter: Option<&BTreeSet<String>>,
 ) -> (Vec<&'a Revocation>, Option<RevocationId>) {
     let (mut rows, mut last) = (Vec::new(), None);
-    for (looked_at, (id, row)) in state.revocations().range((Bound::Unbounded, before)).rev().enumerate() {
-        if rows.len() == ROWS || looked_at == LOOKED_AT {
+    for (scanned, (id, row)) in state.revocations().range((Bound::Unbounded, before)).rev().enumerate() {
+        if rows.len() == ROWS || scanned == LOOKED_AT {
             return (rows, last);
         }
-        if wanted.is_none_or(|wanted| owners_of(state, &row.subject).iter().any(|it| wanted.contains(*it))) {
+        if owner_filter.is_none_or(|owner_filter| {
+            owners_of(state, &row.subject).iter().any(|it| owner_filter.contains(*it))
+        }) {
             rows.push(row);
         }
         last = Some(*id);

@@ -1,4 +1,5 @@
-//! Draws a revocation. Shapes carry their light colours, so the file needs no style sheet; on the page classes override them.
+//! Draws the timeline of a revocation as SVG. Shapes have inline light-theme colours, so the downloaded file needs no
+//! style sheet. On the page, CSS classes override them.
 
 use api::document::Tone;
 use maud::{Markup, html};
@@ -8,14 +9,14 @@ use super::report::{Bar, End, Report, plain};
 
 const WIDTH: u64 = 1_140;
 const MARGIN: u64 = 20;
-/// Where the time axis begins and ends. Names stand left of it, and what happened stands right of it.
+/// The x coordinates of the time axis. Names are drawn to its left and statuses to its right.
 const LEFT: u64 = 240;
 const RIGHT: u64 = 760;
 const ROW: u64 = 26;
-/// The height of the axis labels, and of the title of the file.
+/// The heights of the axis labels and of the title in the downloaded file.
 const AXIS: u64 = 44;
 const TITLE: u64 = 96;
-/// The distances between marks of the axis, in seconds. Longer axes have whole days.
+/// Possible intervals between axis ticks, in seconds. Longer axes use whole days.
 const STEPS: [u64; 14] = [1, 2, 5, 10, 30, 60, 120, 300, 600, 1_800, 3_600, 7_200, 21_600, 43_200];
 const MARKS: u64 = 6;
 
@@ -24,7 +25,7 @@ const FAINT: &str = "#526072";
 const LINE: &str = "#d5dbe3";
 const FONT: &str = "system-ui, sans-serif";
 
-/// For the page.
+/// Renders the chart for embedding in the page.
 pub(super) fn inline(report: &Report<'_>) -> Markup {
     let (chart, height) = chart(report);
     html! {
@@ -33,18 +34,18 @@ pub(super) fn inline(report: &Report<'_>) -> Markup {
     }
 }
 
-/// A file that stands alone.
+/// Renders the chart as a standalone SVG file.
 pub(super) fn file(report: &Report<'_>) -> String {
     let (chart, height) = chart(report);
     let height = TITLE + height + ROW;
-    let (_, colour, sign) = look(report.proof.tone);
+    let (_, colour, symbol) = look(report.proof.tone);
     let file = html! {
         svg xmlns="http://www.w3.org/2000/svg" role="img" width=(WIDTH) height=(height)
             viewBox={ "0 0 " (WIDTH) " " (height) } font-family=(FONT) font-size="13" {
             title { (plain(&report.title())) }
             rect width=(WIDTH) height=(height) fill="#ffffff" {}
             text x=(MARGIN) y="36" font-size="20" font-weight="700" fill=(colour) {
-                (sign) " " (short(&report.title(), 92))
+                (symbol) " " (short(&report.title(), 92))
             }
             text x=(MARGIN) y="60" fill=(FAINT) { (short(&report.origin(), 150)) }
             text x=(MARGIN) y="80" fill=(TEXT) { (short(&report.row.reason, 150)) }
@@ -74,13 +75,13 @@ impl Axis {
         LEFT + at.since(self.start).0.min(length) * (RIGHT - LEFT) / length
     }
 
-    /// The present moves in steps, so that most refreshes of the page find nothing new.
+    /// Rounds the position of "now" up to 10 pixels, so that most live refreshes find no change.
     fn x_of_now(&self, now: Time) -> u64 {
         self.x(now).next_multiple_of(10)
     }
 }
 
-/// The shapes, and their height.
+/// Returns the chart's shapes and their total height.
 fn chart(report: &Report<'_>) -> (Markup, u64) {
     let groups = report.groups();
     let ends = || groups.iter().flat_map(|(_, bars, _)| bars).map(|bar| bar.end);
@@ -133,19 +134,19 @@ const fn time(end: End) -> Option<Time> {
     }
 }
 
-/// A bar that is still growing is hollow.
-fn bar(it: &Bar, axis: &Axis, now: Time, top: u64) -> Markup {
-    let (class, colour, sign) = look(it.tone);
-    let width = (time(it.end).map_or(axis.x_of_now(now), |at| axis.x(at)) - LEFT).max(3);
+/// Draws one bar. A bar that has not ended yet is translucent.
+fn bar(data: &Bar, axis: &Axis, now: Time, top: u64) -> Markup {
+    let (class, colour, symbol) = look(data.tone);
+    let width = (time(data.end).map_or(axis.x_of_now(now), |at| axis.x(at)) - LEFT).max(3);
     html! {
         g {
-            title { (plain(&it.name)) ": " (plain(&it.text)) }
-            text.ink x=(MARGIN) y=(top + 17) fill=(TEXT) { (short(&it.name, 28)) }
-            @if it.end != End::Unknown {
+            title { (plain(&data.name)) ": " (plain(&data.text)) }
+            text.ink x=(MARGIN) y=(top + 17) fill=(TEXT) { (short(&data.name, 28)) }
+            @if data.end != End::Unknown {
                 rect class=(class) x=(LEFT) y=(top + 5) width=(width) height="16" rx="3" fill=(colour) stroke=(colour)
-                    fill-opacity=[(it.end == End::Open).then_some("0.25")] {}
+                    fill-opacity=[(data.end == End::Open).then_some("0.25")] {}
             }
-            text class=(class) x=(RIGHT + 16) y=(top + 17) fill=(colour) { (sign) " " (short(&it.text, 50)) }
+            text class=(class) x=(RIGHT + 16) y=(top + 17) fill=(colour) { (symbol) " " (short(&data.text, 50)) }
         }
     }
 }
@@ -158,7 +159,7 @@ fn marker(x: u64, bottom: u64, label_y: u64, label: &str, tone: Tone) -> Markup 
     }
 }
 
-/// The class, the colour and the sign.
+/// Returns the CSS class, colour and symbol for a tone.
 pub(super) const fn look(tone: Tone) -> (&'static str, &'static str, &'static str) {
     match tone {
         Tone::Plain => ("faint", FAINT, "·"),
@@ -168,7 +169,11 @@ pub(super) const fn look(tone: Tone) -> (&'static str, &'static str, &'static st
     }
 }
 
-fn short(text: &str, most: usize) -> String {
+fn short(text: &str, max_chars: usize) -> String {
     let text = plain(text);
-    if text.chars().count() <= most { text } else { text.chars().take(most - 1).chain(['…']).collect() }
+    if text.chars().count() <= max_chars {
+        text
+    } else {
+        text.chars().take(max_chars - 1).chain(['…']).collect()
+    }
 }

@@ -1,4 +1,4 @@
-//! Which logins a revocation ends, and what is known of their end.
+//! Finds the logins that a revocation covers, and the evidence that each of them is refused.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -16,7 +16,7 @@ use model::{
     time::{Span, Time},
 };
 
-/// The credentials and revoked leases of the identities that some revocations name, found in one pass.
+/// The credentials and revoked leases of each identity that a set of revocations names, collected in one pass.
 #[derive(Default)]
 pub(super) struct Holdings<'a>(HashMap<&'a IdentityName, (Vec<&'a Credential>, Vec<&'a Grant>)>);
 
@@ -69,15 +69,15 @@ impl<'a> Holdings<'a> {
     }
 }
 
-/// One login at one place.
+/// The status of one login at one place.
 pub(super) struct Check<'a> {
     /// Such as `orders-db@3` or `bg-7`.
     pub(super) login: String,
     pub(super) place: &'a str,
-    /// `None` while nothing was seen there.
+    /// `None` until there is a probe result for this place.
     pub(super) found: Option<PlaceStatus>,
     pub(super) note: &'a str,
-    /// Since then at the latest the place refuses it.
+    /// The time by which the place was known to refuse the login.
     pub(super) refused: Option<Time>,
     pub(super) version: Option<&'a Version>,
 }
@@ -99,7 +99,7 @@ impl<'a> Check<'a> {
 
     fn of_version(state: &'a State, row: &'a Version) -> Vec<Self> {
         let target = state.credentials().get(&row.credential).map_or("its target", |it| it.target.as_str());
-        let whole = || Self {
+        let target_check = || Self {
             version: Some(row),
             ..Self::at_target(format!("{}@{}", row.credential, row.number), target, row.refused)
         };
@@ -107,11 +107,14 @@ impl<'a> Check<'a> {
             place: &at.place,
             found: Some(at.found),
             note: if at.found == PlaceStatus::Refused { "" } else { &at.note },
-            ..whole()
+            ..target_check()
         };
         if row.places.is_empty() {
-            let is_over = row.state == VersionState::Destroyed && row.refused.is_none();
-            return vec![Self { note: if is_over { "it was ended without a test" } else { "" }, ..whole() }];
+            let is_untested = row.state == VersionState::Destroyed && row.refused.is_none();
+            return vec![Self {
+                note: if is_untested { "it was ended without a test" } else { "" },
+                ..target_check()
+            }];
         }
         row.places.iter().map(at_place).collect()
     }
@@ -122,7 +125,7 @@ impl<'a> Check<'a> {
 }
 
 pub(super) struct Proof<'a> {
-    /// Those without a refusal come first.
+    /// Checks without a refusal come first.
     pub(super) checks: Vec<Check<'a>>,
     pub(super) tone: Tone,
     /// Such as `dead after 10s`.
@@ -134,7 +137,7 @@ impl<'a> Proof<'a> {
         let (versions, grants) = (versions(state, holdings, row), holdings.grants(state, row));
         let announced = if matches!(row.subject, Subject::Grant(_)) { grants.len() } else { versions.len() };
         let mut checks: Vec<_> = versions.into_iter().flat_map(|it| Check::of_version(state, it)).collect();
-        // A request that ends before a user was made for it has no login.
+        // A request that ended before its user was created has no login.
         let grants = grants.into_iter().filter(|it| it.principal.is_some());
         checks.extend(grants.map(|it| Check::at_target(it.id.to_string(), it.target.as_str(), it.refused)));
         checks.extend(state.password_evidence(row).into_iter().map(|it| Check {
@@ -147,7 +150,8 @@ impl<'a> Proof<'a> {
         Self { checks, tone, verdict }
     }
 
-    /// A version has a time only once all places refuse it. Until then the last test at the target gives one.
+    /// Fills in missing refusal times. A version records one only once all places refuse it, so until then the time of
+    /// the rotation's latest probe is used.
     pub(super) fn date_partial_refusals(&mut self, state: &State) {
         let undated = self.checks.iter_mut().filter(|it| it.is_refused() && it.refused.is_none());
         let mut by_credential: HashMap<_, Vec<_>> = HashMap::new();
@@ -161,15 +165,16 @@ impl<'a> Proof<'a> {
         }
         for rotation in state.rotations().values() {
             for (number, check) in by_credential.get_mut(&rotation.credential).into_iter().flatten() {
-                let test = rotation.history.iter().rfind(|entry| entry.stage == Stage::ProveRefused);
-                let test = test.filter(|_| rotation.retiring.contains(&*number));
-                check.refused = check.refused.max(test.map(|entry| entry.at));
+                let probe = rotation.history.iter().rfind(|entry| entry.stage == Stage::ProveRefused);
+                let probe = probe.filter(|_| rotation.retiring.contains(&*number));
+                check.refused = check.refused.max(probe.map(|entry| entry.at));
             }
         }
     }
 }
 
-/// The versions that its events are about. Those of events that are no longer kept remember the revision.
+/// Returns the versions that the revocation's events refer to. If an event was pruned, its version is found through
+/// the revocation revision that the version stores.
 fn versions<'a>(state: &'a State, holdings: &Holdings<'a>, row: &Revocation) -> Vec<&'a Version> {
     let (mut found, mut pruned) = (Vec::new(), BTreeSet::new());
     for revision in &row.revisions {
@@ -189,7 +194,7 @@ fn versions<'a>(state: &'a State, holdings: &Holdings<'a>, row: &Revocation) -> 
     found
 }
 
-/// `unknown` counts the logins of which there is no record any more.
+/// `unknown` is the number of logins whose records no longer exist.
 fn verdict(row: &Revocation, checks: &[Check<'_>], unknown: usize) -> (Tone, String) {
     let is_proven = |it: &Check<'_>| it.is_refused() && it.refused.is_some();
     let is_dead = unknown == 0 && checks.iter().all(is_proven);
@@ -208,20 +213,20 @@ fn verdict(row: &Revocation, checks: &[Check<'_>], unknown: usize) -> (Tone, Str
     if row.code == ReasonCode::Hold {
         return (Tone::Plain, "on hold, not proven dead".to_owned());
     }
-    let open: Vec<_> = checks.iter().filter(|it| !it.is_refused()).collect();
-    let tone = if open.iter().any(|it| it.status().0 == Tone::Bad) { Tone::Bad } else { Tone::Warn };
-    let why = match open.as_slice() {
+    let unrefused: Vec<_> = checks.iter().filter(|it| !it.is_refused()).collect();
+    let tone = if unrefused.iter().any(|it| it.status().0 == Tone::Bad) { Tone::Bad } else { Tone::Warn };
+    let reason = match unrefused.as_slice() {
         [] if is_dead => return (Tone::Plain, "no login to end".to_owned()),
         [] if unknown > 0 => format!("no record is left of {unknown} of its logins"),
         [] => "the last test is not finished".to_owned(),
         [one] if one.found.is_none() => format!("no refusal seen at {}", one.place),
         [one] => format!("{} {}", one.place, one.status().1),
-        _ => format!("{} of {} checks saw no refusal", open.len(), checks.len()),
+        _ => format!("{} of {} checks saw no refusal", unrefused.len(), checks.len()),
     };
-    (tone, format!("not proven dead ({why})"))
+    (tone, format!("not proven dead ({reason})"))
 }
 
-/// The time since the revocation. It is rounded up to a second, so that nothing looks faster than it was.
+/// Returns the time from the revocation to `at`, rounded up to whole seconds so that it is never understated.
 pub(super) fn after(row: &Revocation, at: Time) -> Span {
     Span::seconds(at.since(row.at).0.div_ceil(1_000))
 }

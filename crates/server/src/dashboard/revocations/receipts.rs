@@ -1,4 +1,4 @@
-//! What each consumer has done about a revocation.
+//! Each consumer's progress in enforcing a revocation.
 
 use api::document::Tone;
 use model::{
@@ -10,7 +10,7 @@ use model::{
 
 use super::proof::Holdings;
 
-/// The worst comes first.
+/// Ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Progress {
     Failed,
@@ -40,19 +40,19 @@ impl Progress {
     }
 }
 
-/// The least that one consumer has done of all events of the revocation.
+/// One consumer's worst status across all events of the revocation.
 pub(super) struct Receipt<'a> {
     pub(super) consumer: &'a Consumer,
     pub(super) progress: Progress,
     pub(super) failure: String,
     pub(super) deadline: Time,
-    /// The events that are for it.
+    /// The revisions of the events that apply to the consumer.
     pub(super) revisions: Vec<u64>,
-    /// When it had enforced all of them, where that was looked up and found.
+    /// When the consumer had enforced all of them. `None` if the time was not looked up or not found.
     pub(super) enforced: Option<Time>,
 }
 
-/// The worst first, and of those the required ones.
+/// Returns a receipt for each affected consumer, worst status first. Within a status, required consumers come first.
 pub(super) fn of<'a>(
     state: &'a State,
     holdings: &Holdings<'a>,
@@ -60,26 +60,28 @@ pub(super) fn of<'a>(
     now: Time,
 ) -> Vec<Receipt<'a>> {
     let events: Vec<_> = row.revisions.iter().map(|at| (*at, state.events().get(at))).collect();
-    // Where an event is no longer kept the subject decides, as in `State::told_of`, but once for each consumer.
+    // For pruned events, the revocation's subject decides which consumers are affected. This matches the model's rule,
+    // but is evaluated only once per consumer.
     let is_pruned = events.iter().any(|(_, event)| event.is_none());
     let credentials = if is_pruned { holdings.credentials(state, &row.subject) } else { Vec::new() };
     let receipt = |consumer: &'a Consumer| {
-        let wants = &consumer.subscription;
-        let is_concerned = if let Subject::Grant(id) = &row.subject {
-            wants.all || state.grants().get(id).is_some_and(|it| wants.targets.contains(&it.target))
+        let subscription = &consumer.subscription;
+        let is_subscribed = if let Subject::Grant(id) = &row.subject {
+            subscription.all
+                || state.grants().get(id).is_some_and(|it| subscription.targets.contains(&it.target))
         } else {
-            credentials.iter().any(|it| wants.covers_credential(&it.name, &it.target))
+            credentials.iter().any(|it| subscription.covers_credential(&it.name, &it.target))
         };
         let is_owed = |(revision, event): &&(u64, Option<&Event>)| {
-            event.map_or(is_concerned && *revision > consumer.since, |event| consumer.is_owed(event))
+            event.map_or(is_subscribed && *revision > consumer.since, |event| consumer.is_owed(event))
         };
         let owed = events.iter().filter(is_owed);
-        let steps = owed.clone().map(|(revision, event)| {
+        let statuses = owed.clone().map(|(revision, event)| {
             let deadline = event.map_or(row.deadline, |event| consumer.deadline(event));
             let (progress, failure) = progress(consumer, *revision, now >= deadline);
             (progress, deadline, failure)
         });
-        let (progress, deadline, failure) = steps.min()?;
+        let (progress, deadline, failure) = statuses.min()?;
         let revisions = owed.map(|(revision, _)| *revision).collect();
         Some(Receipt { consumer, progress, failure, deadline, revisions, enforced: None })
     };
@@ -94,8 +96,8 @@ fn progress(consumer: &Consumer, revision: u64, is_late: bool) -> (Progress, Str
         return (if is_enforced { Progress::Enforced } else { Progress::Waived }, String::new());
     }
     let is_received = consumer.received.contains(revision);
-    let untold = (!is_received).then(|| consumer.why_untold()).filter(|why| !why.is_empty());
-    let progress = match untold.or_else(|| consumer.failed.get(&revision).cloned()) {
+    let delivery_error = (!is_received).then(|| consumer.why_untold()).filter(|reason| !reason.is_empty());
+    let progress = match delivery_error.or_else(|| consumer.failed.get(&revision).cloned()) {
         Some(failure) => return (Progress::Failed, failure),
         None if is_late => Progress::Overdue,
         None if is_received => Progress::Received,
@@ -109,7 +111,7 @@ pub(super) fn count(all: &[Receipt<'_>], progress: Progress) -> usize {
     all.iter().filter(|it| it.progress == progress).count()
 }
 
-/// Such as `1 failed, 2 delivered, 7 enforced`.
+/// Counts sorted receipts by status, such as `1 failed, 2 delivered, 7 enforced`.
 pub(super) fn summary(all: &[Receipt<'_>]) -> String {
     let groups = all.chunk_by(|one, other| one.progress == other.progress);
     let parts =

@@ -1,4 +1,4 @@
-//! All that is said about one revocation, in the words that the page, the picture and the text share.
+//! The content of a revocation report, shared by the page, the SVG chart and the text export.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -15,9 +15,9 @@ use super::{
     receipts::{self, Receipt},
 };
 
-/// Most consumers in the picture and in the text.
+/// Maximum number of consumers in the chart and the text export.
 pub(super) const CONSUMERS: usize = 20;
-/// Most places in the picture and in the text.
+/// Maximum number of places in the chart and the text export.
 pub(super) const PLACES: usize = 8;
 
 pub(super) struct Report<'a> {
@@ -27,7 +27,7 @@ pub(super) struct Report<'a> {
     pub(super) receipts: Vec<Receipt<'a>>,
 }
 
-/// A consumer or a place, and how long it took or has taken.
+/// One bar of the chart: a consumer or a place, and how long it took or has taken so far.
 pub(super) struct Bar {
     pub(super) name: String,
     pub(super) tone: Tone,
@@ -39,7 +39,7 @@ pub(super) struct Bar {
 pub(super) enum End {
     At(Time),
     Open,
-    /// It is over, and nobody knows since when.
+    /// Finished, but at an unknown time.
     Unknown,
 }
 
@@ -73,7 +73,7 @@ impl<'a> Report<'a> {
         format!("Revocation {id} · {} · by {by} · {}", code.as_str(), utc(*at))
     }
 
-    /// A bar for each place, which stands for the worst of its logins. The worst come first.
+    /// Returns one bar per place, showing the worst of its logins. The worst places come first.
     pub(super) fn places(&self) -> Vec<Bar> {
         let mut places: BTreeMap<&str, Vec<&Check<'_>>> = BTreeMap::new();
         for check in &self.proof.checks {
@@ -110,7 +110,7 @@ impl<'a> Report<'a> {
         Bar { name: receipt.consumer.name.to_string(), tone, text, end }
     }
 
-    /// The bars that are shown, each group with a line about those that are not.
+    /// Returns each group's heading, its visible bars, and a summary line for the omitted ones.
     pub(super) fn groups(&self) -> [(&'static str, Vec<Bar>, Option<String>); 2] {
         let mut places = self.places();
         let hidden = places.split_off(places.len().min(PLACES));
@@ -128,7 +128,7 @@ impl<'a> Report<'a> {
         ]
     }
 
-    /// For a chat or a ticket.
+    /// Formats the report as plain text for a chat message or a ticket.
     pub(super) fn text(&self) -> String {
         let mut lines = vec![self.title(), self.origin(), format!("Reason: {}", self.row.reason)];
         for (heading, bars, more) in self.groups() {
@@ -156,8 +156,8 @@ fn utc(at: Time) -> String {
     format!("{} UTC", text.get(..19).unwrap_or(&text).replace('T', " "))
 }
 
-/// One line without the characters that XML forbids, or that hide or reorder text.
+/// Returns `text` as a single line, replacing characters that XML forbids or that hide or reorder text.
 pub(super) fn plain(text: &str) -> String {
-    let is_mark = |c| matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}');
-    text.replace(char::is_control, " ").replace(is_mark, "\u{fffd}")
+    let is_unsafe = |c| matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}');
+    text.replace(char::is_control, " ").replace(is_unsafe, "\u{fffd}")
 }

@@ -57,7 +57,7 @@ async fn a_hold_is_not_called_dead_and_can_be_lifted() {
 }
 
 #[tokio::test]
-async fn of_a_thousand_consumers_the_worst_are_shown_and_the_rest_is_counted() {
+async fn the_worst_consumers_are_listed_and_the_rest_are_counted() {
     let site = Site::revoked(1_000, ReasonCode::KeyCompromise, "leaked");
     site.answer("reader-999", Receipt::Failed { detail: "no space left".into() });
     site.answer("reader-000", Receipt::Enforced);
@@ -76,7 +76,7 @@ async fn of_a_thousand_consumers_the_worst_are_shown_and_the_rest_is_counted() {
 }
 
 #[tokio::test]
-async fn an_answer_after_the_deadline_is_called_late() {
+async fn an_acknowledgement_after_the_deadline_is_labelled_late() {
     let site = Site::revoked(1, ReasonCode::KeyCompromise, "leaked");
     site.node.cluster.advance(Span::minutes(16));
     site.answer("reader-000", Receipt::Enforced);
@@ -87,7 +87,7 @@ async fn an_answer_after_the_deadline_is_called_late() {
 #[tokio::test]
 async fn a_bar_ends_when_its_consumer_first_enforced_the_revocation() {
     let site = Site::revoked(2, ReasonCode::KeyCompromise, "leaked");
-    // Nothing was delivered to it yet, so this answer is refused.
+    // Nothing has been delivered to this consumer yet, so its acknowledgement is refused.
     site.acknowledge("reader-001", Receipt::Enforced);
     site.node.cluster.advance(Span(4_500));
     site.answer("reader-000", Receipt::Enforced);
@@ -103,7 +103,7 @@ async fn a_bar_ends_when_its_consumer_first_enforced_the_revocation() {
 }
 
 #[tokio::test]
-async fn the_file_stands_alone_and_keeps_texts_as_texts() {
+async fn the_svg_file_is_self_contained_and_escapes_text() {
     let site = Site::revoked(1, ReasonCode::KeyCompromise, "</text><script>alert(1)</script>");
     site.prove(&[("db\u{7}\u{202e}<b>", PlaceStatus::NotReached)]);
     let response = get(&site.pages, "/ui/revocations/rev-1?as=svg", &site.cookie).await;
@@ -148,7 +148,7 @@ struct Site {
 }
 
 impl Site {
-    /// The credential `app` is revoked, and has so many required consumers.
+    /// Revokes the credential `app`, which has `consumers` required consumers.
     fn revoked(consumers: usize, code: ReasonCode, reason: &str) -> Self {
         let node = Node::start_upgraded();
         testing::declare(&node.cluster, &node.context.keys, ["app".to_owned()]);

@@ -1,4 +1,4 @@
-//! How far a rotation is, and what it waits for.
+//! Renders a rotation's progress and what it is waiting for.
 
 use api::resource::Kind;
 use maud::{Markup, html};
@@ -15,7 +15,7 @@ use crate::dashboard::{
     request::PageRequest,
 };
 
-/// Most names in a sentence.
+/// Maximum number of consumers or jobs to name.
 const NAMES: usize = 20;
 
 type Steps = &'static [(Stage, &'static str)];
@@ -34,7 +34,7 @@ const END: Steps = &[
 ];
 const BACK: Steps = &[(Stage::Rollback, "take the new value back")];
 
-/// The stage that a rotation is in, or was in when it stopped.
+/// Returns the stage that a rotation is in, or was in when it stopped.
 pub(in crate::dashboard) fn next_stage(row: &Rotation) -> Stage {
     if row.passed.contains(Stage::Rollback) {
         return Stage::Rollback;
@@ -43,7 +43,7 @@ pub(in crate::dashboard) fn next_stage(row: &Rotation) -> Stage {
     if stage == Stage::Uncertain { Stage::Install } else { stage }
 }
 
-/// Draws the steps that this rotation takes, in its own order.
+/// Renders the steps of the rotation in the order in which it runs them.
 pub(in crate::dashboard) fn steps(row: &Rotation) -> Markup {
     let parts: &[Steps] = match row.order {
         Order::OverlapFirst if row.retiring.is_empty() => &[MAKE],
@@ -52,13 +52,13 @@ pub(in crate::dashboard) fn steps(row: &Rotation) -> Markup {
         Order::RevokeOnly => &[END],
     };
     let mut all = parts.concat();
-    let goes_back = row.passed.contains(Stage::Rollback);
-    if goes_back {
+    let is_rolling_back = row.passed.contains(Stage::Rollback);
+    if is_rolling_back {
         all.retain(|(stage, _)| row.passed.contains(*stage) && MAKE.iter().any(|(it, _)| it == stage));
         all.extend(BACK);
     }
-    let here = (!row.stage.is_terminal()).then(|| next_stage(row));
-    let trouble = match (row.stage == Stage::Quarantined, row.progress.retry.last.is_some()) {
+    let current = (!row.stage.is_terminal()).then(|| next_stage(row));
+    let marker = match (row.stage == Stage::Quarantined, row.progress.retry.last.is_some()) {
         (true, _) => ("is-stopped", "stopped here"),
         (false, true) => ("is-failing", "failing"),
         (false, false) => ("is-current", "now"),
@@ -66,13 +66,13 @@ pub(in crate::dashboard) fn steps(row: &Rotation) -> Markup {
     html! {
         ol.steps aria-label="Progress" {
             @for (stage, text) in all {
-                @let is_here = here == Some(stage);
-                @let is_passed = !is_here && row.passed.contains(stage);
-                li class=[is_here.then_some(trouble.0).or(is_passed.then_some("passed"))] aria-current=[is_here.then_some("step")] {
+                @let is_current = current == Some(stage);
+                @let is_passed = !is_current && row.passed.contains(stage);
+                li class=[is_current.then_some(marker.0).or(is_passed.then_some("passed"))] aria-current=[is_current.then_some("step")] {
                     @if is_passed { span aria-hidden="true" { "✓ " } }
                     (stage.as_str())
                     @if is_passed { span.hidden { " (done)" } }
-                    @if is_here { ": " (trouble.1) }
+                    @if is_current { ": " (marker.1) }
                     " " small { (text) }
                 }
             }
@@ -80,8 +80,8 @@ pub(in crate::dashboard) fn steps(row: &Rotation) -> Markup {
     }
 }
 
-/// What an open rotation waits for, in sentences.
-pub(in crate::dashboard) fn waits(visit: &PageRequest, state: &State, row: &Rotation) -> Markup {
+/// Describes what an unfinished rotation is waiting for.
+pub(in crate::dashboard) fn waits(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
     let is_draining = !row.stage.is_terminal() && next_stage(row) == Stage::Drain;
     let awaited: Vec<_> = if is_draining { state.awaited_by(row).collect() } else { Vec::new() };
     let jobs: Vec<_> = state.jobs_awaited_by(row).take(NAMES).collect();
@@ -109,9 +109,9 @@ pub(in crate::dashboard) fn waits(visit: &PageRequest, state: &State, row: &Rota
             p { "Waits for a person: " (prose(&api::document::rotation::to_wire(state, row).by_hand)) "." }
         }
         @if let Some(until) = row.deferred_until {
-            p { "Nothing was changed yet, so it waits for its window or for the end of a freeze, until " (when(until.0, visit.now)) "." }
+            p { "Nothing was changed yet, so it waits for its window or for the end of a freeze, until " (when(until.0, request.now)) "." }
         }
         @if row.is_reverted() { p { "It was aborted. The aborted version ends when its users have switched back." } }
-        @if let Some(latest) = latest { p { "The wait ends by " (when(latest.0, visit.now)) "." } }
+        @if let Some(latest) = latest { p { "The wait ends by " (when(latest.0, request.now)) "." } }
     }
 }

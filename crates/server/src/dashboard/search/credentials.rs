@@ -23,9 +23,9 @@ pub(in crate::dashboard) const STATES: [&str; 6] =
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::dashboard) enum Column {
     Name,
-    /// The worst first.
+    /// Worst first.
     State,
-    /// The oldest first.
+    /// Oldest first.
     Age,
     Next,
     Owner,
@@ -38,7 +38,7 @@ pub(in crate::dashboard) struct Order {
     pub(in crate::dashboard) is_reversed: bool,
 }
 
-/// How a credential stands, the worst first.
+/// The status of a credential, ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::dashboard) enum Standing {
     Stopped,
@@ -52,20 +52,20 @@ pub(in crate::dashboard) enum Standing {
 
 pub(in crate::dashboard) struct Matches {
     pub(in crate::dashboard) total: usize,
-    /// How many come before `names`.
+    /// The number of matches before `names`.
     pub(in crate::dashboard) skipped: usize,
     pub(in crate::dashboard) names: Vec<CredentialName>,
 }
 
-/// The part of the matches that is wanted.
+/// The range of matches to return.
 pub(in crate::dashboard) struct Window {
     pub(in crate::dashboard) skip: usize,
-    /// Also skips the names up to this one.
+    /// Also skips all names up to and including this one.
     pub(in crate::dashboard) after: String,
     pub(in crate::dashboard) take: usize,
 }
 
-/// What the active holds name.
+/// The credentials and identities that are under an active hold.
 #[derive(Default)]
 pub(in crate::dashboard) struct Holds<'a> {
     credentials: HashSet<&'a str>,
@@ -78,10 +78,10 @@ struct Owned<'a> {
     found_in_labels: Found,
 }
 
-/// The other tables, each read once and only if the search or the order needs it.
+/// The tables that are joined with the credentials. Each is read once, and only if the filter or sort order needs it.
 struct Joined<'a> {
     state: &'a State,
-    /// Without the identities that the filter leaves out.
+    /// Contains only the identities that pass the filter.
     identities: Option<HashMap<&'a str, Owned<'a>>>,
     schedules: HashMap<&'a str, &'a Schedule>,
     holds: Holds<'a>,
@@ -99,7 +99,7 @@ impl Column {
 }
 
 impl Order {
-    /// Such as `age`, or `-age` for the reverse. By name for anything else.
+    /// Parses a sort order such as `age`, or `-age` for the reverse. Unknown columns sort by name.
     pub(in crate::dashboard) fn named(text: &str) -> Self {
         let found = Column::ALL.into_iter().find(|(_, name)| *name == text.trim_start_matches('-'));
         Self { column: found.map_or(Column::Name, |(column, _)| column), is_reversed: text.starts_with('-') }
@@ -126,7 +126,7 @@ pub(in crate::dashboard) fn find(
     let total = rows.len();
     let (skipped, end) = (skipped.min(total), skipped.saturating_add(window.take).min(total));
     if order.column != Column::Name && skipped < end {
-        // Equal keys stay in the order of their names.
+        // Rows with equal keys stay in name order.
         let compare = |one: &(Key<'_>, usize, &Credential), other: &(Key<'_>, usize, &Credential)| {
             let by_key = one.0.cmp(&other.0);
             (if order.is_reversed { by_key.reverse() } else { by_key }).then(one.1.cmp(&other.1))
@@ -175,11 +175,11 @@ impl<'a> Joined<'a> {
         }
         let mut owner = "";
         if let Some(identities) = &self.identities {
-            let owned = identities.get(row.identity.as_str())?;
-            if !self.has_words(filter, row, owned) {
+            let identity_match = identities.get(row.identity.as_str())?;
+            if !self.has_words(filter, row, identity_match) {
                 return None;
             }
-            owner = owned.identity.owner.as_str();
+            owner = identity_match.identity.owner.as_str();
         }
         Some(match column {
             Column::Name => Key::Number(0),
@@ -198,8 +198,8 @@ impl<'a> Joined<'a> {
         })
     }
 
-    fn has_words(&self, filter: &SearchFilter, row: &Credential, owned: &Owned<'_>) -> bool {
-        let mut found = owned.found | filter.found_in(Field::Name, row.name.as_str());
+    fn has_words(&self, filter: &SearchFilter, row: &Credential, identity_match: &Owned<'_>) -> bool {
+        let mut found = identity_match.found | filter.found_in(Field::Name, row.name.as_str());
         if filter.is_all(found) {
             return true;
         }
@@ -212,9 +212,15 @@ impl<'a> Joined<'a> {
                 filter.found_in(Field::User, one) | filter.found_in(Field::User, other)
             }
         };
-        let labelled =
-            || filter.found_in_labels(self.state, Kind::Credential, row.name.as_str(), owned.found_in_labels);
-        filter.is_all(found) || filter.is_all(found | labelled())
+        let in_labels = || {
+            filter.found_in_labels(
+                self.state,
+                Kind::Credential,
+                row.name.as_str(),
+                identity_match.found_in_labels,
+            )
+        };
+        filter.is_all(found) || filter.is_all(found | in_labels())
     }
 
     fn is_in_state(&self, row: &Credential, state: &str) -> bool {

@@ -1,4 +1,4 @@
-//! Works calendars out off the threads that serve calls, one at a time, and keeps each for a minute.
+//! Computes calendars one at a time on the blocking thread pool, and caches each for a minute.
 
 use std::{
     collections::HashMap,
@@ -11,18 +11,21 @@ use model::{
     State,
     time::{Span, Time},
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::{
+    sync::{Semaphore, watch},
+    task::JoinError,
+};
 
 use super::{forecast::Calendar, query::Query};
 use crate::{dashboard::layout::PageError, service::context::ServiceContext};
 
 const TTL: Span = Span::minutes(1);
-/// An older calendar is not shown while the next one is worked out.
+/// A calendar older than this is not shown, even while its replacement is being computed.
 const SHOWN_FOR: Span = Span::minutes(5);
-/// A page waits this long. After it, the page fills in by itself.
+/// How long a request waits for a calendar. If it takes longer, a live refresh fills it in.
 const WAIT: Duration = Duration::from_millis(40);
 const KEPT: usize = 64;
-/// Most calendars that wait for their turn. Pages that find no room ask again when they refresh.
+/// Maximum number of queued computations. If the queue is full, the page tries again on its next refresh.
 const QUEUED: usize = 8;
 
 pub(crate) struct Calendars {
@@ -30,9 +33,17 @@ pub(crate) struct Calendars {
     pub(super) turn: Semaphore,
 }
 
+#[derive(Clone, Debug, thiserror::Error)]
+enum CalendarError {
+    #[error("the node is shutting down")]
+    ShuttingDown,
+    #[error("{0}")]
+    TaskFailed(Arc<JoinError>),
+}
+
 #[derive(Default)]
 struct Slot {
-    outcome: Option<Result<Arc<Calendar>, String>>,
+    outcome: Option<Result<Arc<Calendar>, CalendarError>>,
     finished: Time,
     is_queued: bool,
 }
@@ -43,7 +54,7 @@ impl Default for Calendars {
     }
 }
 
-/// The newest calendar for `query`; `None` while the first one is worked out.
+/// Returns the newest calendar for `query`, or `None` while the first one is being computed.
 pub(super) async fn get(
     context: &Arc<ServiceContext>,
     state: &Arc<State>,
@@ -57,12 +68,12 @@ pub(super) async fn get(
     }
     let slot = slot.borrow();
     slot.outcome.clone().filter(|_| now.since(slot.finished) < SHOWN_FOR).transpose().map_err(|error| {
-        let why = format!("the calendar was not worked out: {error}; try again in a minute");
-        PageError::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+        let message = format!("failed to compute the calendar: {error}; try again in a minute");
+        PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     })
 }
 
-/// Queues the calendar, unless it is fresh or queued already.
+/// Queues a computation unless the calendar is fresh, it is already queued, or the queue is full.
 fn renew(
     context: &Arc<ServiceContext>,
     state: &Arc<State>,
@@ -93,13 +104,13 @@ async fn work_out(
     now: Time,
     slot: watch::Sender<Slot>,
 ) {
-    let _turn = context.calendars.turn.acquire().await.expect("the semaphore is never closed");
+    let _permit = context.calendars.turn.acquire().await.expect("the semaphore is never closed");
     let shutdown = context.shutdown.clone();
     let outcome = tokio::task::spawn_blocking(move || Calendar::of(&state, &query, now, &shutdown)).await;
     let outcome = match outcome {
-        Ok(_) if context.shutdown.is_cancelled() => Err("the node is shutting down".to_owned()),
+        Ok(_) if context.shutdown.is_cancelled() => Err(CalendarError::ShuttingDown),
         Ok(calendar) => Ok(Arc::new(calendar)),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(CalendarError::TaskFailed(Arc::new(error))),
     };
     slot.send_replace(Slot { outcome: Some(outcome), finished: context.consensus.now(), is_queued: false });
 }

@@ -1,4 +1,5 @@
-//! Counts the coming rotations by lane and column. It goes target by target and keeps only counts and short lists.
+//! Counts upcoming rotations by lane (a target or an owner) and column (an hour or a day). It processes one target at
+//! a time and keeps only counts and short lists.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -18,32 +19,33 @@ use tokio_util::sync::CancellationToken;
 use super::query::{Columns, Query};
 use crate::time_zones::ClusterTimeZones;
 
-/// Lanes that are kept: the busiest.
+/// Only this many of the busiest lanes are kept.
 const LANES: usize = 20;
-/// Schedules in a list: the next.
+/// Each list keeps only this many schedules, the earliest ones.
 const ROWS: usize = 100;
-/// So many rotations of each schedule are always counted: a month of daily ones.
+/// This many rotations of each schedule are counted regardless of the budget: enough for a month of a daily schedule.
+/// A schedule with more rotations is called busy.
 const FEW: usize = 33;
-/// Most rotations of busy schedules that are in memory at once.
+/// Maximum number of rotations of busy schedules held in memory at once.
 const AT_ONCE: usize = 2_000_000;
-/// Busy schedules that are simulated together.
+/// The number of busy schedules that are simulated together.
 const TOGETHER: usize = 4;
-/// The work that busy schedules may take together: some seconds of a core.
+/// The total work allowed for busy schedules, which amounts to a few seconds of CPU time.
 const BUDGET: usize = 500_000_000;
-/// A simulated rotation costs about this much; one of a plain interval costs 1.
+/// The approximate cost of a simulated rotation. A rotation of a plain interval schedule costs 1.
 const SIMULATED: usize = 100;
 const MINUTE_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cell {
     pub(super) starts: u64,
-    /// Those that are due here and start in a later column.
+    /// The number of rotations that are due in this column but start in a later one.
     pub(super) moved: u64,
     pub(super) collides: bool,
     pub(super) is_frozen: bool,
 }
 
-/// What one schedule does in the time that is shown.
+/// The rotations of one schedule in the displayed period.
 #[derive(Clone)]
 pub(super) struct Entry {
     pub(super) credential: CredentialName,
@@ -63,7 +65,7 @@ pub(super) struct Move {
     pub(super) is_late: bool,
 }
 
-/// The first rows of a list, and the length of all of it.
+/// The first rows of a list, and the list's full length.
 #[derive(Default)]
 pub(super) struct Listed {
     pub(super) rows: Vec<Entry>,
@@ -79,14 +81,14 @@ pub(super) struct Calendar {
     pub(super) starting: Listed,
     pub(super) colliding: Listed,
     pub(super) moved: Listed,
-    /// How many schedules have each window, by expression and zone.
+    /// The number of schedules that use each window, keyed by cron expression and time zone.
     pub(super) windows: BTreeMap<(String, String), usize>,
-    /// Schedules of which only the first rotations were counted.
+    /// The number of schedules for which only the first rotations were counted.
     pub(super) incomplete: usize,
 }
 
 impl Calendar {
-    /// It can take seconds. After `shutdown` it ends early, with a part.
+    /// Computes the calendar, which can take seconds. If `shutdown` is cancelled, returns early with a partial result.
     pub(super) fn of(state: &State, query: &Query, now: Time, shutdown: &CancellationToken) -> Self {
         Self::within(BUDGET, state, query, now, shutdown)
     }
@@ -153,10 +155,10 @@ impl Calendar {
             collides: row.cells.iter().any(|cell| cell.collides),
             moved: row.moved.clone(),
         };
-        let wanted = [entry.starts > 0, entry.collides, entry.moved.is_some()];
+        let is_listed = [entry.starts > 0, entry.collides, entry.moved.is_some()];
         for (list, _) in [&mut self.starting, &mut self.colliding, &mut self.moved]
             .into_iter()
-            .zip(wanted)
+            .zip(is_listed)
             .filter(|it| it.1)
         {
             list.all += 1;
@@ -195,7 +197,8 @@ fn add(sum: &mut [Cell], cells: &[Cell]) {
     }
 }
 
-/// A schedule while it is counted. Those that are not wanted are counted too, because the wanted ones can collide with them.
+/// The running counts of one schedule. Schedules that the query excludes are counted too, because the included ones
+/// can collide with them.
 struct Row<'a> {
     schedule: &'a Schedule,
     target: &'a TargetName,
@@ -251,45 +254,46 @@ fn by_target<'a>(
     targets
 }
 
-/// The counts of one target.
+/// The running counts of one target.
 struct Tally<'a, 'm> {
     target: usize,
     rows: Vec<Row<'a>>,
-    /// For each minute the target and the row that last started in it.
+    /// For each minute, the indexes of the target and row that most recently started a rotation in it.
     minutes: &'m mut [Option<(usize, usize)>],
     columns: Columns,
     now: Time,
 }
 
 impl Tally<'_, '_> {
-    fn start(&mut self, place: usize, at: Time) {
+    fn start(&mut self, index: usize, at: Time) {
         let Some(column) = self.columns.of(at) else { return };
-        let row = &mut self.rows[place];
+        let row = &mut self.rows[index];
         row.cells[column].starts += 1;
         row.first = row.first.min(at);
         let minute = usize::try_from(at.since(self.columns.from).0 / MINUTE_MS).unwrap_or(usize::MAX);
         if row.schedule.stagger.is_none()
             && let Some(last) = self.minutes.get_mut(minute)
-            && let Some((target, other)) = last.replace((self.target, place))
+            && let Some((target, other)) = last.replace((self.target, index))
             && target == self.target
-            && other != place
+            && other != index
         {
-            self.rows[place].cells[column].collides = true;
+            self.rows[index].cells[column].collides = true;
             self.rows[other].cells[column].collides = true;
         }
     }
 
-    fn planned(&mut self, place: usize, it: &PlannedRotation<'_>) {
-        self.start(place, it.at);
-        let Some(by) = &it.deferred_by else { return };
-        let (due, starts) = (self.columns.of(it.due.max(self.now)), self.columns.of(it.at));
-        let row = &mut self.rows[place];
+    fn planned(&mut self, index: usize, rotation: &PlannedRotation<'_>) {
+        self.start(index, rotation.at);
+        let Some(by) = &rotation.deferred_by else { return };
+        let (due, starts) = (self.columns.of(rotation.due.max(self.now)), self.columns.of(rotation.at));
+        let row = &mut self.rows[index];
         if let Some(due) = due.filter(|_| due != starts) {
             row.cells[due].moved += 1;
         }
-        let is_late = it.is_late();
-        if due.or(starts).is_some() && row.moved.as_ref().is_none_or(|known| is_late && !known.is_late) {
-            row.moved = Some(Move { due: it.due, at: it.at, by: by.clone(), is_late });
+        let is_late = rotation.is_late();
+        if due.or(starts).is_some() && row.moved.as_ref().is_none_or(|recorded| is_late && !recorded.is_late)
+        {
+            row.moved = Some(Move { due: rotation.due, at: rotation.at, by: by.clone(), is_late });
         }
     }
 }
@@ -305,77 +309,78 @@ struct Simulation<'a> {
 impl Simulation<'_> {
     fn run(&self, tally: &mut Tally<'_, '_>, budget: &mut usize) {
         let (mut staggered, mut others) = (Vec::new(), Vec::new());
-        for place in 0..tally.rows.len() {
-            let schedule = tally.rows[place].schedule;
+        for index in 0..tally.rows.len() {
+            let schedule = tally.rows[index].schedule;
             if schedule.stagger.is_some() {
-                staggered.push(place);
-            } else if !self.count_interval(tally, place, budget) {
-                others.push(place);
+                staggered.push(index);
+            } else if !self.count_interval(tally, index, budget) {
+                others.push(index);
             }
         }
-        // Staggered schedules wait for each other, so they are simulated in one go.
+        // Staggered schedules wait for each other, so they must be simulated together.
         let busy = self.simulate(tally, &staggered, FEW, 0..0).0.len();
         self.finish(tally, &staggered, busy, budget);
 
         let (busy, _) = self.simulate(tally, &others, FEW, 0..FEW);
-        for places in busy.chunks(TOGETHER).take_while(|_| !self.shutdown.is_cancelled()) {
-            self.finish(tally, places, places.len(), budget);
+        for indexes in busy.chunks(TOGETHER).take_while(|_| !self.shutdown.is_cancelled()) {
+            self.finish(tally, indexes, indexes.len(), budget);
         }
     }
 
-    /// Counts an interval that nothing defers, which needs no simulation. Says whether it is one.
-    fn count_interval(&self, tally: &mut Tally<'_, '_>, place: usize, budget: &mut usize) -> bool {
-        let row = tally.rows[place].schedule;
+    /// Counts the rotations of an interval schedule that nothing defers, which needs no simulation.
+    /// Returns `false`, without counting, for any other schedule.
+    fn count_interval(&self, tally: &mut Tally<'_, '_>, index: usize, budget: &mut usize) -> bool {
+        let row = tally.rows[index].schedule;
         let (Timing::Every { period, .. }, Some(first)) = (&row.timing, row.fires_at()) else { return false };
         if *period == Span(0) || row.deferred().is_some() || self.state.may_defer(row, self.now) {
             return false;
         }
-        let (first, moved) = (first.max(self.now), jitter(row.name.as_str(), row.jitter));
-        let second = row.timing.next_by(self.clock, Time(first.0.saturating_sub(moved.0)));
-        let later = successors(second.map(|it| it.plus(moved)), |at| Some(at.plus(*period)));
+        let (first, offset) = (first.max(self.now), jitter(row.name.as_str(), row.jitter));
+        let second = row.timing.next_by(self.clock, Time(first.0.saturating_sub(offset.0)));
+        let later = successors(second.map(|it| it.plus(offset)), |at| Some(at.plus(*period)));
         let mut starts = [first].into_iter().chain(later).take_while(|at| *at < self.until);
         for at in starts.by_ref().take(FEW.max(*budget)) {
-            tally.start(place, at);
+            tally.start(index, at);
             *budget = budget.saturating_sub(1);
         }
-        tally.rows[place].is_incomplete = starts.next().is_some();
+        tally.rows[index].is_incomplete = starts.next().is_some();
         true
     }
 
-    /// Counts them as far as the budget allows. `busy` of them have more than a few rotations.
-    fn finish(&self, tally: &mut Tally<'_, '_>, places: &[usize], busy: usize, budget: &mut usize) {
+    /// Counts the rotations of the schedules at `indexes` as far as the budget allows. `busy` of them are busy.
+    fn finish(&self, tally: &mut Tally<'_, '_>, indexes: &[usize], busy: usize, budget: &mut usize) {
         let each = (AT_ONCE.min(*budget / SIMULATED) / busy.max(1)).max(FEW);
-        let (full, simulated) = self.simulate(tally, places, each, 0..each + 1);
-        full.into_iter().for_each(|place| tally.rows[place].is_incomplete = true);
+        let (truncated, simulated) = self.simulate(tally, indexes, each, 0..each + 1);
+        truncated.into_iter().for_each(|index| tally.rows[index].is_incomplete = true);
         *budget = budget.saturating_sub(simulated * SIMULATED);
     }
 
-    /// Simulates at most `each` rotations of each schedule, and counts the schedules whose number of rotations is in `counted`.
-    /// Returns those that reached the limit, and how many rotations were simulated.
+    /// Simulates at most `each` rotations per schedule, and tallies the schedules whose rotation count is in `counted`.
+    /// Returns the indexes of the schedules that reached the limit, and the number of simulated rotations.
     fn simulate(
         &self,
         tally: &mut Tally<'_, '_>,
-        places: &[usize],
+        indexes: &[usize],
         each: usize,
         counted: Range<usize>,
     ) -> (Vec<usize>, usize) {
-        let rows: Vec<&Schedule> = places.iter().map(|place| tally.rows[*place].schedule).collect();
+        let rows: Vec<&Schedule> = indexes.iter().map(|index| tally.rows[*index].schedule).collect();
         let horizon = Horizon { from: self.now, until: self.until, each };
         let planned = self.state.forecast(self.clock, self.now, horizon, rows.iter().copied());
         let mut found: HashMap<&ScheduleName, (usize, usize)> =
-            rows.into_iter().zip(places).map(|(row, place)| (&row.name, (*place, 0))).collect();
+            rows.into_iter().zip(indexes).map(|(row, index)| (&row.name, (*index, 0))).collect();
         for it in &planned {
             found.entry(&it.schedule.name).and_modify(|(_, count)| *count += 1);
         }
         for it in &planned {
-            if let Some((place, _)) =
+            if let Some((index, _)) =
                 found.get(&it.schedule.name).filter(|(_, count)| counted.contains(count))
             {
-                tally.planned(*place, it);
+                tally.planned(*index, it);
             }
         }
-        let full: BTreeSet<usize> =
-            found.into_values().filter(|(_, count)| *count == each).map(|(place, _)| place).collect();
-        (full.into_iter().collect(), planned.len())
+        let truncated: BTreeSet<usize> =
+            found.into_values().filter(|(_, count)| *count == each).map(|(index, _)| index).collect();
+        (truncated.into_iter().collect(), planned.len())
     }
 }

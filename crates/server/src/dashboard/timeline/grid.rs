@@ -13,18 +13,19 @@ use crate::dashboard::request::PageRequest;
 /// The Unix epoch began on a Thursday.
 const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
 
-pub(super) fn grid(visit: &PageRequest, query: &Query, calendar: &Calendar) -> Markup {
+pub(super) fn grid(request: &PageRequest, query: &Query, calendar: &Calendar) -> Markup {
     let columns = calendar.columns;
-    let most = calendar.lanes.iter().flat_map(|(_, cells)| cells).map(|cell| cell.starts).max().unwrap_or(0);
+    let max_starts =
+        calendar.lanes.iter().flat_map(|(_, cells)| cells).map(|cell| cell.starts).max().unwrap_or(0);
     let names: Vec<String> = (0..columns.count).map(|column| name(columns, column)).collect();
     let lane = |lane: &str, cells: &[Cell]| {
         html! {
-            @for ((column, it), name) in cells.iter().enumerate().zip(&names) {
-                @let class = format!("{}{}{}", heat(it.starts, most), if it.is_frozen { " frozen" } else { "" }, if it.collides { " collides" } else { "" });
+            @for ((column, cell), name) in cells.iter().enumerate().zip(&names) {
+                @let class = format!("{}{}{}", heat(cell.starts, max_starts), if cell.is_frozen { " frozen" } else { "" }, if cell.collides { " collides" } else { "" });
                 td class=[Some(class.trim()).filter(|class| !class.is_empty())] {
-                    @if it.starts + it.moved > 0 {
-                        a href=(address(visit, query, lane, Some(columns.start(column)))) title={ (name) ": " (described(it)) } { (signs(it)) }
-                    } @else if it.is_frozen { span role="img" aria-label="freeze" { "❄" } }
+                    @if cell.starts + cell.moved > 0 {
+                        a href=(address(request, query, lane, Some(columns.start(column)))) title={ (name) ": " (described(cell)) } { (signs(cell)) }
+                    } @else if cell.is_frozen { span role="img" aria-label="freeze" { "❄" } }
                 }
             }
         }
@@ -59,7 +60,7 @@ fn weekday(at: Time) -> &'static str {
     WEEKDAYS[usize::try_from(at.0 / Span::days(1).0 % 7).unwrap_or_default()]
 }
 
-/// Such as `Thu 2026-12-24` and `Thu 2026-12-24 14:00`.
+/// Formats the start of a column, such as `Thu 2026-12-24` or `Thu 2026-12-24 14:00`.
 pub(super) fn name(columns: Columns, column: usize) -> String {
     let at = columns.start(column);
     let length = if is_hourly(columns) { 16 } else { 10 };
@@ -79,11 +80,11 @@ fn head(columns: Columns, column: usize) -> Markup {
     html! { small { (weekday(at)) } " " (text.get(part).unwrap_or_default()) }
 }
 
-const fn heat(starts: u64, most: u64) -> &'static str {
+const fn heat(starts: u64, max_starts: u64) -> &'static str {
     match starts {
         0 => "",
-        _ if starts * 3 > most * 2 => "many",
-        _ if starts * 3 > most => "some",
+        _ if starts * 3 > max_starts * 2 => "many",
+        _ if starts * 3 > max_starts => "some",
         _ => "few",
     }
 }
@@ -96,7 +97,7 @@ fn signs(cell: &Cell) -> String {
         starts => format!("{}M", starts / 1_000_000),
     };
     let marks = [(cell.collides, "!"), (cell.moved > 0, "→"), (cell.is_frozen, "❄")];
-    marks.into_iter().filter(|(is, _)| *is).fold(count, |text, (_, sign)| text + sign)
+    marks.into_iter().filter(|(applies, _)| *applies).fold(count, |text, (_, symbol)| text + symbol)
 }
 
 fn described(cell: &Cell) -> String {
@@ -108,6 +109,6 @@ fn described(cell: &Cell) -> String {
     ];
     marks
         .into_iter()
-        .filter(|(is, _)| *is)
+        .filter(|(applies, _)| *applies)
         .fold(format!("{} to start", cell.starts), |text, (_, mark)| text + mark)
 }

@@ -1,4 +1,4 @@
-//! What a reader asks of the calendar.
+//! The query parameters of the calendar page.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ pub(super) enum Period {
 impl Period {
     pub(super) const ALL: [Self; 3] = [Self::Day, Self::Week, Self::Month];
 
-    /// Its name in an address, and for people.
+    /// Returns the period's query value and its label.
     pub(super) const fn names(self) -> (&'static str, &'static str) {
         match self {
             Self::Day => ("day", "Day"),
@@ -43,31 +43,32 @@ impl Period {
 pub(super) struct Query {
     pub(super) period: Period,
     pub(super) by_owner: bool,
-    /// `None` for everybody.
+    /// `None` for all owners.
     pub(super) owners: Option<BTreeSet<String>>,
-    /// The start of the column that is opened.
+    /// The start of the selected column, if the page shows a single cell.
     pub(super) opened: Option<Time>,
-    /// A target or an owner; empty for all.
+    /// The selected target or owner. Empty for all lanes.
     pub(super) lane: String,
 }
 
 impl Query {
-    pub(super) fn of(visit: &PageRequest, state: &State) -> Result<Self, PageError> {
+    pub(super) fn of(request: &PageRequest, state: &State) -> Result<Self, PageError> {
         let period =
-            Period::ALL.into_iter().find(|it| it.names().0 == visit.asked("span")).unwrap_or(Period::Day);
-        let columns = period.columns(visit.now);
-        let opened = match visit.asked("at") {
+            Period::ALL.into_iter().find(|it| it.names().0 == request.asked("span")).unwrap_or(Period::Day);
+        let columns = period.columns(request.now);
+        let opened = match request.asked("at") {
             "" => None,
             text => {
                 let at = text.parse().map(Time).ok().filter(|at| *at < columns.end()).ok_or_else(|| {
-                    let why = "`at` is no time in this calendar: open a cell of the calendar".to_owned();
-                    PageError::new(StatusCode::BAD_REQUEST, why)
+                    let message =
+                        "`at` is not a time within this calendar: select a cell in the calendar".to_owned();
+                    PageError::new(StatusCode::BAD_REQUEST, message)
                 })?;
                 Some(Time(at.0 - at.0 % columns.width.0))
             }
         };
-        let (by_owner, lane) = (visit.asked("by") == "owner", visit.asked("lane").to_owned());
-        Ok(Self { period, by_owner, owners: owners::wanted(visit, state), opened, lane })
+        let (by_owner, lane) = (request.asked("by") == "owner", request.asked("lane").to_owned());
+        Ok(Self { period, by_owner, owners: owners::wanted(request, state), opened, lane })
     }
 
     pub(super) fn columns(&self, now: Time) -> Columns {
@@ -81,7 +82,7 @@ impl Query {
     }
 }
 
-/// Hours or days, in UTC.
+/// The columns of the calendar: hours or days, in UTC.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Columns {
     pub(super) from: Time,

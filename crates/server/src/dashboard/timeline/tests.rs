@@ -31,11 +31,15 @@ async fn a_credential_that_rotates_each_minute_is_counted_for_the_whole_month() 
     let month = calendar(&node, ENOUGH, &query(Period::Month));
     assert!(month.total[1..].iter().all(|day| day.starts % 2_000 == 1_440), "{:?}", month.total);
     assert_eq!((month.incomplete, month.starting.all, month.starting.rows.len()), (0, 2_001, 100));
-    assert_eq!(calendar(&node, 1_000, &query(Period::Month)).incomplete, 1, "what is left out is said");
+    assert_eq!(
+        calendar(&node, 1_000, &query(Period::Month)).incomplete,
+        1,
+        "a truncated schedule is reported"
+    );
 }
 
 #[tokio::test]
-async fn the_counts_are_those_of_the_whole_forecast() {
+async fn the_counts_match_the_full_forecast() {
     let node = fleet(7);
     let stagger = Some(Stagger { at_once: 1, gap: Span::minutes(7) });
     put(&node, PutSchedule { jitter: Span::hours(5), ..schedule(0, every(Span::minutes(50))) });
@@ -101,7 +105,7 @@ async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
 }
 
 #[tokio::test]
-async fn the_page_answers_while_another_calendar_is_worked_out_and_is_then_kept_for_a_minute() {
+async fn the_page_responds_while_the_calendar_is_queued_and_caches_it_for_a_minute() {
     let node = fleet(2);
     put(&node, schedule(0, every(Span::hours(1))));
     let turn = node.context.calendars.turn.acquire().await.unwrap();
@@ -182,12 +186,12 @@ async fn ready(node: &Node, path: &str) -> String {
     read_until(node, path, |page| !page.contains(WORKING)).await
 }
 
-/// Each request waits a moment for the calendar.
-async fn read_until(node: &Node, path: &str, is_there: impl Fn(&str) -> bool) -> String {
+/// Polls the page until it matches. No sleep is needed, because each request waits briefly for the calendar.
+async fn read_until(node: &Node, path: &str, is_expected: impl Fn(&str) -> bool) -> String {
     let began = Instant::now();
     loop {
         let page = read(node, path).await;
-        if is_there(&page) {
+        if is_expected(&page) {
             return page;
         }
         assert!(began.elapsed() < Duration::from_secs(120), "{path} stayed {page}");
