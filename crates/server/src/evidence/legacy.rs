@@ -1,11 +1,12 @@
-//! Legacy keys for auditors: who owns each, what compensates, whether that is seen, and until when.
+//! Describes legacy keys, the credentials that no schedule rotates, for auditors: each key's owner, its compensating
+//! controls, whether those are verified, and its exit date.
 
 use std::collections::BTreeSet;
 
 use api::v1::{self, resource::Kind as Wire};
 use model::{finding, time::Time};
 
-/// What is out of order with a key.
+/// The findings that make a legacy key non-compliant.
 const FAULTS: [finding::Kind; 5] = [
     finding::Kind::LegacyKeyOverdue,
     finding::Kind::ControlMissing,
@@ -14,7 +15,7 @@ const FAULTS: [finding::Kind; 5] = [
     finding::Kind::OwnerGone,
 ];
 
-/// A sentence for each legacy key among `resources`. `scheduled` names the credentials that have a schedule.
+/// Returns a description of each legacy key in `resources`. `scheduled` names the credentials that have a schedule.
 pub(super) fn sentences(
     resources: &[v1::Resource],
     scheduled: &BTreeSet<String>,
@@ -32,15 +33,16 @@ pub fn is_legacy(credential: &v1::Credential, scheduled: &BTreeSet<String>) -> b
     !scheduled.contains(&credential.name) && !has_ended
 }
 
-/// Whether the key is in order, and a sentence about it.
+/// Returns whether the key is compliant, and a one-line description of it.
 #[must_use]
 pub fn describe(key: &v1::Credential, findings: &[v1::Finding]) -> (bool, String) {
     let Some(exception) = &key.unrotated else {
         return (false, format!("`{}`: no owner, control or exit date", key.name));
     };
     let objects = [format!("credential/{}", key.name), format!("credential/{}/use", key.name)];
-    let has = |kind: &&str| findings.iter().any(|it| it.kind == *kind && objects.contains(&it.object));
-    let faults: Vec<&str> = FAULTS.map(finding::Kind::as_str).into_iter().filter(has).collect();
+    let has_finding =
+        |kind: &&str| findings.iter().any(|it| it.kind == *kind && objects.contains(&it.object));
+    let violations: Vec<&str> = FAULTS.map(finding::Kind::as_str).into_iter().filter(has_finding).collect();
     let controls = key.compensating_controls.clone().unwrap_or_default();
     let parts = [
         (true, format!("owner {}", exception.owner)),
@@ -49,12 +51,13 @@ pub fn describe(key: &v1::Credential, findings: &[v1::Finding]) -> (bool, String
         (!controls.privileges.is_empty(), format!("privileges {}", controls.privileges.join(", "))),
         (controls.report_use, "use is reported".to_owned()),
         (!controls.unverified.is_empty(), format!("unverified: {}", controls.unverified)),
-        (!faults.is_empty(), format!("OPEN: {}", faults.join(", "))),
+        (!violations.is_empty(), format!("OPEN: {}", violations.join(", "))),
     ];
-    let parts: Vec<String> = parts.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text).collect();
-    // What people wrote must not begin a line of the report.
+    let parts: Vec<String> =
+        parts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text).collect();
+    // Collapse whitespace, so that user-supplied text cannot start a new line in the report.
     let line = parts.join("; ").split_whitespace().collect::<Vec<_>>().join(" ");
-    (faults.is_empty() && key.compensating_controls.is_some(), format!("`{}`: {line}", key.name))
+    (violations.is_empty() && key.compensating_controls.is_some(), format!("`{}`: {line}", key.name))
 }
 
 fn seconds(at: Time) -> String {

@@ -1,4 +1,5 @@
-//! All that is on record of one identity, in one document for an auditor. The command line and the dashboard both make it from here.
+//! The evidence report: everything recorded about one identity, in one document for an auditor. Both the CLI and the
+//! dashboard build it with this module.
 
 pub mod legacy;
 pub mod task_calls;
@@ -15,7 +16,7 @@ use serde::Serialize;
 
 use task_receipt::{ReceiptError, SignedTaskReceipt, TaskReceipt};
 
-/// How far back the records go when nobody says.
+/// How far back the audit records go by default.
 pub const USUAL_PERIOD: Span = Span::days(90);
 
 #[derive(Debug, Serialize)]
@@ -25,29 +26,30 @@ pub struct Evidence {
     pub from: Timestamp,
     pub identity: Resource,
     pub credentials: Vec<Resource>,
-    /// Those of them that no schedule rotates, each in a sentence
+    /// A description of each credential that no schedule rotates
     pub legacy_keys: Vec<String>,
     pub templates: Vec<Resource>,
     pub rotations: Vec<Rotation>,
     pub revocations: Vec<Revocation>,
     pub leases: Vec<Lease>,
-    /// Of its tasks, the newest first
+    /// The receipts of the identity's tasks, newest first
     pub receipts: Vec<SignedTaskReceipt>,
-    /// Its tasks that began up to then may be forgotten
+    /// Records of tasks that started up to this time may have been pruned
     pub receipts_forgotten_until: Timestamp,
     pub findings: Vec<Finding>,
-    /// What the audit log says of all of these
+    /// The audit records about all of the above
     pub records: Vec<AuditRecord>,
-    /// Whether the log is whole
+    /// The result of verifying the audit log's hash chain
     pub chain: AuditChain,
-    /// What `receipts` say
+    /// The decoded content of `receipts`
     #[serde(skip)]
     pub tasks: Vec<TaskReceipt>,
     #[serde(skip)]
     objects: Objects,
 }
 
-/// What evidence is made of. `credentials` and `rotations` are those of the identity; the other lists may hold more.
+/// The inputs of an evidence report. `credentials` and `rotations` must belong to the identity. The other lists may
+/// contain unrelated entries, which are filtered out.
 pub struct Sources {
     pub identity: Resource,
     pub credentials: Vec<v1::Resource>,
@@ -61,7 +63,7 @@ pub struct Sources {
 }
 
 impl Evidence {
-    /// It has no receipts and no records yet: add those that it [covers](Self::covers).
+    /// Creates a report without receipts or audit records. The caller adds the records that it [covers](Self::covers).
     #[must_use]
     pub fn new(mut sources: Sources, from: Time, now: Time) -> Self {
         let name = sources.identity.metadata.name.clone();
@@ -88,14 +90,14 @@ impl Evidence {
         sources.revocations.retain(|it| objects.contains(&it.subject));
         objects.add("revocation", sources.revocations.iter().map(|it| &it.id));
 
-        let shown = |all: &[v1::Resource]| all.iter().filter_map(Resource::of).collect();
+        let to_documents = |all: &[v1::Resource]| all.iter().filter_map(Resource::of).collect();
         let findings = sources.findings.iter().filter(|it| objects.contains(&it.object));
         Self {
             made: Timestamp(now.0),
             from: Timestamp(from.0),
-            credentials: shown(&sources.credentials),
+            credentials: to_documents(&sources.credentials),
             legacy_keys: legacy::sentences(&sources.credentials, &scheduled, &sources.findings),
-            templates: shown(&sources.templates),
+            templates: to_documents(&sources.templates),
             rotations: sources.rotations.iter().map(Rotation::from).collect(),
             revocations: sources.revocations.iter().map(Revocation::from).collect(),
             leases: sources.leases.iter().map(Lease::from).collect(),
@@ -110,7 +112,7 @@ impl Evidence {
         }
     }
 
-    /// Add receipts before records, which cover their tasks and leases too.
+    /// Adds a task receipt. Call this before selecting audit records: it extends the report to the task and its leases.
     pub fn add_receipt(&mut self, jws: String) -> Result<(), ReceiptError> {
         let signed = SignedTaskReceipt::from_node(jws);
         let task = signed.read()?;
@@ -122,21 +124,21 @@ impl Evidence {
         Ok(())
     }
 
-    /// Says so if receipts of the period may be missing.
+    /// Returns a warning if receipts from the report's period may be missing.
     #[must_use]
     pub fn lost_receipts(&self) -> Option<String> {
         let until = Time(self.receipts_forgotten_until.0);
         (until.0 >= self.from.0.max(1)).then(|| format!("Tasks that began until {until} may be forgotten."))
     }
 
-    /// Whether a record of the audit log belongs in it.
+    /// Whether an audit record with this time, principal and object belongs in the report.
     #[must_use]
     pub fn covers(&self, at: Time, principal: &str, object: &str) -> bool {
         at.0 >= self.from.0 && (principal == self.identity.metadata.name || self.objects.contains(object))
     }
 }
 
-/// Objects as the audit log names them.
+/// A set of object names in the audit log's format.
 #[derive(Debug)]
 struct Objects(BTreeSet<String>);
 
@@ -145,14 +147,14 @@ impl Objects {
         self.0.extend(names.into_iter().map(|name| format!("{kind}/{}", name.as_ref())));
     }
 
-    /// Also true of a part of one, such as `version/db@3`, and of a list that names one.
+    /// Also matches a part of an object, such as `version/db@3`, and a list of credentials that includes one.
     fn contains(&self, object: &str) -> bool {
         if let Some(list) = object.strip_prefix("credentials/") {
             let mut names = list.split(' ').next().unwrap_or_default().split(',');
             return names.any(|name| self.0.contains(&format!("credential/{name}")));
         }
-        let mut wholes = object.match_indices(['@', '/']).map(|(at, _)| &object[..at]);
-        self.0.contains(object) || wholes.any(|whole| self.0.contains(whole))
+        let mut prefixes = object.match_indices(['@', '/']).map(|(at, _)| &object[..at]);
+        self.0.contains(object) || prefixes.any(|prefix| self.0.contains(prefix))
     }
 }
 
@@ -161,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_and_lists_belong_to_an_object_and_longer_names_do_not() {
+    fn objects_match_parts_and_lists_but_not_longer_names() {
         let objects = Objects(["credential/db", "version/db"].map(str::to_owned).into());
         for own in ["credential/db", "credential/db/use", "version/db@3", "credentials/a,db and 2 more"] {
             assert!(objects.contains(own), "{own}");

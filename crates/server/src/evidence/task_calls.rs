@@ -1,17 +1,17 @@
-//! What a task has asked at gates, as `revolve task calls` and receipts show it.
+//! The calls that a task made through gates, as shown by `revolve task calls` and in task receipts.
 
 use api::{document::Date, v1};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What one run of a task has asked at gates
+/// The calls that one run of a task made through gates
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct TaskCalls {
     pub task: String,
     pub identity: String,
-    /// Tells runs of the same name apart
+    /// The start time, which distinguishes runs with the same name
     pub started: Date,
-    /// Why calls may be missing
+    /// The reasons why calls may be missing
     pub gaps: Vec<String>,
     pub calls: GateCalls,
 }
@@ -20,45 +20,45 @@ pub struct TaskCalls {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GateCalls {
     pub totals: CallTotals,
-    /// The distinct requests, as far as there is room
+    /// The distinct requests, up to a size limit
     pub requests: Vec<CallGroup>,
-    /// How many calls are only counted in `totals`
+    /// The number of calls that are counted in `totals` but not listed in `requests`
     pub unlisted: u64,
-    /// Where the gates keep every single call
+    /// Where to find each individual call in the gates' records
     pub heads: Vec<RecordsHead>,
 }
 
-/// All calls, by their outcomes
+/// The number of calls by outcome
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CallTotals {
     pub done: u64,
-    /// The upstream answered with an error
+    /// The upstream returned an error
     pub failed: u64,
     pub refused: u64,
-    /// Stopped while under way
+    /// Interrupted while in progress
     pub cut: u64,
-    /// Passed on without being judged
+    /// Forwarded without a policy check
     pub passed: u64,
-    /// How many of all these a person had approved
+    /// How many of all these calls a person approved
     pub approved: u64,
     pub rows: u64,
     pub bytes: u64,
 }
 
-/// Calls that asked the same and ended alike
+/// Calls with the same request and the same outcome
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CallGroup {
     pub listener: String,
     pub protocol: String,
-    /// Where its SQL ran
+    /// The database in which the SQL statement ran
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
-    /// Without literals
+    /// The request, with literals removed
     pub what: String,
     /// `done`, `failed`, `refused`, `cut` or `passed`
     pub outcome: String,
-    /// The rule, or the upstream's code
+    /// The rule that decided, or the upstream's error code
     pub reason: Option<String>,
     pub approved_by: Option<String>,
     pub count: u64,
@@ -66,19 +66,19 @@ pub struct CallGroup {
     pub bytes: u64,
 }
 
-/// The segments of one chain of records that hold calls of a task
+/// The segments of one record chain that contain calls of a task
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecordsHead {
     pub gate: String,
-    /// The Ed25519 key that signs them, in hex
+    /// The Ed25519 public key that signs the segments, in hex
     pub chain: String,
     pub first: u64,
     pub last: u64,
-    /// SHA-256 of the last, which covers those before it
+    /// The SHA-256 hash of the last segment, which also covers the earlier ones
     pub hash: String,
-    /// When the first call began, by the gate's clock
+    /// When the first call started, by the gate's clock
     pub from: Date,
-    /// When the last began
+    /// When the last call started
     pub until: Date,
     pub calls: u64,
 }

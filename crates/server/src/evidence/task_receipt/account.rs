@@ -1,4 +1,4 @@
-//! What a receipt says of a run. It claims no more than was seen.
+//! Builds the receipt of a task run. A receipt states only what was actually observed.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::evidence::task_calls::TaskCalls;
 
-/// Most gaps of subtasks that a receipt repeats.
+/// Maximum number of subtask gaps that a receipt lists.
 const SUBTASK_GAPS: usize = 100;
 
 pub(super) fn of(state: &State, run: &Run<'_>, now: Time) -> TaskReceipt {
@@ -31,13 +31,13 @@ pub(super) fn of(state: &State, run: &Run<'_>, now: Time) -> TaskReceipt {
     let (mut result, mut gaps) = own_result(state, run, now);
     let (mut subtask_results, mut subtask_gaps) = (Vec::new(), Vec::new());
     for subtask in subtask_runs(state, run) {
-        let (of_subtask, gaps) = own_result(state, &subtask, now);
-        result = result.min(of_subtask);
+        let (subtask_result, gaps) = own_result(state, &subtask, now);
+        result = result.min(subtask_result);
         subtask_gaps.extend(gaps.iter().map(|gap| format!("subtask {}: {gap}", subtask.task)));
         subtask_results.push(ReceiptSubtask {
             identity: subtask.identity.to_string(),
             started: date(subtask.started),
-            result: of_subtask,
+            result: subtask_result,
             logins: subtask.logins.iter().filter(|login| login.username.is_some()).count() as u64,
             task: subtask.task,
         });
@@ -66,7 +66,7 @@ pub(super) fn of(state: &State, run: &Run<'_>, now: Time) -> TaskReceipt {
     }
 }
 
-/// The result and the gaps of a run without its subtasks.
+/// Returns the result and the gaps of a run, ignoring its subtasks.
 fn own_result(state: &State, run: &Run<'_>, now: Time) -> (ReceiptResult, Vec<String>) {
     let mut gaps = Vec::new();
     if run.has_fixed_end() && now < run.ends {
@@ -74,9 +74,9 @@ fn own_result(state: &State, run: &Run<'_>, now: Time) -> (ReceiptResult, Vec<St
     }
     gaps.extend(run.logins.iter().take(LOGINS).flat_map(|login| gaps_of_login(login)));
     gaps.extend(gaps_in_records(state, run));
-    let of_calls = calls::gaps(state, run);
-    let awaits_calls = of_calls.iter().any(|gap| now < gap.awaited_until);
-    gaps.extend(of_calls.into_iter().map(|gap| gap.text));
+    let call_gaps = calls::gaps(state, run);
+    let awaits_calls = call_gaps.iter().any(|gap| now < gap.awaited_until);
+    gaps.extend(call_gaps.into_iter().map(|gap| gap.text));
     let result = if now < run.ends || awaits_calls || run.logins.iter().any(|login| !login.is_over) {
         ReceiptResult::Open
     } else if gaps.is_empty() {
@@ -93,8 +93,8 @@ fn gaps_of_login(login: &LoginRecord) -> Vec<String> {
         return vec![format!("{id} has not ended")];
     }
     if !login.is_over {
-        let owed = if login.refused.is_some() { "removed" } else { "seen to be refused" };
-        return vec![format!("{id} is ending, and was not {owed} yet")];
+        let pending = if login.refused.is_some() { "removed" } else { "seen to be refused" };
+        return vec![format!("{id} is ending, and was not {pending} yet")];
     }
     if login.username.is_none() {
         return Vec::new();
@@ -103,18 +103,18 @@ fn gaps_of_login(login: &LoginRecord) -> Vec<String> {
         return vec![format!("it is not on record where {id} was tried")];
     }
     let gap = |at: &AtPlace| {
-        let what = match at.found {
+        let outcome = match at.found {
             PlaceStatus::Refused => return None,
             PlaceStatus::Works => "was still accepted",
             PlaceStatus::NotReached | PlaceStatus::CannotBeAsked => "was not tried",
         };
-        let why = said(&at.note).map(|note| format!(": {note}")).unwrap_or_default();
-        Some(format!("{id} {what} at {}{why}", place_name(login, at)))
+        let note_suffix = said(&at.note).map(|note| format!(": {note}")).unwrap_or_default();
+        Some(format!("{id} {outcome} at {}{note_suffix}", place_name(login, at)))
     };
     login.places.iter().filter_map(gap).collect()
 }
 
-/// Why the run may have had logins that the receipt does not list.
+/// Returns the reasons why the run may have had logins that the receipt does not list.
 fn gaps_in_records(state: &State, run: &Run<'_>) -> Vec<String> {
     let mut gaps = Vec::new();
     if run.logins.len() > LOGINS {
@@ -122,9 +122,9 @@ fn gaps_in_records(state: &State, run: &Run<'_>) -> Vec<String> {
     }
     let forgotten = state.receipts_forgotten_until(&run.identity);
     if let Some(until) = forgotten.filter(|until| run.started.since(*until) <= run.slack()) {
-        let room = caps::RECEIPT_BYTES >> 20;
+        let limit_mib = caps::RECEIPT_BYTES >> 20;
         gaps.push(format!(
-            "logins issued until {until} may be missing: the cluster keeps {room} MiB of records"
+            "logins issued until {until} may be missing: the cluster keeps {limit_mib} MiB of records"
         ));
     }
     let restored = state.restoration().get(&0);
@@ -140,14 +140,15 @@ fn gaps_in_records(state: &State, run: &Run<'_>) -> Vec<String> {
 }
 
 fn login(login: &LoginRecord) -> ReceiptLogin {
-    let may = login.may.as_deref().cloned().unwrap_or_default();
-    let granted: BTreeSet<ReceiptRight> = may.rights().iter().chain(&login.granted).map(right).collect();
+    let access = login.may.as_deref().cloned().unwrap_or_default();
+    let granted: BTreeSet<ReceiptRight> = access.rights().iter().chain(&login.granted).map(right).collect();
     let place = |at: &AtPlace| ReceiptPlace {
         place: place_name(login, at),
         found: at.found.as_str().to_owned(),
         note: said(&at.note),
     };
-    let unread = if login.is_over { "nothing is on record" } else { "it is read when the login ends" };
+    let unmeasured_reason =
+        if login.is_over { "nothing is on record" } else { "it is read when the login ends" };
     ReceiptLogin {
         lease: login.id.to_string(),
         step: said(&login.lease.step),
@@ -162,9 +163,15 @@ fn login(login: &LoginRecord) -> ReceiptLogin {
         end_reason: login.ended.as_ref().map(|(end, _)| end_reason(end)),
         granted: granted.into_iter().collect(),
         unlisted: login.unlisted,
-        columns: may.columns.into_iter().map(|(table, names)| (table, names.into_iter().collect())).collect(),
-        rows: may.rows,
-        usage: usage(&login.usage.clone().map_or_else(|| Usage::unmeasured(unread), Usage::corrected)),
+        columns: access
+            .columns
+            .into_iter()
+            .map(|(table, names)| (table, names.into_iter().collect()))
+            .collect(),
+        rows: access.rows,
+        usage: usage(
+            &login.usage.clone().map_or_else(|| Usage::unmeasured(unmeasured_reason), Usage::corrected),
+        ),
         tried: login.refused.filter(|_| login.username.is_some()).map(date),
         places: login.places.iter().map(place).collect(),
         notes: login.notes.clone(),
@@ -201,7 +208,7 @@ fn right(right: &Right) -> ReceiptRight {
     ReceiptRight { action: right.action.as_str().to_owned(), object: right.object.clone() }
 }
 
-/// The only place of a target has no name of its own.
+/// If a target has only one place, that place is unnamed and the target's name is used.
 fn place_name(login: &LoginRecord, at: &AtPlace) -> String {
     said(&at.place).unwrap_or_else(|| login.target.to_string())
 }

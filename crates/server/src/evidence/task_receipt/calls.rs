@@ -1,4 +1,4 @@
-//! Sums up the calls of a run, and says why some may be missing.
+//! Summarizes the gate calls of a run, and reports why some may be missing.
 
 use api::v1;
 use model::{
@@ -10,16 +10,17 @@ use model::{
 
 use super::run::{LOGINS, PAUSE, Run};
 
-/// How long a receipt waits for the last calls of a session that is over.
+/// How long a receipt waits for a gate to report the last calls of a session that has ended.
 const REPORTED_WITHIN: Span = Span::minutes(1);
 
+/// A reason why calls may be missing from a receipt.
 pub(super) struct Gap {
     pub(super) text: String,
-    /// Until then it may close by itself.
+    /// Until this time the missing calls may still be reported.
     pub(super) awaited_until: Time,
 }
 
-/// `runs` is left 0.
+/// Summarizes the calls of `run`. The `runs` field of the response is left at 0.
 pub(crate) fn calls_of(state: &State, run: &Run<'_>) -> v1::GetTaskCallsResponse {
     let (mut totals, mut requests, mut databases) = (CallTotals::default(), Vec::new(), Vec::new());
     for row in &run.calls {
@@ -46,23 +47,28 @@ pub(crate) fn calls_of(state: &State, run: &Run<'_>) -> v1::GetTaskCallsResponse
 
 pub(super) fn gaps(state: &State, run: &Run<'_>) -> Vec<Gap> {
     let mut gaps = outstanding(state, run);
-    let mut for_good = |text| gaps.push(Gap { text, awaited_until: Time(0) });
+    let mut add_permanent_gap = |text| gaps.push(Gap { text, awaited_until: Time(0) });
     let all = run.calls.iter().map(|row| row.totals.calls()).fold(0, u64::saturating_add);
     let headless = heads(run).iter().fold(all, |rest, head| rest.saturating_sub(head.calls));
     if headless > 0 {
-        for_good(format!("{headless} calls have no head: a run keeps those of {} chains", caps::CALL_HEADS));
+        add_permanent_gap(format!(
+            "{headless} calls have no head: a run keeps those of {} chains",
+            caps::CALL_HEADS
+        ));
     }
     let forgotten = state.calls_forgotten_until(&run.identity);
     if let Some(until) = forgotten.filter(|until| run.started.since(*until) <= run.slack()) {
-        let room = caps::CALL_BYTES >> 20;
-        for_good(format!("calls may be missing: the cluster keeps {room} MiB of them, whole after {until}"));
+        let limit_mib = caps::CALL_BYTES >> 20;
+        add_permanent_gap(format!(
+            "calls may be missing: the cluster keeps {limit_mib} MiB of them, whole after {until}"
+        ));
     }
     gaps
 }
 
-/// The sessions whose end no gate has committed.
+/// Returns gaps for the sessions whose end no gate has committed.
 fn outstanding(state: &State, run: &Run<'_>) -> Vec<Gap> {
-    let (mut gaps, mut named) = (Vec::new(), Vec::new());
+    let (mut gaps, mut reported_gates) = (Vec::new(), Vec::new());
     for login in run.logins.iter().take(LOGINS).filter(|login| login.username.is_some()) {
         let Some(gate) = login.origin.as_ref().and_then(|origin| origin.gate.as_ref()) else { continue };
         if run.calls.iter().all(|row| !row.closed.contains(&login.id)) {
@@ -70,7 +76,7 @@ fn outstanding(state: &State, run: &Run<'_>) -> Vec<Gap> {
                 format!("calls of {} may be outstanding: gate {gate} has not committed its end", login.id);
             let awaited_until = login.ended.as_ref().map_or(Time::MAX, |(_, at)| at.plus(REPORTED_WITHIN));
             gaps.push(Gap { text, awaited_until });
-            named.push(gate.clone());
+            reported_gates.push(gate.clone());
         }
     }
     let awaited_until = run.ends.plus(if run.has_fixed_end() { REPORTED_WITHIN } else { PAUSE });
@@ -79,37 +85,37 @@ fn outstanding(state: &State, run: &Run<'_>) -> Vec<Gap> {
         run.is_daily && chain.is_some_and(|chain| chain.sealed >= run.ends)
     };
     let open = heads(run).into_iter().filter(|head| head.is_open && !is_past(head)).map(|head| head.gate);
-    let unheard = run.admissions.iter().filter(|it| {
+    let unreported = run.admissions.iter().filter(|it| {
         let mut later = run.calls.iter().filter(|row| row.last >= it.last);
         !later.any(|row| row.heads.iter().any(|head| head.gate == *it.gate))
     });
-    for gate in open.chain(unheard.map(|it| it.gate.clone())) {
-        if !named.contains(&gate) {
+    for gate in open.chain(unreported.map(|it| it.gate.clone())) {
+        if !reported_gates.contains(&gate) {
             let text =
                 format!("calls may be outstanding: gate {gate} has not committed the end of a session");
             gaps.push(Gap { text, awaited_until });
-            named.push(gate);
+            reported_gates.push(gate);
         }
     }
     gaps
 }
 
-/// One for each chain.
+/// Merges the run's heads into one per chain.
 fn heads(run: &Run<'_>) -> Vec<Head> {
     let mut all: Vec<Head> = Vec::new();
     for head in run.calls.iter().flat_map(|row| &row.heads) {
-        let Some(known) = all.iter_mut().find(|it| it.chain == head.chain) else {
+        let Some(merged) = all.iter_mut().find(|it| it.chain == head.chain) else {
             if all.len() < caps::CALL_HEADS {
                 all.push(head.clone());
             }
             continue;
         };
-        *known = Head {
-            first: known.first.min(head.first),
-            from: known.from.min(head.from),
-            until: known.until.max(head.until),
-            calls: known.calls.saturating_add(head.calls),
-            ..if head.last >= known.last { head.clone() } else { known.clone() }
+        *merged = Head {
+            first: merged.first.min(head.first),
+            from: merged.from.min(head.from),
+            until: merged.until.max(head.until),
+            calls: merged.calls.saturating_add(head.calls),
+            ..if head.last >= merged.last { head.clone() } else { merged.clone() }
         };
     }
     all

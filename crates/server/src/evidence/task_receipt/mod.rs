@@ -1,4 +1,5 @@
-//! The receipt of a task: a signed account of who asked for it, what its logins might do and did, and their end.
+//! Task receipts: signed statements of who requested a task, what its logins were allowed to do, what they did, and
+//! how they ended.
 
 mod account;
 mod calls;
@@ -23,7 +24,7 @@ pub(crate) use self::{
 use super::task_calls::GateCalls;
 use crate::keys::{KeyError, Keyring};
 
-/// The same key signs checkpoints and lists; this tells a receipt from them.
+/// The JWS `typ` header. The same key signs checkpoints and lists, so this distinguishes receipts from them.
 const TYPE: &str = "revolve-receipt+jwt";
 
 /// A receipt with its signature
@@ -31,43 +32,44 @@ const TYPE: &str = "revolve-receipt+jwt";
 pub struct SignedTaskReceipt {
     /// A compact JWS (RFC 7515), signed with Ed25519
     pub jws: String,
-    /// A copy of what is signed
+    /// A readable copy of the signed content
     #[schemars(with = "TaskReceipt")]
     pub receipt: Value,
 }
 
-/// What is known of one run of a task
+/// The record of one run of a task
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TaskReceipt {
     pub task: String,
     pub identity: String,
-    /// Tells runs of the same name apart
+    /// The start time, which distinguishes runs with the same name
     pub started: Date,
-    /// When the task ended; if it is not declared, its last login
+    /// When the task ended or, for an undeclared task, when its last login ended
     pub ended: Option<Date>,
-    /// When this receipt was made
+    /// When this receipt was created
     pub made: Date,
     pub result: ReceiptResult,
-    /// What has not ended, or was not seen to
+    /// Everything that has not ended, or whose end was not observed
     pub gaps: Vec<String>,
-    /// False if leases or calls only name it
+    /// False if the task was never declared and is only named by leases or calls
     pub declared: bool,
-    /// Who declared it
+    /// Who declared the task
     pub origin: Option<ReceiptOrigin>,
     pub on_behalf_of: Option<String>,
     pub steps: Vec<String>,
     pub parent: Option<String>,
-    /// Each has a receipt of its own
+    /// The direct subtasks, each of which has its own receipt
     pub subtasks: Vec<String>,
-    /// The subtasks at every depth, which `result` and `gaps` include; absent without subtasks, and before release 0.4
+    /// The subtasks at every depth, which `result` and `gaps` include. Absent if there are none, and in receipts from
+    /// releases before 0.4
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subtask_results: Vec<ReceiptSubtask>,
     pub logins: Vec<ReceiptLogin>,
-    /// What it has asked at gates; absent if it has used none
+    /// The calls that the task made through gates; absent if it used no gate
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls: Option<GateCalls>,
-    /// Tasks and logins of the identity that began up to then may be forgotten
+    /// Records of the identity's tasks and logins that started up to this time may have been pruned
     pub forgotten_until: Option<Date>,
 }
 
@@ -78,11 +80,12 @@ pub struct ReceiptSubtask {
     pub identity: String,
     pub started: Date,
     pub result: ReceiptResult,
-    /// How many logins were made for it
+    /// The number of logins created for the subtask
     pub logins: u64,
 }
 
-/// `open`: the task or a login has not ended; `unproven`: see `gaps`; `ended`: each login was refused at every known place
+/// `open`: the task or one of its logins has not ended; `unproven`: the task has ended, but there are `gaps`;
+/// `ended`: every login was refused at every known place
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ReceiptResult {
@@ -91,14 +94,14 @@ pub enum ReceiptResult {
     Ended,
 }
 
-/// Who asked, and why it was allowed
+/// Who made the request, and why it was allowed
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReceiptOrigin {
     pub by: String,
     pub proof: String,
-    /// What the proof says of run, job and pod
+    /// The proof's claims about the run, job and pod
     pub claims: BTreeMap<String, String>,
-    /// Those that decided
+    /// The policies that allowed the request
     pub policies: Vec<String>,
 }
 
@@ -110,9 +113,9 @@ pub struct ReceiptLogin {
     pub step: Option<String>,
     pub target: String,
     pub template: String,
-    /// Its role at the target, unless the template names data
+    /// The login's role at the target; null if the template grants access to specific data instead
     pub role: Option<String>,
-    /// Null if no login was made
+    /// Null if no login was created
     pub username: Option<String>,
     pub requester: String,
     pub origin: Option<ReceiptOrigin>,
@@ -120,14 +123,14 @@ pub struct ReceiptLogin {
     pub ended: Option<Date>,
     pub end_reason: Option<String>,
     pub granted: Vec<ReceiptRight>,
-    /// How many more rights it had than are listed
+    /// The number of further rights that are not listed in `granted`
     pub unlisted: u64,
-    /// The only columns that it had of these tables
+    /// For each of these tables, the only columns that the login could access
     pub columns: BTreeMap<String, Vec<String>>,
-    /// The only rows that it had of these tables
+    /// For each of these tables, the only rows that the login could access
     pub rows: BTreeMap<String, BTreeMap<String, String>>,
     pub usage: ReceiptUsage,
-    /// When it was tried at `places`
+    /// When the login was probed at `places`
     pub tried: Option<Date>,
     pub places: Vec<ReceiptPlace>,
     pub notes: Vec<String>,
@@ -141,20 +144,20 @@ pub struct ReceiptRight {
     pub object: String,
 }
 
-/// What the target counted for a login
+/// The usage that the target recorded for a login
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReceiptUsage {
     pub coverage: ReceiptCoverage,
-    /// What counted
+    /// The source of the counts
     pub source: Option<String>,
-    /// What could not be seen
+    /// Any usage that could not be observed
     pub gap: Option<String>,
     pub used: Vec<ReceiptCount>,
-    /// What the login tried and might not do
+    /// Actions that the login attempted but was not allowed to perform
     pub refused: Vec<ReceiptCount>,
 }
 
-/// Only with `whole` was a right that is not listed not used
+/// How completely usage was measured. Only `whole` guarantees that an unlisted right was not used
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ReceiptCoverage {
@@ -170,7 +173,7 @@ pub struct ReceiptCount {
     pub count: u64,
 }
 
-/// What one place of a target did with a login after its end
+/// The result of probing a login at one place of a target after the login ended
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReceiptPlace {
     pub place: String,
@@ -191,7 +194,7 @@ impl ReceiptResult {
 }
 
 impl TaskReceipt {
-    /// The result in a sentence.
+    /// Describes the result in a sentence.
     #[must_use]
     pub fn verdict(&self) -> &'static str {
         let had_login = self.logins.iter().any(|it| it.username.is_some())
@@ -209,7 +212,7 @@ impl TaskReceipt {
 }
 
 impl SignedTaskReceipt {
-    /// Takes a receipt from a node that is trusted. It does not check the signature.
+    /// Decodes a receipt that came from a trusted node. The signature is not verified.
     #[must_use]
     pub fn from_node(jws: String) -> Self {
         let receipt = jsonwebtoken::dangerous::insecure_decode_claims(&jws).unwrap_or(Value::Null);
@@ -227,7 +230,7 @@ impl From<&v1::TaskReceipt> for SignedTaskReceipt {
     }
 }
 
-/// The receipt of `run` as a compact JWS.
+/// Builds the receipt of `run` and signs it as a compact JWS.
 pub(crate) fn sign(keys: &Keyring, state: &State, run: &Run<'_>, now: Time) -> Result<String, KeyError> {
     keys.sign(state, TYPE, &account::of(state, run, now))
 }

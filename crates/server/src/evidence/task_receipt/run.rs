@@ -1,4 +1,4 @@
-//! Which logins and calls belong to which run of a task.
+//! Groups logins and gate calls into the runs of a task.
 
 use std::{
     borrow::Cow,
@@ -15,25 +15,25 @@ use model::{
 };
 
 pub(super) const PAUSE: Span = caps::RUN_PAUSE;
-/// Most logins in one receipt.
+/// Maximum number of logins in one receipt.
 pub(super) const LOGINS: usize = 1_000;
 
 pub(crate) struct Run<'a> {
     pub(crate) identity: IdentityName,
     pub(crate) task: String,
     pub(crate) started: Time,
-    /// When it ended or will; [`Time::MAX`] while an undeclared one has a login.
+    /// When the run ended or will end. [`Time::MAX`] while an undeclared run has an active login.
     pub(crate) ends: Time,
     pub(super) declared: Option<Cow<'a, TaskRecord>>,
     pub(super) subtasks: Vec<String>,
     pub(super) logins: Vec<Cow<'a, LoginRecord>>,
     pub(super) calls: Vec<&'a TaskCalls>,
-    /// Whether it is a day of the callers with a fixed password.
+    /// Whether the run stands for one day of calls made with a listener's fixed password.
     pub(super) is_daily: bool,
     pub(super) admissions: Vec<Admission<'a>>,
 }
 
-/// A gate has let the task in without a lease.
+/// Records that a gate admitted the task without a lease.
 pub(super) struct Admission<'a> {
     pub(super) gate: &'a ConsumerName,
     pub(super) last: Time,
@@ -44,8 +44,8 @@ enum Part<'a> {
     Admission(Admission<'a>),
 }
 
-/// The runs on record whose identity and name are `wanted`, the newest first.
-pub(crate) fn runs(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) -> Vec<Run<'_>> {
+/// Returns the recorded runs whose identity and task name satisfy `include`, newest first.
+pub(crate) fn runs(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -> Vec<Run<'_>> {
     let mut runs = BTreeMap::new();
     let mut subtasks: BTreeMap<String, BTreeMap<(Time, String), String>> = BTreeMap::new();
     for task in state.task_records() {
@@ -53,7 +53,7 @@ pub(crate) fn runs(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) 
             let text = format!("{} by {}", task.name, task.identity);
             subtasks.entry(parent.to_string()).or_default().insert((task.started, text.clone()), text);
         }
-        if wanted(&task.identity, task.name.as_str()) {
+        if include(&task.identity, task.name.as_str()) {
             let key = (task.identity.clone(), task.name.to_string(), task.started);
             runs.insert(key.clone(), Run { ends: task.ends, declared: Some(task), ..Run::empty(key) });
         }
@@ -61,23 +61,23 @@ pub(crate) fn runs(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) 
     for run in runs.values_mut() {
         let later =
             subtasks.get(&run.task).into_iter().flat_map(|it| it.range((run.started, String::new())..));
-        let own = later.take_while(|((started, _), _)| *started <= run.ends);
-        run.subtasks = own.map(|(_, text)| text.clone()).collect();
+        let during_run = later.take_while(|((started, _), _)| *started <= run.ends);
+        run.subtasks = during_run.map(|(_, text)| text.clone()).collect();
     }
-    // Logins and what gates say are taken in the order of their starts, because each may prolong a run.
-    let mut parts = parts_at_gates(state, &wanted).into_iter().peekable();
-    for login in state.login_records(|lease| wanted(&lease.identity, &lease.task)) {
+    // Process logins and gate activity in order of their start times, because each of them can extend a run.
+    let mut parts = parts_at_gates(state, &include).into_iter().peekable();
+    for login in state.login_records(|lease| include(&lease.identity, &lease.task)) {
         while let Some((key, part)) = parts.next_if(|(key, _)| key.2 < login.issued) {
             add_part(&mut runs, key, part);
         }
-        let own = (login.lease.identity.clone(), login.lease.task.clone(), login.issued);
-        let before = runs.range(..=&own).next_back().filter(|(_, run)| run.takes(&login));
-        let key = before.map(|(key, _)| key.clone()).unwrap_or(own);
+        let new_key = (login.lease.identity.clone(), login.lease.task.clone(), login.issued);
+        let existing = runs.range(..=&new_key).next_back().filter(|(_, run)| run.takes(&login));
+        let key = existing.map(|(key, _)| key.clone()).unwrap_or(new_key);
         runs.entry(key.clone()).or_insert_with(|| Run::empty(key)).add(login);
     }
     parts.for_each(|(key, part)| add_part(&mut runs, key, part));
     let days =
-        state.task_calls().iter().filter(|(key, row)| row.run == RunKind::Daily && wanted(&key.0, &key.1));
+        state.task_calls().iter().filter(|(key, row)| row.run == RunKind::Daily && include(&key.0, &key.1));
     let days = days.map(|(key, row)| Run {
         ends: TaskCalls::end_of_day(key.2),
         calls: vec![row],
@@ -89,7 +89,7 @@ pub(crate) fn runs(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) 
     runs
 }
 
-/// The runs of the subtasks of `run` at every depth and of every identity, the oldest first.
+/// Returns the runs of the subtasks of `run`, at every depth and for every identity, oldest first.
 pub(super) fn subtask_runs<'a>(state: &'a State, run: &Run<'_>) -> Vec<Run<'a>> {
     if run.subtasks.is_empty() {
         return Vec::new();
@@ -114,12 +114,12 @@ pub(super) fn subtask_runs<'a>(state: &'a State, run: &Run<'_>) -> Vec<Run<'a>> 
     named.filter(|it| found.contains(&(it.identity.clone(), it.task.clone(), it.started))).collect()
 }
 
-/// Each with its start, the oldest first.
-fn parts_at_gates(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) -> Vec<(RunKey, Part<'_>)> {
+/// Returns the calls and admissions at gates, oldest first. Each key includes the start time.
+fn parts_at_gates(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -> Vec<(RunKey, Part<'_>)> {
     let calls =
-        state.task_calls().iter().filter(|(key, row)| row.run != RunKind::Daily && wanted(&key.0, &key.1));
+        state.task_calls().iter().filter(|(key, row)| row.run != RunKind::Daily && include(&key.0, &key.1));
     let mut parts: Vec<_> = calls.map(|(key, row)| (key.clone(), Part::Calls(row))).collect();
-    for ((identity, task, gate), since, last) in state.admissions().filter(|(it, ..)| wanted(&it.0, &it.1)) {
+    for ((identity, task, gate), since, last) in state.admissions().filter(|(it, ..)| include(&it.0, &it.1)) {
         let started = if last.since(since) <= PAUSE { since } else { last };
         parts.push(((identity.clone(), task.clone(), started), Part::Admission(Admission { gate, last })));
     }
@@ -127,9 +127,10 @@ fn parts_at_gates(state: &State, wanted: impl Fn(&IdentityName, &str) -> bool) -
     parts
 }
 
-fn add_part<'a>(runs: &mut BTreeMap<RunKey, Run<'a>>, own: RunKey, part: Part<'a>) {
-    let before = runs.range(..=&own).next_back().filter(|(_, run)| run.covers(&own.0, &own.1, own.2));
-    let key = before.map(|(key, _)| key.clone()).unwrap_or(own);
+fn add_part<'a>(runs: &mut BTreeMap<RunKey, Run<'a>>, new_key: RunKey, part: Part<'a>) {
+    let existing =
+        runs.range(..=&new_key).next_back().filter(|(_, run)| run.covers(&new_key.0, &new_key.1, new_key.2));
+    let key = existing.map(|(key, _)| key.clone()).unwrap_or(new_key);
     let run = runs.entry(key.clone()).or_insert_with(|| Run::empty(key));
     let (Part::Calls(&TaskCalls { last, .. }) | Part::Admission(Admission { last, .. })) = part;
     if run.declared.is_none() {
@@ -146,7 +147,8 @@ impl<'a> Run<'a> {
         !self.calls.is_empty()
     }
 
-    /// What gates say later can move the start of an undeclared run, which is still found by its former one.
+    /// Whether `at` identifies this run. Later reports from gates can move the start of an undeclared run, so its
+    /// former start time matches too.
     pub(crate) fn has_started_at(&self, at: Time) -> bool {
         let can_move = !(self.has_fixed_end() || self.calls.is_empty() && self.admissions.is_empty());
         self.started == at || can_move && self.started.since(at) <= PAUSE && at <= self.ends
@@ -167,7 +169,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// For how long before its start and after its end a login with its name would be one of its own.
+    /// How long before the run's start or after its end a login with the same task name still belongs to the run.
     pub(super) const fn slack(&self) -> Span {
         if self.has_fixed_end() { Span(0) } else { PAUSE }
     }

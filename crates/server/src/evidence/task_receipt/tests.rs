@@ -143,10 +143,10 @@ async fn each_run_has_its_own_logins_and_subtasks_and_pages_hold_each_run_once()
 }
 
 #[tokio::test]
-async fn no_altered_byte_and_no_foreign_key_passes() {
-    let (node, stranger) = (node(), node());
+async fn altered_receipts_and_foreign_keys_are_rejected() {
+    let (node, other_cluster) = (node(), node());
     start(&node, "t", None);
-    start(&stranger, "t", None);
+    start(&other_cluster, "t", None);
     let (own, keys) = (jws(&node, "t", 0).await.unwrap(), keys_of(&node));
     assert_eq!(verify(&own, &keys).unwrap()[0].receipt.task, "t");
     // Flipping the lowest bit also tries the unused bits of a part's last character.
@@ -160,7 +160,10 @@ async fn no_altered_byte_and_no_foreign_key_passes() {
     {
         assert!(verify(&altered, &keys).is_err(), "{altered}");
     }
-    assert_eq!(verify(&jws(&stranger, "t", 0).await.unwrap(), &keys).unwrap_err(), ReceiptError::Signature);
+    assert_eq!(
+        verify(&jws(&other_cluster, "t", 0).await.unwrap(), &keys).unwrap_err(),
+        ReceiptError::Signature
+    );
     assert_eq!(verify(&own, &TrustedKeys::default()).unwrap_err(), ReceiptError::Signature);
 
     let claims = SignedTaskReceipt::from_node(own.clone()).receipt;
@@ -176,7 +179,7 @@ async fn no_altered_byte_and_no_foreign_key_passes() {
 }
 
 #[tokio::test]
-async fn files_are_read_as_people_save_them_and_a_readable_copy_must_be_true() {
+async fn saved_file_formats_are_accepted_and_the_readable_copy_must_match() {
     let node = node();
     start(&node, "t", None);
     let (own, keys) = (jws(&node, "t", 0).await.unwrap(), keys_of(&node));
@@ -191,11 +194,11 @@ async fn files_are_read_as_people_save_them_and_a_readable_copy_must_be_true() {
     for (text, count) in &files {
         assert_eq!(verify(text, &keys).unwrap().len(), *count, "{text}");
     }
-    let (mut flattering, mut added) = (signed.clone(), signed.clone());
-    flattering["receipt"]["result"] = "ended".into();
+    let (mut forged, mut added) = (signed.clone(), signed.clone());
+    forged["receipt"]["result"] = "ended".into();
     added["result"] = "ended".into();
     let refused = |file: Value| verify(&file.to_string(), &keys).unwrap_err();
-    assert_eq!(refused(json!({ "receipts": [signed, flattering] })), ReceiptError::CopyDiffers);
+    assert_eq!(refused(json!({ "receipts": [signed, forged] })), ReceiptError::CopyDiffers);
     assert_eq!(refused(added), ReceiptError::Malformed);
     assert_eq!(refused(json!({ "receipts": [] })), ReceiptError::Empty);
     let hmac = r#"{"keys": [{"kty": "oct", "k": "AAAA"}]}"#;
@@ -242,7 +245,7 @@ fn start(node: &Node, name: &str, parent: Option<&str>) {
 }
 
 fn lease(node: &Node, task: &str) -> GrantId {
-    let wanted = IssueLease {
+    let command = IssueLease {
         identity: "orders".parse().unwrap(),
         target: "db".parse().unwrap(),
         role: "reader".into(),
@@ -252,7 +255,7 @@ fn lease(node: &Node, task: &str) -> GrantId {
         from: String::new(),
         gate: None,
     };
-    let CommandEffect::Requested(id) = apply(node, wanted) else { panic!("no lease") };
+    let CommandEffect::Requested(id) = apply(node, command) else { panic!("no lease") };
     let sealed = node.context.keys.seal(&node.cluster.local(), &"secret".into(), &associated::grant(id));
     attempt(
         node,
@@ -310,8 +313,8 @@ fn keys_of(node: &Node) -> TrustedKeys {
 
 async fn jws(node: &Node, task: &str, started_ms: u64) -> Result<String, tonic::Status> {
     let request = v1::GetTaskReceiptRequest { task: task.into(), identity: String::new(), started_ms };
-    let answer = node.admin().get_task_receipt(node.request("auditor", request)).await?;
-    Ok(answer.into_inner().receipt.unwrap().jws)
+    let response = node.admin().get_task_receipt(node.request("auditor", request)).await?;
+    Ok(response.into_inner().receipt.unwrap().jws)
 }
 
 async fn receipt(node: &Node, task: &str) -> TaskReceipt {

@@ -1,4 +1,4 @@
-//! Checks saved receipts without the cluster, against keys that the auditor already has. A key in the file counts for nothing.
+//! Verifies saved receipts offline, against keys that the auditor already has. Keys in the file itself are ignored.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, errors::ErrorKind};
@@ -8,26 +8,28 @@ use serde_json::Value;
 use super::{SignedTaskReceipt, TYPE, TaskReceipt};
 use crate::ledger_file::PublicKey;
 
-/// Largest file that is read. The evidence of an identity holds its audit records as well.
+/// Maximum size of a file to verify. It is large because an evidence report also contains audit records.
 pub const FILE_BYTES: u64 = 512 << 20;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReceiptError {
-    #[error("it is no receipt, or it is damaged")]
+    #[error("the file is not a receipt, or it is damaged")]
     Malformed,
-    #[error("it holds no receipt")]
+    #[error("the file contains no receipts")]
     Empty,
-    #[error("it is not signed with Ed25519, as every receipt is")]
+    #[error("the signature algorithm is not Ed25519, which all receipts use")]
     Algorithm,
-    #[error("none of the given keys has signed it: it was altered, or another key signed it")]
+    #[error(
+        "the signature matches none of the given keys: the receipt was altered, or another key signed it"
+    )]
     Signature,
-    #[error("it is signed, but is no receipt")]
+    #[error("the signature is valid, but the content is not a receipt")]
     OtherType,
-    #[error("its readable copy differs from what is signed")]
+    #[error("the readable copy differs from the signed content")]
     CopyDiffers,
-    #[error("a newer program wrote it")]
+    #[error("the receipt was written by a newer version of Revolve")]
     UnknownContent,
-    #[error("it is no key set with an Ed25519 key")]
+    #[error("the file is not a key set that contains an Ed25519 key")]
     KeySet,
 }
 
@@ -36,7 +38,7 @@ pub struct TrustedKeys(Vec<PublicKey>);
 
 #[derive(Debug, Serialize)]
 pub struct Verified {
-    /// The public key that signed it
+    /// The public key that signed the receipt
     pub key: String,
     pub receipt: TaskReceipt,
 }
@@ -46,18 +48,19 @@ impl TrustedKeys {
         self.0.push(key);
     }
 
-    /// Adds the Ed25519 keys of a JWK set (RFC 7517, RFC 8037). Its RSA keys sign for partners, and never a receipt.
+    /// Adds the Ed25519 keys of a JWK set (RFC 7517, RFC 8037). RSA keys are skipped: they sign for partners, and
+    /// never sign receipts.
     pub fn add_set(&mut self, text: &str) -> Result<(), ReceiptError> {
         let set: Value = serde_json::from_str(text).map_err(|_| ReceiptError::KeySet)?;
         let all = set["keys"].as_array().into_iter().flatten();
-        let own = all.filter(|key| key["kty"] == "OKP" && key["crv"] == "Ed25519");
-        let keys: Option<Vec<PublicKey>> = own.map(|key| key["x"].as_str()?.parse().ok()).collect();
+        let ed25519 = all.filter(|key| key["kty"] == "OKP" && key["crv"] == "Ed25519");
+        let keys: Option<Vec<PublicKey>> = ed25519.map(|key| key["x"].as_str()?.parse().ok()).collect();
         self.0.extend(keys.filter(|keys| !keys.is_empty()).ok_or(ReceiptError::KeySet)?);
         Ok(())
     }
 }
 
-/// Checks every receipt in `text`, which is a JWS, or the JSON of a receipt, a page of them or an identity's evidence.
+/// Verifies every receipt in `text`, which is a JWS or the JSON of a receipt, a page of receipts or an evidence report.
 pub fn verify(text: &str, keys: &TrustedKeys) -> Result<Vec<Verified>, ReceiptError> {
     if !text.trim_start().starts_with('{') {
         return Ok(vec![verify_one(text, None, keys)?]);
@@ -72,15 +75,15 @@ pub fn verify(text: &str, keys: &TrustedKeys) -> Result<Vec<Verified>, ReceiptEr
     if all.is_empty() {
         return Err(ReceiptError::Empty);
     }
-    let one = |it: &Value| match (it["jws"].as_str(), it.as_object().map(|fields| fields.len())) {
+    let verify_entry = |it: &Value| match (it["jws"].as_str(), it.as_object().map(|fields| fields.len())) {
         (Some(jws), Some(2)) => verify_one(jws, Some(&it["receipt"]), keys),
         _ => Err(ReceiptError::Malformed),
     };
-    all.iter().map(one).collect()
+    all.iter().map(verify_entry).collect()
 }
 
 fn verify_one(jws: &str, copy: Option<&Value>, keys: &TrustedKeys) -> Result<Verified, ReceiptError> {
-    // Mail and editors wrap long lines.
+    // Email clients and editors wrap long lines.
     let jws: String = jws.split_ascii_whitespace().collect();
     if jws.is_empty() {
         return Err(ReceiptError::Empty);

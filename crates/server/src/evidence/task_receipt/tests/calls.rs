@@ -1,4 +1,4 @@
-//! Receipts with calls, committed as a gate does it.
+//! Tests of receipts that include calls. The calls are committed the way a gate commits them.
 
 use api::v1::record_service_server::RecordService as _;
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
@@ -12,7 +12,7 @@ use super::*;
 use crate::service::records::Service;
 
 #[tokio::test]
-async fn only_a_gate_commits_and_only_what_its_chain_has_signed() {
+async fn only_gates_can_commit_segments_and_only_with_a_valid_signature() {
     let node = with_gate();
     let good = segment(&node, 1, vec![summary(&node, "t")]);
     for (token, request, problem) in [
@@ -33,7 +33,7 @@ async fn only_a_gate_commits_and_only_what_its_chain_has_signed() {
 }
 
 #[tokio::test]
-async fn a_receipt_waits_for_the_end_of_a_session_and_says_if_it_never_came() {
+async fn a_receipt_waits_for_the_end_of_a_session_and_reports_a_missing_end() {
     let node = with_gate();
     for task in ["reported", "killed"] {
         let (gate, identity) = ("gate".parse().unwrap(), "orders".parse().unwrap());
@@ -42,13 +42,13 @@ async fn a_receipt_waits_for_the_end_of_a_session_and_says_if_it_never_came() {
             AdmitCaller { gate, listener: "l".into(), identity, task: task.into(), from: String::new() },
         );
     }
-    let unheard = receipt(&node, "reported").await;
-    assert_eq!((unheard.result, unheard.calls.is_none()), (ReceiptResult::Open, true));
+    let unreported = receipt(&node, "reported").await;
+    assert_eq!((unreported.result, unreported.calls.is_none()), (ReceiptResult::Open, true));
     node.cluster.advance(Span::seconds(1));
     commit(&node, 1, vec![summary(&node, "reported"), summary(&node, "killed")]).await;
     assert_eq!(receipt(&node, "reported").await.result, ReceiptResult::Open);
     commit(&node, 2, vec![v1::CallSummary { ended: true, open: false, ..summary(&node, "reported") }]).await;
-    let ended = SignedTaskReceipt::from_node(jws(&node, "reported", unheard.started.0).await.unwrap())
+    let ended = SignedTaskReceipt::from_node(jws(&node, "reported", unreported.started.0).await.unwrap())
         .read()
         .unwrap();
     let calls = ended.calls.unwrap();
@@ -62,7 +62,7 @@ async fn a_receipt_waits_for_the_end_of_a_session_and_says_if_it_never_came() {
 }
 
 #[tokio::test]
-async fn a_day_of_a_fixed_password_is_whole_once_its_gate_has_sealed_after_it() {
+async fn a_daily_run_is_complete_once_its_gate_seals_a_later_segment() {
     let node = with_gate();
     crate::testing::adopt(&node.cluster, &node.context.keys, "app", &"adopted".into());
     commit(&node, 1, vec![v1::CallSummary { daily: true, ..summary(&node, "listener") }]).await;
@@ -74,7 +74,7 @@ async fn a_day_of_a_fixed_password_is_whole_once_its_gate_has_sealed_after_it() 
 }
 
 #[tokio::test]
-async fn a_receipt_without_calls_does_not_speak_of_them() {
+async fn a_receipt_without_calls_omits_the_calls_field() {
     let node = with_gate();
     use_once(&node, "t", &REFUSED);
     let signed = SignedTaskReceipt::from_node(jws(&node, "t", 0).await.unwrap());
@@ -82,7 +82,7 @@ async fn a_receipt_without_calls_does_not_speak_of_them() {
 }
 
 #[tokio::test]
-async fn an_unknown_task_is_answered_with_the_names_that_have_calls() {
+async fn the_error_for_an_unknown_task_lists_the_tasks_that_have_calls() {
     let node = with_gate();
     use_once(&node, "without-calls", &REFUSED);
     crate::testing::adopt(&node.cluster, &node.context.keys, "app", &"adopted".into());
