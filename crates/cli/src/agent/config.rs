@@ -316,7 +316,7 @@ fn read_target(written: WrittenFile, folder: &Path) -> Result<Target, CommandErr
         (_, None, None) => String::new(),
         (_, _, _) => return Err(wrong("a template needs `format: template`")),
     };
-    placeholder::fill(&template, |_| Ok(String::new())).map_err(|error| wrong(&error))?;
+    placeholder::check_syntax(&template).map_err(|error| wrong(&error.to_string()))?;
     let mode = mode.map_or(Some(MODE), |mode| u32::from_str_radix(&mode, 8).ok());
     let mode = mode.filter(|mode| mode & !0o777 == 0).ok_or_else(|| wrong("`mode` is written like 0640"))?;
     if mode & 0o007 != 0 {

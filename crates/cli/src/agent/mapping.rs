@@ -41,7 +41,7 @@ impl FromStr for EnvMapping {
             return Err(EXAMPLE.to_owned());
         }
         // The fields are known only once the cluster has sent a value.
-        placeholder::fill(source, |_| Ok(String::new()))?;
+        placeholder::check_syntax(source).map_err(|error| error.to_string())?;
         Ok(Self { variable: variable.to_owned(), source: source.to_owned() })
     }
 }

@@ -272,7 +272,7 @@ impl Story {
         let http = Http::new(None, SETTLED_WITHIN).map_err(|fault| anyhow!("{fault}"))?;
         let addresses = self.nodes().addresses();
         let first = addresses.split(',').next().unwrap_or_default();
-        ui::link(&http, first, &self.nodes().token()?).await?.map_err(|refused| anyhow!("{refused}"))
+        Ok(ui::link(&http, first, &self.nodes().token()?).await?)
     }
 
     fn next_commands(&self, link: &str) -> anyhow::Result<()> {

@@ -109,7 +109,7 @@ pub(super) fn options_by_root_key(app: &App, server: &str, root: &RootKey) -> Re
     let settings = &app.settings;
     let tls = TlsOptions { plain: false, ca: settings.ca()? };
     let (url, certificate) = client_endpoint(root, server, &tls)
-        .map_err(|problem| CommandError::usage(problem, "give --server as HOST:PORT of a client port"))?;
+        .map_err(|problem| CommandError::usage(problem.to_string(), "give --server as HOST:PORT of a client port"))?;
     let mut options = Options { timeout: settings.timeout, ..Options::new([url]) };
     if let Some(derived) = certificate {
         options = options.ca(derived.ca).certificate(derived.certificate, derived.key);
