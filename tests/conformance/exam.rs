@@ -42,6 +42,7 @@ impl Examined<'_> {
             secrets: SecretPolicy::default(),
             break_glass_roles: self.role.map(str::to_owned).into_iter().collect(),
             network: None,
+            profile: None,
         }
     }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 pub use self::log::{AuditLog, GROUPS, in_groups};
-use crate::{table::Row, time::Time};
+use crate::{level::Level, stored, table::Row, time::Time};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
@@ -34,6 +34,10 @@ pub struct AuditRecord {
     pub previous: [u8; 32],
     /// The hash of all of the above.
     pub hash: [u8; 32],
+    /// Lets the tests show that a record can gain a field.
+    #[cfg(test)]
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub trial_field: u8,
 }
 
 impl Row for AuditRecord {
@@ -42,9 +46,14 @@ impl Row for AuditRecord {
 }
 
 impl AuditRecord {
-    /// Computes the record's hash: SHA-256 over its fields, with each string prefixed by its length.
+    /// Computes the record's hash: SHA-256 over its fields, with each string prefixed by its length. A record
+    /// with a field of feature level 4 or later is hashed in its tagged encoding, which covers every field.
     #[must_use]
     pub fn expected_hash(&self) -> [u8; 32] {
+        if stored::required_level(self) >= Level::FOURTH {
+            let encoded = stored::encode(&Self { hash: [0; 32], ..self.clone() }, Self::SINCE);
+            return Sha256::new().chain_update(b"revolve audit 2").chain_update(encoded).finalize().into();
+        }
         let text = Text {
             sequence: self.sequence,
             at: self.at,
@@ -171,6 +180,7 @@ mod tests {
                     after: [(sequence + 1).to_le_bytes()[0]; 32],
                     previous: head.hash,
                     hash: [0; 32],
+                    trial_field: 0,
                 };
                 record.hash = record.expected_hash();
                 head = AuditHead { sequence, hash: record.hash };

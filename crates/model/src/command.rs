@@ -4,10 +4,10 @@ use crate::{
     State,
     access::{decision::undecided, scope::Scope},
     apply::Apply,
-    growth,
     level::Level,
     name::TokenName,
     outcome::Outcome,
+    stored,
     time::Time,
 };
 
@@ -77,19 +77,12 @@ pub enum DecodeError {
     Damaged,
 }
 
-/// The initial buffer size. Most encoded commands fit in it.
-const USUAL_BYTES: usize = 512;
-
 impl StampedCommand {
-    /// The persisted form: version, number, then the fields in postcard.
+    /// The persisted form: version, number, time and actor, then the fields as [`stored`] encodes them.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(USUAL_BYTES);
-        bytes.push(VERSION);
-        bytes.extend_from_slice(&self.command.tag().to_le_bytes());
-        let head = postcard::to_extend(&(self.at, &self.actor), bytes)
-            .expect("plain data always encodes into memory");
-        self.command.encode_body(head)
+        let header = (VERSION, self.command.tag().to_le_bytes(), self.at, &self.actor);
+        [crate::table::encode(&header), self.command.encode_body()].concat()
     }
 
     /// Decodes the output of [`StampedCommand::encode`].
@@ -136,7 +129,7 @@ macro_rules! commands {
             /// The lowest feature level at which this command, with its contents, may be proposed.
             #[must_use]
             pub fn level(&self) -> Level {
-                match self { $(Self::$name(body) => Apply::level(body),)* }
+                match self { $(Self::$name(body) => Apply::level(body).max(stored::required_level(body)),)* }
             }
 
             pub(crate) fn object(&self) -> String {
@@ -166,6 +159,11 @@ macro_rules! commands {
                 match self { $(Self::$name(body) => of(body),)* }
             }
 
+            pub(crate) fn changes_declaration(&self) -> bool {
+                self.action().ends_with(".put")
+                    || match self { $(Self::$name(_) => <$name as Apply>::CHANGES_DECLARATION,)* }
+            }
+
             pub(crate) fn needs_requester(&self) -> bool {
                 fn of<C: Apply>(_: &C) -> bool {
                     C::NEEDS_REQUESTER
@@ -181,13 +179,13 @@ macro_rules! commands {
                 match self { $(Self::$name(body) => body.record_more(state, actor, outcome),)* }
             }
 
-            fn encode_body(&self, head: Vec<u8>) -> Vec<u8> {
-                match self { $(Self::$name(body) => encode(body, head),)* }
+            pub(crate) fn encode_body(&self) -> Vec<u8> {
+                match self { $(Self::$name(body) => stored::encode(body, <$name as Apply>::SINCE),)* }
             }
 
-            fn decode_body(tag: u16, body: &[u8]) -> Result<Self, DecodeError> {
+            pub(crate) fn decode_body(tag: u16, body: &[u8]) -> Result<Self, DecodeError> {
                 match tag {
-                    $($tag => growth::read(body, <$name as Apply>::added_fields).map(Self::$name),)*
+                    $($tag => stored::decode(body, <$name as Apply>::SINCE).map(Self::$name),)*
                     unknown => return Err(DecodeError::UnknownCommand(unknown)),
                 }
                 .ok_or(DecodeError::Damaged)
@@ -200,12 +198,6 @@ macro_rules! commands {
             }
         })*
     };
-}
-
-fn encode(body: &impl Apply, head: Vec<u8>) -> Vec<u8> {
-    let mut bytes = postcard::to_extend(body, head).expect("plain data always encodes into memory");
-    body.added_fields().shorten(&mut bytes);
-    bytes
 }
 
 // Persisted number, audit action and type of each command. Never reuse a number; 80 is reserved.
@@ -269,6 +261,7 @@ crate::resource::commands_with_resources! {
     152 "cluster.zones" SetZones in cluster::zones;
     162 "notification.tell" RecordNews in resource::notification;
     170 "resource.label" SetLabels in resource::labels;
+    171 "resource.update" IfGeneration in resource::generation;
     182 "lease.issue" IssueLease in process::lease;
     183 "lease.renew" RenewLease in process::lease;
     184 "lease.end" EndLeases in process::lease;

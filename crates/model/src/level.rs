@@ -83,6 +83,7 @@ impl Apply for RaiseLevel {
         if state.level() < Level::FOURTH && self.to >= Level::FOURTH {
             state.enter_departures_in_ledger();
             state.discard_unconfirmed_streaks();
+            state.start_generations();
         }
         state.levels.put(0, FeatureLevel { level: self.to, since: state.now() });
         Ok(CommandEffect::Changed)

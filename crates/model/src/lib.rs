@@ -14,7 +14,6 @@ pub mod feed;
 pub mod finding;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-pub mod growth;
 pub mod ledger;
 pub mod level;
 #[doc(hidden)]
@@ -38,6 +37,7 @@ mod apply;
 mod index;
 mod load;
 mod state;
+mod stored;
 mod view;
 
 pub use index::ReviewSubject;

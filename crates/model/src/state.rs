@@ -23,7 +23,6 @@ use crate::{
     command::StampedCommand,
     feed::event::{Event, Revocation},
     finding::RecordedFinding,
-    growth::AddedFields,
     index::Index,
     ledger::{LastBackup, LedgerEntry, LedgerHead, LoginCheck, LostSecret, Restoration},
     level::{FeatureLevel, Level},
@@ -64,10 +63,6 @@ pub struct Meta {
 impl Row for Meta {
     type Key = u8;
     const TAG: u8 = 0;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(2, &self.leases).with(2, &self.findings)
-    }
 }
 
 impl Meta {
@@ -226,6 +221,8 @@ crate::resource::tables_with_resources! {
     call_retentions: crate::calls::CallRetention;
     pub approvals: crate::process::approval::Approval;
     instances: crate::feed::instance::RunningInstance;
+    /// By `kind/name`.
+    generations: crate::resource::generation::Generation;
     former_servers: crate::resource::former_server::FormerServers;
 }
 

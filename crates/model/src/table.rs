@@ -3,31 +3,24 @@
 
 use std::{collections::BTreeSet, fmt, mem, ops::Deref, sync::Arc};
 
-use imbl::OrdMap;
+use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 
-use crate::{
-    growth::{self, AddedFields},
-    level::Level,
-    sealed::Ciphertext,
-};
+use crate::{level::Level, sealed::Ciphertext, stored};
 
 /// A row type. `TAG` identifies its table; the number is persisted and never reused.
-pub trait Row: Clone + Serialize + DeserializeOwned {
+pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
     type Key: Clone + Ord + Serialize + DeserializeOwned;
     const TAG: u8;
+    /// The feature level that introduced the table. It needs stating from level 4 on, where it selects the encoding.
+    const SINCE: Level = Level::FIRST;
     /// Whether changes to this table are recorded in the ledger.
     const IN_LEDGER: bool = false;
 
     /// The sealed secret in this row, if any.
     fn sealed(&self) -> Option<&Ciphertext> {
         None
-    }
-
-    /// The fields that were added after the type was first released.
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default()
     }
 }
 
@@ -142,6 +135,12 @@ pub(crate) struct HashedRow<V> {
     digest: Digest,
 }
 
+impl<V> PartialEq for HashedRow<V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.digest == other.digest
+    }
+}
+
 impl<V> Deref for HashedRow<V> {
     type Target = V;
 
@@ -228,9 +227,16 @@ impl<V: Row> Table<V> {
         self.sealed.get(&key).copied().unwrap_or_default()
     }
 
+    /// The keys whose rows were added, changed or removed since `earlier`. Rows that both share are not visited.
+    pub(crate) fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a V::Key> {
+        earlier.rows.diff(&self.rows).map(|change| match change {
+            DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } | DiffItem::Remove(key, _) => key,
+        })
+    }
+
     pub(crate) fn put(&mut self, key: V::Key, value: V) {
         let key_bytes = encode(&key);
-        let value_bytes = encode_row(&value);
+        let value_bytes = stored::encode(&value, V::SINCE);
         let displaced = V::IN_LEDGER.then(|| key.clone());
         let old = self.hold(key, value, &key_bytes, &value_bytes);
         self.displaced.extend(displaced.map(|key| (key, old)));
@@ -283,7 +289,7 @@ impl<V: Row> Table<V> {
         self.rows.iter().map(|(key, row)| Record {
             table: V::TAG,
             key: encode(key),
-            value: Some(encode_row(&row.value)),
+            value: Some(stored::encode(&row.value, V::SINCE)),
         })
     }
 
@@ -313,7 +319,7 @@ impl<V: Row> Table<V> {
         let key: V::Key = postcard::from_bytes(record.key).map_err(|_| undecodable.clone())?;
         match record.value {
             Some(bytes) => {
-                let value = growth::read(bytes, V::added_fields).ok_or(undecodable)?;
+                let value = stored::decode(bytes, V::SINCE).ok_or(undecodable)?;
                 self.hold(key, value, record.key, bytes);
             }
             None => {
@@ -361,13 +367,6 @@ impl<V: Row> Table<V> {
 /// them, which halves memory use.
 pub(crate) fn every_other_first<T>(items: impl Iterator<Item = T> + Clone) -> impl Iterator<Item = T> {
     items.clone().step_by(2).chain(items.skip(1).step_by(2))
-}
-
-/// Encodes a row for storage, omitting trailing added fields that have their default values.
-fn encode_row<V: Row>(row: &V) -> Vec<u8> {
-    let mut bytes = encode(row);
-    row.added_fields().shorten(&mut bytes);
-    bytes
 }
 
 /// Encodings up to this size use a fixed buffer, which avoids repeated reallocation.

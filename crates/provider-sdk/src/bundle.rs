@@ -94,7 +94,11 @@ impl Bundle {
             return Err(format!("key `{taken}` is written anyway"));
         }
         let filled = keys.iter().map(|(key, of)| {
-            let filled = if of.contains("{{") { placeholder::fill(of, text).map_err(|error| error.to_string()) } else { text(of) };
+            let filled = if of.contains("{{") {
+                placeholder::fill(of, text).map_err(|error| error.to_string())
+            } else {
+                text(of)
+            };
             filled.map(|text| (key.clone(), text.into())).map_err(|error| format!("key `{key}`: {error}"))
         });
         let named = Material::new(filled.collect::<Result<Vec<_>, _>>()?);

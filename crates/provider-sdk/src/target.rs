@@ -3,7 +3,10 @@
 
 use model::{
     process::attempt::FailureClass,
-    resource::{credential::Strategy, target::Target},
+    resource::{
+        credential::Strategy,
+        target::{ProviderProfile, Target},
+    },
 };
 
 use crate::{
@@ -46,6 +49,11 @@ pub trait TargetKind: Send + Sync {
 
     /// Checks that the strategy can be run at a target.
     fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), String>;
+
+    /// What the state machine must know of this kind. It is stored with each target.
+    fn profile(&self) -> ProviderProfile {
+        ProviderProfile::default()
+    }
 
     fn capabilities(&self, target: &Target) -> Capabilities;
 

@@ -308,6 +308,7 @@ pub(crate) fn declare(cluster: &FakeCluster, keys: &Keyring, names: impl IntoIte
         secrets: SecretPolicy::default(),
         break_glass_roles: Vec::new(),
         network: None,
+        profile: None,
     }
     .into());
     for name in names {

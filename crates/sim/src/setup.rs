@@ -105,6 +105,7 @@ pub(crate) fn target() -> PutTarget {
         secrets: SecretPolicy::default(),
         break_glass_roles: vec![ROLE.into()],
         network: None,
+        profile: None,
     }
 }
 

@@ -71,6 +71,7 @@ pub fn params(text: &str) {
             secrets,
             break_glass_roles: Vec::new(),
             network: None,
+            profile: None,
         });
     }
     for kind in store::kinds() {

@@ -217,6 +217,7 @@ impl Stage {
             secrets: SecretPolicy::default(),
             break_glass_roles: vec!["operators".into()],
             network: None,
+            profile: None,
         };
         target::kind("demo").unwrap().check(&target).unwrap();
         Self { service, target, key: Arc::new(DataKey::generate(1)) }

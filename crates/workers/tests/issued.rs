@@ -93,6 +93,7 @@ impl Stage {
             secrets: SecretPolicy::default(),
             break_glass_roles: Vec::new(),
             network: None,
+            profile: None,
         };
         let (subject, key) = (Subject::Rotation(rotation), Arc::clone(&self.key) as Arc<_>);
         let task = Task { step, subject, target, access: None, key, failures: 0 };

@@ -134,6 +134,7 @@ fn every_recipe_is_a_complete_target() {
             secrets: SecretPolicy::default(),
             break_glass_roles: spec.break_glass_roles,
             network: None,
+            profile: None,
         };
         let http = kind(&target.provider).unwrap();
         assert_eq!(http.check(&target), Ok(()), "{path:?}");

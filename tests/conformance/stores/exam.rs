@@ -70,6 +70,7 @@ pub fn bundle(version: u32) -> Bundle {
         secrets: SecretPolicy::default(),
         break_glass_roles: Vec::new(),
         network: None,
+        profile: None,
     };
     let login = Login::new("app", SecretString::from(format!("password\"-{version}")));
     Bundle::new(&"orders-db".parse().unwrap(), version, &target, &login).unwrap()

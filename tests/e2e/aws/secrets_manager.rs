@@ -367,6 +367,7 @@ fn target(port: &str) -> Target {
         secrets: SecretPolicy::default(),
         break_glass_roles: Vec::new(),
         network: None,
+        profile: None,
     }
 }
 

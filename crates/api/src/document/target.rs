@@ -89,6 +89,7 @@ impl TryFrom<v1::Target> for PutTarget {
             secrets: secret_policy(wire.secrets.as_ref()).map_err(|error| error.within("secrets"))?,
             break_glass_roles: wire.break_glass_roles,
             network: (!wire.network.is_empty()).then(|| parse("network", &wire.network)).transpose()?,
+            profile: None,
         })
     }
 }

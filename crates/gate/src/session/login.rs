@@ -120,7 +120,9 @@ impl Login {
             }
         };
         let wrong = |why| Refusal::new(Cause::Unavailable, why, "mend the configuration of the gate");
-        api::placeholder::fill(template, field).map(SecretString::from).map_err(|error| wrong(error.to_string()))
+        api::placeholder::fill(template, field)
+            .map(SecretString::from)
+            .map_err(|error| wrong(error.to_string()))
     }
 
     pub(super) fn is_of(&self, version: &Arc<Version>) -> bool {

@@ -9,7 +9,6 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
-    growth::AddedFields,
     level::Level,
     name::{CredentialName, TokenName},
     outcome::{CommandEffect, Outcome},
@@ -19,6 +18,7 @@ use crate::{
     },
     refusal::{Code, Refusal},
     resource::credential::{Credential, VersionState},
+    stored,
     table::Row,
     time::Time,
 };
@@ -32,6 +32,7 @@ pub struct Departure {
     pub at: Time,
     pub by: String,
     pub reason: String,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub source: DepartureSource,
 }
 
@@ -53,10 +54,6 @@ impl Row for Departure {
     type Key = String;
     const TAG: u8 = 76;
     const IN_LEDGER: bool = true;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(4, &self.source)
-    }
 }
 
 impl Departure {

@@ -45,6 +45,7 @@ impl Row for DirectoryUser {
     /// The id.
     type Key = String;
     const TAG: u8 = 195;
+    const SINCE: Level = Level::FOURTH;
     const IN_LEDGER: bool = true;
 }
 

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 use crate::{
     State,
     apply::Apply,
-    growth::AddedFields,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, Outcome},
     refusal::{Code, Refusal},
@@ -40,10 +39,6 @@ pub struct EdgeRefusal {
 }
 
 impl Apply for RecordRead {
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(2, &self.reader).with(3, &self.address)
-    }
-
     fn object(&self) -> String {
         format!("credential/{}", self.credential)
     }

@@ -12,7 +12,6 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
-    growth::AddedFields,
     level::Level,
     name::{ConsumerName, IdentityName, NetworkName, TokenName},
     outcome::{CommandEffect, Outcome},
@@ -114,17 +113,6 @@ impl Row for Token {
     type Key = TokenName;
     const TAG: u8 = 12;
     const IN_LEDGER: bool = true;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default()
-            .with(2, &self.issued_by)
-            .with(2, &self.reason)
-            .with(2, &self.environments)
-            .with(2, &self.owners)
-            .with(2, &self.renewed)
-            .with(2, &self.identity)
-            .with(3, &self.terms)
-    }
 }
 
 impl Token {
@@ -232,17 +220,8 @@ impl Apply for IssueToken {
         } else if matches!(self.role, Role::Backup | Role::Worker) {
             Level::THIRD
         } else {
-            self.added_fields().level()
+            Self::SINCE
         }
-    }
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default()
-            .with(2, &self.reason)
-            .with(2, &self.environments)
-            .with(2, &self.owners)
-            .with(2, &self.identity)
-            .with(3, &self.terms)
     }
 
     fn object(&self) -> String {

@@ -7,8 +7,7 @@ use crate::{
     access::{decision::Decision, scope::Scope},
     audit::{AuditHead, AuditRecord},
     caps,
-    command::{StampedCommand, keyed, who},
-    growth::AddedFields,
+    command::{Command, StampedCommand, keyed, who},
     level::Level,
     outcome::{CommandEffect, Outcome},
     refusal::{Code, Refusal},
@@ -29,7 +28,7 @@ pub use tick::Tick;
 pub(crate) const SYSTEM: &str = "system";
 
 /// The behaviour of a command. Implement it beside the command's row, and list it in [`crate::command`].
-pub(crate) trait Apply: Serialize + DeserializeOwned {
+pub(crate) trait Apply: Serialize + DeserializeOwned + 'static {
     /// The feature level that introduced the command.
     const SINCE: Level = Level::FIRST;
 
@@ -39,14 +38,12 @@ pub(crate) trait Apply: Serialize + DeserializeOwned {
     /// Whether `apply` receives the full actor, with token and policy decision, instead of only the principal.
     const NEEDS_REQUESTER: bool = false;
 
-    /// The fields that were added after the command was first released.
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default()
-    }
+    /// Whether the command changes the declaration of the resource that it refers to. Every `put` does so anyway.
+    const CHANGES_DECLARATION: bool = false;
 
-    /// The lowest feature level that supports the command with its contents.
+    /// The lowest feature level that supports the command's values. [`crate::stored`] accounts for added fields.
     fn level(&self) -> Level {
-        Self::SINCE.max(self.added_fields().level())
+        Self::SINCE
     }
 
     /// The object of the audit record, such as `credential/orders-db`.
@@ -91,6 +88,12 @@ pub(crate) fn apply(state: &mut State, stamped: &StampedCommand) -> Outcome {
 }
 
 fn apply_plain(state: &mut State, stamped: &StampedCommand) -> Outcome {
+    if let Command::IfGeneration(conditional) = &stamped.command
+        && conditional.check(state).is_ok()
+    {
+        let command = Command::clone(&conditional.command);
+        return apply_plain(state, &StampedCommand { at: stamped.at, actor: stamped.actor.clone(), command });
+    }
     let outcome = state.run(stamped);
     state.state_in_ledger(stamped, || stamped.command.detail());
     outcome
@@ -113,6 +116,10 @@ impl State {
         let outcome = authorized.and_then(|()| command.apply(self, caller));
         if command.removes() && outcome.is_ok() {
             self.forget_labels(&command.object());
+            self.remove_generation(&command.object());
+        }
+        if command.changes_declaration() && outcome == Ok(CommandEffect::Changed) {
+            self.advance_generation(command.object());
         }
         let mut detail = command.detail();
         let refused = match &outcome {
@@ -173,6 +180,8 @@ impl State {
             after: self.content_digest(),
             previous: head.hash,
             hash: [0; 32],
+            #[cfg(test)]
+            trial_field: 0,
         };
         record.hash = record.expected_hash();
         self.counters.audit = AuditHead { sequence: record.sequence, hash: record.hash };

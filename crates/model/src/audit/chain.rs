@@ -171,7 +171,7 @@ pub(super) fn outline(bytes: &[u8]) -> Option<Outline> {
         let sequence = next.checked_add(*skipped)?;
         next = sequence.checked_add(1)?;
         let at = if *kept == WHOLE {
-            postcard::from_bytes::<AuditRecord>(text).ok()?.at
+            crate::stored::decode::<AuditRecord>(text, AuditRecord::SINCE)?.at
         } else {
             let kept_before = kept & (BEFORE | PREVIOUS);
             if !has_predecessor && kept_before != BEFORE | PREVIOUS {

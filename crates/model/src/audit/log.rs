@@ -12,6 +12,7 @@ use imbl::OrdMap;
 
 use super::{AuditRecord, chain};
 use crate::{
+    stored,
     table::{Digest, LoadError, Record, RecordRef, Row as _, Table, encode},
     time::Time,
 };
@@ -78,7 +79,7 @@ impl Group {
 
     fn records(&self) -> impl DoubleEndedIterator<Item = (u64, AuditRecord)> + use<> {
         let decode = |bytes: Vec<u8>| {
-            postcard::from_bytes(&bytes).expect("the group was validated when it was loaded")
+            stored::decode(&bytes, AuditRecord::SINCE).expect("the group was validated when it was loaded")
         };
         self.rows().into_iter().map(move |(sequence, bytes)| (sequence, decode(bytes)))
     }
@@ -157,7 +158,7 @@ impl AuditLog {
             let (mut records, mut digest) = (BTreeMap::new(), Digest::default());
             for sequence in sequences {
                 let Some((record, row)) = self.newest.release(&sequence) else { continue };
-                records.insert(sequence, encode(&record));
+                records.insert(sequence, stored::encode(&record, AuditRecord::SINCE));
                 digest.add(row);
             }
             let group = Group::close(&records, digest).expect("a freshly encoded group is valid");
@@ -344,6 +345,25 @@ mod tests {
             if let Ok(read) = load([changed]) {
                 assert_eq!(read.values().count(), read.len(), "byte {byte}");
             }
+        }
+    }
+
+    #[test]
+    fn a_record_with_an_added_field_is_hashed_with_it_and_survives_grouping() {
+        let (mut log, mut records, mut previous) = (AuditLog::default(), chain(LENGTH).0, [0; 32]);
+        let without_field = records[2].hash;
+        records[2].trial_field = 7;
+        for record in &mut records {
+            record.previous = previous;
+            record.hash = record.expected_hash();
+            previous = record.hash;
+            log.append(record.clone());
+        }
+        let other_value = AuditRecord { trial_field: 8, ..records[2].clone() };
+        assert!(![without_field, other_value.expected_hash()].contains(&records[2].hash));
+        for loaded in [load(log.records()).unwrap(), load(log.groups()).unwrap()] {
+            assert!(loaded.values().eq(records.iter().cloned()));
+            assert_eq!(loaded.digest(), log.digest());
         }
     }
 }

@@ -11,11 +11,11 @@ use crate::{
     State,
     apply::{Apply, clip, refuse},
     caps,
-    growth::AddedFields,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName},
     outcome::{CommandEffect, Outcome},
     refusal::{Code, Refusal},
+    stored,
     time::{Span, Time},
     usage::listed,
 };
@@ -34,6 +34,7 @@ pub struct CommitSegment {
     pub sent: Time,
     pub summaries: Vec<CallSummary>,
     /// For each summary, the databases of its requests. Trailing empty entries are omitted from each list.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub databases: Vec<Vec<String>>,
 }
 
@@ -60,10 +61,6 @@ impl Apply for CommitSegment {
 
     fn object(&self) -> String {
         format!("consumer/{}", self.gate)
-    }
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(4, &self.databases)
     }
 
     /// Only lost segments and calls of foreign identities are audited, by `apply` itself.

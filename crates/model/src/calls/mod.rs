@@ -14,9 +14,9 @@ pub use self::{
 };
 use crate::{
     State, caps,
-    growth::AddedFields,
     name::{ConsumerName, GrantId, IdentityName},
     process::task_receipt::Retention,
+    stored,
     table::Row,
     time::{Span, Time},
 };
@@ -55,16 +55,13 @@ pub struct TaskCalls {
     pub closed: BTreeSet<GrantId>,
     /// The database in which each of `requests` ran; read them with [`with_databases`]. A missing or empty entry means
     /// that the request was not SQL or came from an older gate. Table names in a request refer to that database.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub databases: Vec<String>,
 }
 
 impl Row for TaskCalls {
     type Key = RunKey;
     const TAG: u8 = 166;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(4, &self.databases)
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -184,8 +181,5 @@ fn runs_of(identity: &IdentityName, task: &str) -> std::ops::RangeInclusive<RunK
 }
 
 fn bytes(key: &RunKey, row: &TaskCalls) -> u64 {
-    let mut encoded = postcard::to_stdvec(&(key, row)).expect("plain data always encodes into memory");
-    // The size is stored, so it must be the same in builds that lack the added fields.
-    row.added_fields().shorten(&mut encoded);
-    encoded.len() as u64
+    (crate::table::encode(key).len() + stored::encode(row, TaskCalls::SINCE).len()) as u64
 }

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::{
     State,
     apply::{Apply, check, list, refuse},
-    growth::AddedFields,
     level::Level,
     name::NodeId,
     outcome::{CommandEffect, Outcome},
@@ -33,10 +32,6 @@ pub struct Node {
 impl Row for Node {
     type Key = NodeId;
     const TAG: u8 = 13;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.silent_since)
-    }
 }
 
 /// Assigns `job` to one of `nodes` by rendezvous hashing, so that adding or removing a node moves only that node's

@@ -32,6 +32,7 @@ pub struct RunningInstance {
 impl Row for RunningInstance {
     type Key = InstanceKey;
     const TAG: u8 = 180;
+    const SINCE: Level = Level::FOURTH;
 }
 
 /// A node reports that an instance is connected to it.

@@ -9,7 +9,6 @@ use crate::{
     apply::{Apply, check, list, refuse},
     caps,
     feed::event::{Event, EventKind, EventSubject, ReasonCode},
-    growth::AddedFields,
     level::Level,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RevocationId, RotationId, TargetName},
@@ -93,17 +92,13 @@ impl Apply for Deliver {
 }
 
 impl Apply for Acknowledge {
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(2, &self.instances)
-    }
-
     fn level(&self) -> Level {
         let needed = |answer: &Answer| match answer.receipt {
             Receipt::Received | Receipt::Enforced | Receipt::Failed { .. } => Level::FIRST,
             Receipt::Undelivered { .. } => Level::SECOND,
             Receipt::Gone { .. } => Level::THIRD,
         };
-        self.answers.iter().map(needed).fold(Level::FIRST.max(self.added_fields().level()), Level::max)
+        self.answers.iter().map(needed).fold(Level::FIRST, Level::max)
     }
 
     fn object(&self) -> String {

@@ -8,7 +8,6 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     feed::event::{Event, EventKind},
-    growth::AddedFields,
     name::ConsumerName,
     outcome::{CommandEffect, Outcome},
     refusal::{Code, Refusal},
@@ -73,10 +72,6 @@ pub struct WaiveReceipt {
 }
 
 impl Apply for WaiveReceipt {
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(2, &self.lasts)
-    }
-
     fn object(&self) -> String {
         format!("consumer/{}", self.consumer)
     }

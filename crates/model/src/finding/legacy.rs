@@ -127,7 +127,7 @@ impl<'a> Search<'a> {
             let problem = format!("exceeds its declared privileges: {}", quoted(rights));
             let next =
                 "revoke them at the target, or add them to `compensatingControls.privileges`".to_owned();
-            Some(key.finding(Kind::ControlBreached, *since, &what, next))
+            Some(key.finding(Kind::ControlBreached, *since, &problem, next))
         })
     }
 

@@ -7,7 +7,6 @@ use crate::{
     State,
     apply::{Apply, check, refuse},
     caps,
-    growth::AddedFields,
     level::Level,
     name::{FindingId, IdentityName, TargetName},
     outcome::{CommandEffect, Outcome},
@@ -37,10 +36,6 @@ pub struct RecordedFinding {
 impl Row for RecordedFinding {
     type Key = FindingId;
     const TAG: u8 = 77;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.target).with(3, &self.identity)
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

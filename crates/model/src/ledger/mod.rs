@@ -13,10 +13,11 @@ use crate::resource::ResourceKind;
 use crate::{
     access::{departure::Departure, directory::DirectoryUser},
     feed::event::{Event, ReasonCode, Revocation},
-    growth::{self, AddedFields},
+    level::Level,
     name::{ConsumerName, CredentialName, TokenName},
     process::grant::Grant,
     resource::credential::Version,
+    stored,
     table::Row,
     time::Time,
 };
@@ -74,8 +75,7 @@ pub enum BrokenLedger {
 impl LedgerEntry {
     #[must_use]
     pub fn behind(head: LedgerHead, statement: &Statement) -> Self {
-        let mut body = postcard::to_stdvec(statement).expect("plain data always encodes into memory");
-        statement.added_fields().shorten(&mut body);
+        let body = stored::encode(statement, Level::FIRST);
         let (sequence, previous) = (head.sequence + 1, head.hash);
         Self { sequence, previous, hash: Self::expected_hash(sequence, &previous, &body), body }
     }
@@ -106,7 +106,7 @@ impl LedgerEntry {
     }
 
     pub fn statement(&self) -> Result<Statement, BrokenLedger> {
-        growth::read(&self.body, Statement::added_fields).ok_or(BrokenLedger::Undecodable(self.sequence))
+        stored::decode(&self.body, Level::FIRST).ok_or(BrokenLedger::Undecodable(self.sequence))
     }
 
     fn expected_hash(sequence: u64, previous: &[u8; 32], body: &[u8]) -> [u8; 32] {
@@ -129,26 +129,6 @@ pub struct Statement {
     pub action: String,
     pub why: String,
     pub what: LedgerFact,
-}
-
-impl Statement {
-    /// A statement ends with a row, which may have gained fields at later feature levels.
-    fn added_fields(&self) -> AddedFields {
-        match &self.what {
-            LedgerFact::Event(row) => row.added_fields(),
-            LedgerFact::Version(row) => row.added_fields(),
-            LedgerFact::Revocation(row) => row.added_fields(),
-            LedgerFact::Grant(row) => row.added_fields(),
-            LedgerFact::Departure(row) => row.added_fields(),
-            LedgerFact::DirectoryUser(row) => row.added_fields(),
-            LedgerFact::Current { .. }
-            | LedgerFact::Returned { .. }
-            | LedgerFact::TokenRevoked(_)
-            | LedgerFact::Removed { .. }
-            | LedgerFact::Cursors(_)
-            | LedgerFact::Restored { .. } => AddedFields::default(),
-        }
-    }
 }
 
 /// The content of a statement. The variant indices are persisted.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::LedgerHead;
-use crate::{growth::AddedFields, name::CredentialName, process::attempt::Liveness, table::Row, time::Time};
+use crate::{name::CredentialName, process::attempt::Liveness, table::Row, time::Time};
 
 /// Marks a restored state. The cluster only observes until an operator confirms the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,8 +76,4 @@ pub struct LoginCheck {
 impl Row for LoginCheck {
     type Key = (CredentialName, u32);
     const TAG: u8 = 30;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.stores)
-    }
 }

@@ -37,6 +37,7 @@ pub struct GatePasswords {
 impl Row for GatePasswords {
     type Key = ConsumerName;
     const TAG: u8 = 161;
+    const SINCE: Level = Level::FOURTH;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,7 +13,6 @@ use crate::{
     command::{StampedCommand, who},
     feed::event::{ReasonCode, Revoke, Subject},
     finding::Kind,
-    growth::AddedFields,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName, TargetName, TaskName, TemplateName},
     outcome::{CommandEffect, Outcome},
@@ -86,10 +85,6 @@ pub struct EndLeases {
 impl Apply for IssueLease {
     const SINCE: Level = Level::SECOND;
     const NEEDS_REQUESTER: bool = true;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.gate)
-    }
 
     fn object(&self) -> String {
         format!("identity/{}", self.identity)

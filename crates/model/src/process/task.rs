@@ -17,7 +17,6 @@ use crate::{
     },
     apply::{Apply, check, refuse},
     caps,
-    growth::AddedFields,
     level::Level,
     name::{GrantId, IdentityName, TargetName, TaskName},
     outcome::{CommandEffect, Outcome},
@@ -64,10 +63,6 @@ pub struct TaskLogin {
 impl Row for Task {
     type Key = TaskName;
     const TAG: u8 = 74;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.origin).with(3, &self.declaration)
-    }
 }
 
 impl Task {

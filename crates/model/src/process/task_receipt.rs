@@ -259,6 +259,6 @@ impl From<&Task> for TaskRecord {
 
 impl KeptRecord {
     fn bytes(&self) -> u64 {
-        postcard::to_stdvec(self).expect("plain data always encodes into memory").len() as u64
+        crate::stored::encode(self, Self::SINCE).len() as u64
     }
 }

@@ -10,7 +10,6 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
-    growth::AddedFields,
     level::Level,
     name::{ConsumerName, CredentialName, IdentityName},
     outcome::{CommandEffect, Outcome},
@@ -39,10 +38,6 @@ pub struct IdentityActivity {
 impl Row for IdentityActivity {
     type Key = IdentityName;
     const TAG: u8 = 75;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.read_by)
-    }
 }
 
 /// The risk level reported for an identity.
@@ -108,6 +103,7 @@ pub struct SetRisk {
 
 impl Apply for ReviewIdentity {
     const SINCE: Level = Level::SECOND;
+    const CHANGES_DECLARATION: bool = true;
 
     fn object(&self) -> String {
         format!("identity/{}", self.name)

@@ -18,7 +18,6 @@ use crate::{
         silence::Silence,
         turn::{InstanceFailure, Turn},
     },
-    growth::AddedFields,
     level::Level,
     name::{ConsumerName, CredentialName, TargetName},
     outcome::{CommandEffect, Outcome},
@@ -26,6 +25,7 @@ use crate::{
     resource::labels::{ByLabel, Labels, check_labels},
     sealed::Ciphertext,
     state::Timer,
+    stored,
     table::Row,
     time::{Span, Time},
 };
@@ -83,8 +83,10 @@ pub struct Consumer {
     /// Whether it is a gate, which admits workloads and holds their leases.
     pub gate: bool,
     /// How many of the declared instances have shut down cleanly and were not replaced.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub departed: u32,
     /// The instances that have failed on a new version, by name. Each halts the rollout of that version.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub instance_failures: BTreeMap<String, InstanceFailure>,
 }
 
@@ -95,16 +97,6 @@ impl Row for Consumer {
 
     fn sealed(&self) -> Option<&Ciphertext> {
         self.channel.sealed()
-    }
-
-    fn added_fields(&self) -> AddedFields {
-        let fields = AddedFields::default().with(2, &self.instances).with(2, &self.instance_enforced);
-        let fields = fields.with(2, &self.channel).with(2, &self.needs_snapshot).with(2, &self.undelivered);
-        let fields = fields.with(2, &self.by_label).with(2, &self.silence).with(2, &self.waived_until);
-        let fields = fields.with(2, &self.received_after).with(2, &self.enforced_after);
-        let fields = fields.with(3, &self.turns).with(3, &self.undelivered_since).with(3, &self.is_gone);
-        let fields = fields.with(3, &self.environment).with(3, &self.listen_only).with(3, &self.gate);
-        fields.with(4, &self.departed).with(4, &self.instance_failures)
     }
 }
 
@@ -277,20 +269,9 @@ impl PutConsumer {
 }
 
 impl Apply for PutConsumer {
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default()
-            .with(2, &self.instances)
-            .with(2, &self.channel)
-            .with(2, &self.labels)
-            .with(2, &self.silence)
-            .with(3, &self.environment)
-            .with(3, &self.listen_only)
-            .with(3, &self.gate)
-    }
-
     fn level(&self) -> Level {
         let has_own_key = self.channel.webhook().is_some_and(|webhook| webhook.sign_with.is_none());
-        if has_own_key { Level::THIRD } else { Self::SINCE.max(self.added_fields().level()) }
+        if has_own_key { Level::THIRD } else { Self::SINCE }
     }
 
     fn object(&self) -> String {

@@ -13,13 +13,13 @@ use crate::{
     access::scope::Scope,
     apply::{Apply, check, put, refuse},
     caps,
-    growth::AddedFields,
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
     outcome::{CommandEffect, Outcome},
     refusal::{Code, Refusal},
     resource::{schedule::RemoveSchedule, target::Target},
     sealed::Ciphertext,
+    stored,
     table::Row,
 };
 
@@ -58,6 +58,7 @@ pub struct Credential {
     /// The compensating controls for `unrotated`.
     pub controls: Option<Box<Controls>>,
     /// Where its consumers connect, if that differs from the target's address.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub address: Option<Box<ConsumerAddress>>,
 }
 
@@ -65,11 +66,6 @@ impl Row for Credential {
     type Key = CredentialName;
     const TAG: u8 = 4;
     const IN_LEDGER: bool = true;
-
-    fn added_fields(&self) -> AddedFields {
-        let level_2 = AddedFields::default().with(2, &self.unrotated);
-        level_2.with(3, &self.owed).with(3, &self.access_for).with(3, &self.controls).with(4, &self.address)
-    }
 }
 
 /// A store that holds a credential, and the secret's name in that store.
@@ -123,6 +119,7 @@ pub struct PutCredential {
     /// The compensating controls for `unrotated`.
     pub controls: Option<Box<Controls>>,
     /// Where its consumers connect, if that differs from the target's address.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub address: Option<Box<ConsumerAddress>>,
 }
 
@@ -151,16 +148,7 @@ pub struct ReleaseCredential {
 impl Apply for PutCredential {
     fn level(&self) -> Level {
         let has_keys = self.stores.iter().any(|placement| placement.path.contains('\n'));
-        let keys_level = if has_keys { Level::THIRD } else { Level::FIRST };
-        Self::SINCE.max(self.added_fields().level()).max(keys_level)
-    }
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default()
-            .with(2, &self.unrotated)
-            .with(3, &self.access_for)
-            .with(3, &self.controls)
-            .with(4, &self.address)
+        if has_keys { Level::THIRD } else { Self::SINCE }
     }
 
     fn object(&self) -> String {
@@ -293,7 +281,9 @@ impl Apply for ReleaseCredential {
         state.close_overlap(&self.name, "the credential is released: both versions live on");
         state.abandon_owed(&self.name);
         if let Some(schedule) = state.index.schedule_of(&self.name).cloned() {
-            RemoveSchedule { name: schedule }.apply(state, "")?;
+            let removal = RemoveSchedule { name: schedule };
+            removal.apply(state, "")?;
+            state.remove_generation(&removal.object());
         }
         let now = state.now();
         let live: Vec<u32> = state

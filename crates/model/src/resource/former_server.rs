@@ -26,6 +26,7 @@ pub struct FormerServers(Vec<FormerServer>);
 impl Row for FormerServers {
     type Key = TargetName;
     const TAG: u8 = 181;
+    const SINCE: Level = Level::FOURTH;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,7 +106,7 @@ impl State {
     /// Records the server of `old` as a former server if `new` has a different address.
     pub(super) fn record_target_move(&mut self, old: &Target, new: &Target) -> Result<(), Refusal> {
         let (from, to) = (old.address(), new.address());
-        let has_moved = from != to && old.provider != super::target::BY_HAND;
+        let has_moved = from != to && !old.is_manual();
         if self.level() < Level::FOURTH || !has_moved && !self.former_servers.contains(&old.name) {
             return Ok(());
         }

@@ -10,7 +10,6 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
-    growth::AddedFields,
     level::Level,
     name::IdentityName,
     outcome::{CommandEffect, Outcome},
@@ -156,21 +155,12 @@ impl Identity {
     fn has_other_keys_than(&self, old: &Self) -> bool {
         self.authentication.is_some() && self.keys_from != old.keys_from
     }
-
-    fn later(&self) -> AddedFields {
-        let level_2 = AddedFields::default().with(2, &self.authentication).with(2, &self.autonomy);
-        level_2.with(3, &self.hours).with(3, &self.keys_from).with(3, &self.declared_tasks)
-    }
 }
 
 impl Row for Identity {
     type Key = IdentityName;
     const TAG: u8 = 1;
     const IN_LEDGER: bool = true;
-
-    fn added_fields(&self) -> AddedFields {
-        self.later()
-    }
 }
 
 pub type PutIdentity = Identity;
@@ -181,10 +171,6 @@ pub struct RemoveIdentity {
 }
 
 impl Apply for PutIdentity {
-    fn added_fields(&self) -> AddedFields {
-        self.later()
-    }
-
     fn object(&self) -> String {
         format!("identity/{}", self.name)
     }

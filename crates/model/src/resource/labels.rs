@@ -51,6 +51,7 @@ pub struct SetLabels {
 
 impl Apply for SetLabels {
     const SINCE: Level = Level(2);
+    const CHANGES_DECLARATION: bool = true;
 
     fn object(&self) -> String {
         self.resource.clone()

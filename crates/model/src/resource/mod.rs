@@ -6,6 +6,7 @@ pub mod credential;
 mod exception;
 pub mod former_server;
 pub mod freeze;
+pub mod generation;
 pub mod identity;
 pub mod labels;
 pub mod notification;
@@ -56,6 +57,11 @@ macro_rules! kinds {
                     let removed = written.filter(|(name, old)| old.is_some() && !self.$table.contains(name));
                     removed.map(|(name, _)| name.to_string()).collect()
                 })*}
+            }
+
+            /// Every resource, as `kind/name`.
+            fn resource_ids(&self) -> Vec<String> {
+                std::iter::empty()$(.chain(self.$table.keys().map(|name| format!("{}/{name}", $noun))))*.collect()
             }
 
             pub(crate) fn remove_row(&mut self, kind: ResourceKind, name: &str) {

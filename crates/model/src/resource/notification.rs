@@ -12,7 +12,6 @@ use crate::{
     apply::{Apply, check, clip, list, refuse},
     caps,
     finding::{self, Finding},
-    growth::AddedFields,
     level::Level,
     name::{NotificationName, TargetName},
     outcome::{CommandEffect, Outcome},
@@ -80,10 +79,6 @@ impl Row for Notification {
 
     fn sealed(&self) -> Option<&Ciphertext> {
         self.access.as_ref()
-    }
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.recurrences)
     }
 }
 
@@ -275,10 +270,6 @@ impl Apply for RemoveNotification {
 
 impl Apply for RecordNews {
     const SINCE: Level = Level::SECOND;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.counted)
-    }
 
     fn object(&self) -> String {
         format!("notification/{}", self.name)

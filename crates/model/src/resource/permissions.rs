@@ -11,7 +11,6 @@ use crate::{
     apply::{check, refuse},
     caps,
     refusal::{Code, Refusal},
-    resource::target::Target,
     usage::{Action, Right},
 };
 
@@ -31,20 +30,16 @@ pub struct Permissions {
 }
 
 /// How a target names its objects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Naming {
     /// The data set is the schema or database.
+    #[default]
     Tables,
     /// The data set is the prefix before the first `:`.
     KeyPatterns,
 }
 
 impl Naming {
-    #[must_use]
-    pub fn at(target: &Target) -> Self {
-        if target.provider == "redis" { Self::KeyPatterns } else { Self::Tables }
-    }
-
     fn data_set(self, object: &str) -> &str {
         let separator = if self == Self::Tables { '.' } else { ':' };
         object.split_once(separator).map_or(object, |(set, _)| set)

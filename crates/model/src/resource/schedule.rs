@@ -11,12 +11,12 @@ use crate::{
     access::scope::Scope,
     apply::{Apply, check, refuse},
     caps,
-    growth::AddedFields,
     name::{CredentialName, ScheduleName},
     outcome::{CommandEffect, Outcome},
     process::rotation::Cause,
     refusal::{Code, Refusal},
     state::Timer,
+    stored,
     table::Row,
     time::{Span, Time},
     timing::{Clock, Timing, TimingCache},
@@ -55,6 +55,7 @@ pub struct Schedule {
     /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
     pub job_wait: Span,
     /// How long an old version that was seen in use must be idle; zero for [`caps::OVERLAP_QUIET`].
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub overlap_quiet: Span,
 }
 
@@ -71,18 +72,6 @@ impl Row for Schedule {
     type Key = ScheduleName;
     const TAG: u8 = 6;
     const IN_LEDGER: bool = true;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default()
-            .with(2, &self.overlap_min)
-            .with(3, &self.window)
-            .with(3, &self.stagger)
-            .with(3, &self.max_delay)
-            .with(3, &self.paused_until)
-            .with(3, &self.deferral)
-            .with(3, &self.job_wait)
-            .with(4, &self.overlap_quiet)
-    }
 }
 
 impl Schedule {
@@ -195,6 +184,7 @@ pub struct PutSchedule {
     /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
     pub job_wait: Span,
     /// How long an old version that was seen in use must be idle; zero for [`caps::OVERLAP_QUIET`].
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub overlap_quiet: Span,
 }
 
@@ -222,16 +212,6 @@ pub struct TriggerSchedule {
 }
 
 impl Apply for PutSchedule {
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default()
-            .with(2, &self.overlap_min)
-            .with(3, &self.window)
-            .with(3, &self.stagger)
-            .with(3, &self.max_delay)
-            .with(3, &self.job_wait)
-            .with(4, &self.overlap_quiet)
-    }
-
     fn object(&self) -> String {
         format!("schedule/{}", self.name)
     }
@@ -345,10 +325,6 @@ impl Apply for RemoveSchedule {
 }
 
 impl Apply for PauseSchedule {
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.until)
-    }
-
     fn object(&self) -> String {
         format!("schedule/{}", self.name)
     }

@@ -9,7 +9,6 @@ use crate::{
     access::{scope::Scope, token::Role},
     apply::{Apply, check, put, refuse},
     caps,
-    growth::AddedFields,
     level::Level,
     name::SignInName,
     outcome::{CommandEffect, Outcome},
@@ -70,10 +69,6 @@ impl Row for SignIn {
     fn sealed(&self) -> Option<&Ciphertext> {
         self.client_secret.as_ref()
     }
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.client_secret).with(3, &self.flow)
-    }
 }
 
 impl SignIn {
@@ -105,10 +100,6 @@ pub struct RemoveSignIn {
 
 impl Apply for PutSignIn {
     const SINCE: Level = Level::SECOND;
-
-    fn added_fields(&self) -> AddedFields {
-        Row::added_fields(self)
-    }
 
     fn object(&self) -> String {
         format!("sign-in/{}", self.name)

@@ -10,18 +10,15 @@ use crate::{
     apply::{Apply, check, put, refuse},
     caps,
     finding::Kind,
-    growth::AddedFields,
     level::Level,
     name::{NetworkName, TargetName},
     outcome::{CommandEffect, Outcome},
     refusal::Code,
-    resource::credential::System,
+    resource::{credential::System, permissions::Naming},
     sealed::Ciphertext,
+    stored,
     table::Row,
 };
-
-/// The provider for targets that cannot be automated, so that a person applies each change.
-pub const BY_HAND: &str = "manual";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
@@ -37,6 +34,20 @@ pub struct Target {
     pub break_glass_roles: Vec<String>,
     /// The private network whose remote workers connect to it. If `None`, the nodes connect directly.
     pub network: Option<NetworkName>,
+    /// Access it through [`Target::profile`] and [`Target::set_profile`].
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub profile: Option<ProviderProfile>,
+}
+
+/// What the state machine must know of a target's provider. It is stored with the target, so that nodes with
+/// different sets of providers decide alike.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProviderProfile {
+    /// Whether a person applies each change, because the target cannot be automated.
+    pub is_manual: bool,
+    pub naming: Naming,
+    /// The port of a target that has no `port` parameter.
+    pub default_port: Option<u16>,
 }
 
 impl Row for Target {
@@ -47,13 +58,24 @@ impl Row for Target {
     fn sealed(&self) -> Option<&Ciphertext> {
         self.admin.as_ref()
     }
-
-    fn added_fields(&self) -> AddedFields {
-        self.later()
-    }
 }
 
 impl Target {
+    #[must_use]
+    pub fn profile(&self) -> ProviderProfile {
+        self.profile.unwrap_or_else(|| stored::implied_profile(&self.provider))
+    }
+
+    /// Stores the profile only if the provider's name does not imply it, so that earlier releases can read the target.
+    pub fn set_profile(&mut self, profile: ProviderProfile) {
+        self.profile = (profile != stored::implied_profile(&self.provider)).then_some(profile);
+    }
+
+    #[must_use]
+    pub fn is_manual(&self) -> bool {
+        self.profile().is_manual
+    }
+
     /// Identifies the target's server. Two targets may point to the same one.
     #[must_use]
     pub fn server(&self) -> Server {
@@ -63,12 +85,8 @@ impl Target {
         let host = if is_local { "localhost".to_owned() } else { host };
         // Private networks reuse names and addresses.
         let host = self.network.as_ref().map(|network| format!("{network}/{host}")).unwrap_or(host);
-        let default_port = if self.provider == "postgres" { "5432" } else { "" };
-        (self.provider.clone(), host, param("port").unwrap_or_else(|| default_port.to_owned()))
-    }
-
-    fn later(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.network)
+        let default_port = self.profile().default_port.map(|port| port.to_string());
+        (self.provider.clone(), host, param("port").or(default_port).unwrap_or_default())
     }
 }
 
@@ -119,10 +137,6 @@ pub struct RemoveTarget {
 }
 
 impl Apply for PutTarget {
-    fn added_fields(&self) -> AddedFields {
-        self.later()
-    }
-
     fn object(&self) -> String {
         format!("target/{}", self.name)
     }
@@ -168,6 +182,7 @@ impl Apply for PutTarget {
             secrets: self.secrets.clone(),
             break_glass_roles: self.break_glass_roles.clone(),
             network: self.network.clone(),
+            profile: None,
         };
         let added_roles = self.added_break_glass_roles(state);
         if let Some(old) = old {

@@ -13,7 +13,6 @@ use crate::{
     apply::{Apply, check, clip, put, refuse},
     caps,
     finding::Kind,
-    growth::AddedFields,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName, TargetName, TemplateName},
     outcome::{CommandEffect, Outcome},
@@ -22,7 +21,7 @@ use crate::{
     resource::{
         credential::Exception,
         identity::{Autonomy, Identity},
-        permissions::{Naming, Permissions},
+        permissions::Permissions,
     },
     table::Row,
     time::{Span, Time},
@@ -59,10 +58,6 @@ impl Row for LeaseTemplate {
     type Key = TemplateName;
     const TAG: u8 = 71;
     const IN_LEDGER: bool = true;
-
-    fn added_fields(&self) -> AddedFields {
-        self.later()
-    }
 }
 
 pub type PutLeaseTemplate = LeaseTemplate;
@@ -86,10 +81,6 @@ impl LeaseTemplate {
 
     fn is_excused(&self, now: Time) -> bool {
         self.exception.as_ref().is_some_and(|it| it.ends > now)
-    }
-
-    fn later(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.may).with(3, &self.gates)
     }
 
     /// Describes the role or the permissions that a lease gets.
@@ -217,10 +208,6 @@ impl LeaseTemplate {
 impl Apply for PutLeaseTemplate {
     const SINCE: Level = Level::SECOND;
 
-    fn added_fields(&self) -> AddedFields {
-        self.later()
-    }
-
     fn object(&self) -> String {
         format!("template/{}", self.name)
     }
@@ -237,7 +224,7 @@ impl Apply for PutLeaseTemplate {
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let naming = Naming::at(state.known_target(&self.target)?);
+        let naming = state.known_target(&self.target)?.profile().naming;
         self.may.as_ref().map_or(Ok(()), |may| may.check(naming))?;
         check::text("role", &self.role, Code::TextRequired)?;
         check::span("maxTtl", self.max_ttl, caps::GRANT_MIN, caps::LEASE_MAX)?;

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
-    growth::AddedFields,
     name::CredentialName,
     process::attempt::{AtPlace, PlaceStatus},
     sealed::Ciphertext,
@@ -42,10 +41,6 @@ impl Row for Version {
 
     fn sealed(&self) -> Option<&Ciphertext> {
         self.sealed.as_ref()
-    }
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.places)
     }
 }
 

@@ -6,7 +6,6 @@ use crate::{
     State,
     apply::{Apply, check, clip, refuse},
     caps,
-    growth::AddedFields,
     ledger::{LastBackup, LoginCheck},
     level::Level,
     name::CredentialName,
@@ -107,10 +106,6 @@ impl Apply for BackupTaken {
 }
 
 impl Apply for RecordLoginChecks {
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.stores)
-    }
-
     fn object(&self) -> String {
         format!("{} versions", self.login_checks.len())
     }

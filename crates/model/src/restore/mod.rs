@@ -290,6 +290,7 @@ impl State {
             affected.credentials.extend(name.parse::<CredentialName>().ok());
         }
         self.remove_row(kind, name);
+        self.remove_generation(&format!("{}/{name}", kind.as_str()));
     }
 
     fn move_cursor(&mut self, cursor: &Cursor) {

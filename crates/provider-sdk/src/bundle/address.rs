@@ -149,6 +149,7 @@ mod tests {
             secrets: SecretPolicy::default(),
             break_glass_roles: Vec::new(),
             network: None,
+            profile: None,
         };
         let login = Login::new("app", SecretString::from("new"));
         let keys = [("URL".to_owned(), "{{host}}:{{port}}/{{dbname}}".to_owned())].into();

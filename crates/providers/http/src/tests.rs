@@ -30,6 +30,7 @@ fn target(url: &str, requests: &str, others: &[(&str, &str)]) -> Target {
         secrets: SecretPolicy::default(),
         break_glass_roles: Vec::new(),
         network: None,
+        profile: None,
     }
 }
 

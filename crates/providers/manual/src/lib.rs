@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use model::resource::{
     credential::Strategy,
-    target::{BY_HAND, Target},
+    target::{ProviderProfile, Target},
 };
 use provider_sdk::{
     Address, Capabilities, ClosedSessions, Fault, InstallRequest, KeyIssuer, Login, Material, NodeSettings,
@@ -13,8 +13,10 @@ use provider_sdk::{
     target::TargetKind,
 };
 
+const NAME: &str = "manual";
+
 static DESCRIPTION: Description = Description {
-    name: BY_HAND,
+    name: NAME,
     about: "a system that people change: Revolve keeps schedule, values and evidence",
     params: &[
         Param::optional("assignee", Form::Text, "who makes the change").harmless(),
@@ -48,6 +50,10 @@ impl TargetKind for Manual {
         Ok(())
     }
 
+    fn profile(&self) -> ProviderProfile {
+        ProviderProfile { is_manual: true, ..ProviderProfile::default() }
+    }
+
     fn capabilities(&self, _: &Target) -> Capabilities {
         Capabilities { origin: Origin::Issued, tells_sessions_apart: true, ends_by_itself: false }
     }
@@ -62,7 +68,7 @@ impl TargetKind for Manual {
             params.text(name)?;
         }
         Ok(Address {
-            engine: text("engine")?.unwrap_or_else(|| BY_HAND.to_owned()),
+            engine: text("engine")?.unwrap_or_else(|| NAME.to_owned()),
             host: text("host")?,
             port: params.port("port")?,
             database: None,

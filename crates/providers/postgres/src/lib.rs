@@ -37,6 +37,7 @@ mod verifier;
 use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
+use model::resource::target::ProviderProfile;
 use model::{
     process::attempt::FailureClass,
     resource::{
@@ -91,6 +92,10 @@ impl TargetKind for Postgres {
 
     fn shows_sessions(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> ProviderProfile {
+        ProviderProfile { default_port: Some(5432), ..ProviderProfile::default() }
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {

@@ -421,6 +421,7 @@ mod tests {
             secrets: SecretPolicy::default(),
             break_glass_roles: Vec::new(),
             network: None,
+            profile: None,
         };
         let access = Material::from(secrecy::SecretString::from("administrator"));
         let server = RabbitMq.connect(&target, access, &NodeSettings::default()).unwrap();

@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 use change::{Change, Tally};
 use futures::future::join_all;
+use model::resource::target::ProviderProfile;
 use model::{
     resource::{
         credential::Strategy,
@@ -76,6 +77,13 @@ impl TargetKind for Redis {
 
     fn shows_sessions(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> ProviderProfile {
+        ProviderProfile {
+            naming: model::resource::permissions::Naming::KeyPatterns,
+            ..ProviderProfile::default()
+        }
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {

@@ -35,6 +35,7 @@ fn put(keys: &Keyring, state: &mut State, secret: &str) {
         secrets: SecretPolicy::default(),
         break_glass_roles: Vec::new(),
         network: None,
+        profile: None,
     };
     apply(state, target);
 }

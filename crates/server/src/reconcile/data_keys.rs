@@ -145,6 +145,7 @@ mod tests {
                 secrets: SecretPolicy::default(),
                 break_glass_roles: Vec::new(),
                 network: None,
+                profile: None,
             };
             cluster.apply("test", target.into()).unwrap();
         }
@@ -229,6 +230,7 @@ mod tests {
             secrets: target.secrets.clone(),
             break_glass_roles: Vec::new(),
             network: None,
+            profile: None,
         };
         cluster.apply("test", put.into()).unwrap();
         let (context, mut cursor) = (context(&cluster, &keys), None);

@@ -11,7 +11,7 @@ use model::{
     },
     resource::{
         credential::{Credential, Version, VersionState},
-        target::{BY_HAND, Target},
+        target::Target,
         template::LeaseTemplate,
     },
     sealed::{Ciphertext, associated},
@@ -182,7 +182,7 @@ fn recorded(state: &State, credential: &CredentialName) -> Vec<String> {
 /// Like [`recorded`], but `None` if the target's values cannot be compared with the stored ones: a person issues them,
 /// or a rotation is issuing one now.
 pub(crate) fn recorded_for_check(state: &State, credential: &Credential) -> Option<Vec<String>> {
-    let is_manual = state.targets().get(&credential.target).is_some_and(|it| it.provider == BY_HAND);
+    let is_manual = state.targets().get(&credential.target).is_some_and(|it| it.is_manual());
     let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
     let is_issuing = rotation.is_some_and(|it| matches!(it.stage, Stage::Install | Stage::Uncertain));
     (!is_manual && !is_issuing).then(|| recorded(state, &credential.name))

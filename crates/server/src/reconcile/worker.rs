@@ -398,6 +398,7 @@ mod tests {
                 secrets: SecretPolicy::default(),
                 break_glass_roles: Vec::new(),
                 network: None,
+                profile: None,
             }
             .into(),
             PutCredential {

@@ -110,6 +110,7 @@ pub async fn open_at_target(
         secrets: SecretPolicy::default(),
         break_glass_roles: Vec::new(),
         network: None,
+        profile: None,
     };
     let beside = access.iter().map(|(name, secret)| (name.to_owned(), secret.clone()));
     let own = Material::new(beside.chain([(PASSWORD.to_owned(), password.clone())]));
@@ -207,6 +208,7 @@ mod tests {
             secrets: SecretPolicy::default(),
             break_glass_roles: Vec::new(),
             network: None,
+            profile: None,
         };
         assert_eq!(Vec::from_iter(address(&target).unwrap().into_keys()), ["host", "tls"]);
         assert_eq!(connection(&target).unwrap()["host"], "db");

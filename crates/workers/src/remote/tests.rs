@@ -54,6 +54,7 @@ impl Scene {
             secrets: SecretPolicy::default(),
             break_glass_roles: Vec::new(),
             network: network.map(|name| name.parse().unwrap()),
+            profile: None,
         };
         let tools = RemoteTools { local: Arc::new(RealTools::default()), relay };
         tools.provider(&target, Some(&login("admin", "of-the-admin").material)).unwrap()

@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use model::{
     process::attempt::Liveness,
-    resource::target::BY_HAND,
     watch::{Accounts, Survey},
 };
 use provider_sdk::{Fault, Origin, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX};
@@ -115,7 +114,7 @@ async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<PreflightIssue>, Fa
             found.extend(super::rotation::unrecorded_obstacle(recorded, account, &*provider).await?);
         }
     }
-    if let Some(login) = check.login.as_ref().filter(|_| check.target.provider != BY_HAND) {
+    if let Some(login) = check.login.as_ref().filter(|_| !check.target.is_manual()) {
         match provider.probe(login).await {
             Probe::Live => {}
             Probe::Admitted(why) => found.push(PreflightIssue::notice(format!(

@@ -334,6 +334,7 @@ mod tests {
             secrets: SecretPolicy::default(),
             break_glass_roles: Vec::new(),
             network: None,
+            profile: None,
         };
         let store = model::resource::store::Store {
             name: "vault".parse().unwrap(),

@@ -66,6 +66,7 @@ impl Stage {
             secrets: SecretPolicy::default(),
             break_glass_roles: vec!["orders".into()],
             network: None,
+            profile: None,
         };
         target::kind("postgres").unwrap().check(&target).unwrap();
         Self { postgres, proxy, target, key: Arc::new(DataKey::generate(1)) }

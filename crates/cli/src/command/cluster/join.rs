@@ -108,8 +108,9 @@ pub async fn run(app: &App, args: &Join) -> Outcome {
 pub(super) fn options_by_root_key(app: &App, server: &str, root: &RootKey) -> Result<Options, CommandError> {
     let settings = &app.settings;
     let tls = TlsOptions { plain: false, ca: settings.ca()? };
-    let (url, certificate) = client_endpoint(root, server, &tls)
-        .map_err(|problem| CommandError::usage(problem.to_string(), "give --server as HOST:PORT of a client port"))?;
+    let (url, certificate) = client_endpoint(root, server, &tls).map_err(|problem| {
+        CommandError::usage(problem.to_string(), "give --server as HOST:PORT of a client port")
+    })?;
     let mut options = Options { timeout: settings.timeout, ..Options::new([url]) };
     if let Some(derived) = certificate {
         options = options.ca(derived.ca).certificate(derived.certificate, derived.key);

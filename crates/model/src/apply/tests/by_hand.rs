@@ -10,10 +10,7 @@ use crate::{
         rotation::Stage,
     },
     refusal::Code,
-    resource::{
-        credential::{Strategy, VersionState},
-        target::BY_HAND,
-    },
+    resource::credential::{Strategy, VersionState},
 };
 
 fn confirm(id: RotationId, key: Option<&str>) -> ConfirmStep {
@@ -30,7 +27,7 @@ fn a_rotation_goes_on_when_a_person_has_done_their_part_twice() {
     let mut machine = Machine::new();
     machine.ok(RaiseLevel { to: Level::NEWEST });
     machine.ok(identity("orders"));
-    machine.ok(PutTarget { provider: BY_HAND.into(), break_glass_roles: Vec::new(), ..target("db") });
+    machine.ok(PutTarget { provider: "manual".into(), break_glass_roles: Vec::new(), ..target("db") });
     let strategy = Strategy::Overlapping { username: "shop".into() };
     machine.ok(PutCredential { adopt: Some(adopt(&strategy)), ..credential("orders-db", strategy) });
     machine.ok(schedule("nightly", "orders-db"));

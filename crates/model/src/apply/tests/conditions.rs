@@ -22,10 +22,7 @@ use crate::{
     outcome::CommandEffect,
     process::attempt::{FailureClass, Job, Liveness, Step},
     refusal::Code,
-    resource::{
-        notification::{Notification, Selector},
-        target::BY_HAND,
-    },
+    resource::notification::{Notification, Selector},
     sealed::Place,
     time::{Span, Time},
 };
@@ -208,7 +205,7 @@ fn rotations_and_logins_that_need_a_person_are_found() {
 fn each_thing_that_a_hand_has_to_do_is_another_condition() {
     let mut machine = machine();
     let params = BTreeMap::from([("assignee".to_owned(), "ada".to_owned())]);
-    machine.ok(PutTarget { provider: BY_HAND.into(), params, ..target("gate") });
+    machine.ok(PutTarget { provider: "manual".into(), params, ..target("gate") });
     let put = crate::command::PutCredential {
         target: name("gate"),
         ..super::machine::credential("key", super::machine::overlapping())

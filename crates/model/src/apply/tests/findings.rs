@@ -56,11 +56,11 @@ fn more_than_was_declared_at_first_is_found_until_somebody_has_looked() {
     assert_eq!(found(&machine, Kind::PrivilegeGrown), []);
     machine.ok(PutLeaseTemplate { max_ttl: Span::hours(2), ..template() });
     machine.ok(PutTarget { break_glass_roles: vec!["reader".into(), "admin".into()], ..target("db") });
-    let added_fields = found(&machine, Kind::PrivilegeGrown);
-    assert_eq!(added_fields[0].owners, ["payments"]);
-    assert_eq!(added_fields[0].text, "alice lets template `read-db` lease more at `db`: 2h instead of 1h");
-    assert!(added_fields[1].text.contains("hand out admin too"), "{}", added_fields[1].text);
-    assert_eq!(added_fields[0].next, "revolve finding close find-1 --reason REASON");
+    let grown = found(&machine, Kind::PrivilegeGrown);
+    assert_eq!(grown[0].owners, ["payments"]);
+    assert_eq!(grown[0].text, "alice lets template `read-db` lease more at `db`: 2h instead of 1h");
+    assert!(grown[1].text.contains("hand out admin too"), "{}", grown[1].text);
+    assert_eq!(grown[0].next, "revolve finding close find-1 --reason REASON");
     machine.ok(CloseFinding { id: FindingId(1), reason: "seen".into() });
     machine.refused(Code::UnknownFinding, CloseFinding { id: FindingId(1), reason: "seen".into() });
     assert_eq!(objects(&machine, Kind::PrivilegeGrown), ["target/db"]);

@@ -304,6 +304,7 @@ pub(super) fn target(text: &str) -> PutTarget {
         secrets: SecretPolicy::default(),
         break_glass_roles: vec!["reader".into()],
         network: None,
+        profile: None,
     }
 }
 

@@ -9,7 +9,6 @@ use crate::{
     State,
     apply::{Apply, clip, refuse},
     caps,
-    growth::AddedFields,
     level::Level,
     mutations::{Mutation, is_mutated},
     name::NodeId,
@@ -38,10 +37,6 @@ pub struct Finish {
 }
 
 impl Apply for Begin {
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default().with(3, &self.measured)
-    }
-
     fn object(&self) -> String {
         self.job.object()
     }

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     caps,
-    growth::AddedFields,
     name::{GrantId, RevocationId, TargetName},
     process::{
         Process,
@@ -16,6 +15,7 @@ use crate::{
     },
     resource::permissions::Permissions,
     sealed::Ciphertext,
+    stored,
     table::Row,
     time::{Span, Time},
 };
@@ -68,8 +68,10 @@ pub struct Grant {
     /// The permissions that the template allowed when the lease was issued. They are used instead of a role.
     pub may: Option<Box<Permissions>>,
     /// When the target reported that the envelope was opened. The login works for another [`caps::ENVELOPE_GRACE`].
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub opened: Option<Time>,
     /// The first holder's key to expire, if any expires before the envelope.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub expiring_key: Option<Box<ExpiringKey>>,
 }
 
@@ -80,11 +82,6 @@ impl Row for Grant {
 
     fn sealed(&self) -> Option<&Ciphertext> {
         self.sealed.as_ref()
-    }
-
-    fn added_fields(&self) -> AddedFields {
-        let second = AddedFields::default().with(2, &self.notes).with(2, &self.lease);
-        second.with(3, &self.envelope).with(3, &self.may).with(4, &self.opened).with(4, &self.expiring_key)
     }
 }
 

@@ -14,7 +14,6 @@ use crate::{
         rotation::Rotation,
     },
     refusal::Code,
-    resource::target::BY_HAND,
     sealed::Ciphertext,
     time::{Span, Time},
 };
@@ -99,7 +98,7 @@ impl State {
     #[must_use]
     pub fn waits_for_person(&self, job: Job) -> Option<Step> {
         let step = self.process(job)?.step()?;
-        let is_manual = self.target_of_job(job).is_some_and(|target| target.provider == BY_HAND);
+        let is_manual = self.target_of_job(job).is_some_and(|target| target.is_manual());
         (is_manual && !matches!(step, Step::Prepare | Step::Publish)).then_some(step)
     }
 

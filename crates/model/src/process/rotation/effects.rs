@@ -7,10 +7,7 @@ use crate::{
         attempt::{Job, PlaceStatus, Sight},
         rotation::{Rotation, Stage},
     },
-    resource::{
-        credential::{Version, VersionState},
-        target::BY_HAND,
-    },
+    resource::credential::{Version, VersionState},
 };
 
 impl State {
@@ -64,8 +61,7 @@ impl State {
     fn destroy_retired(&mut self, rotation: &Rotation) {
         let now = self.now();
         // A person's confirmation does not count as proof.
-        let is_probed =
-            self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|it| it.provider != BY_HAND);
+        let is_probed = self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|it| !it.is_manual());
         for number in &rotation.retiring {
             let key = (rotation.credential.clone(), *number);
             if self.versions.get(&key).is_some_and(Version::is_owed_an_end) {

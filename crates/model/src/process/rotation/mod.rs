@@ -24,7 +24,6 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    growth::AddedFields,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RotationId, ScheduleName},
     process::{
@@ -32,6 +31,7 @@ use crate::{
         attempt::{FailureClass, Liveness, Progress, Step},
     },
     resource::schedule::RotationPolicy,
+    stored,
     table::Row,
     time::{Span, Time},
 };
@@ -80,36 +80,26 @@ pub struct Rotation {
     /// Set while the rotation waits for consumer jobs, in `prepare` or `drain`: the latest time that the wait ends.
     pub job_wait_until: Option<Time>,
     /// Whether the rotation may have changed anything at the target yet.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub target_change: TargetChange,
     /// Set while the rotation has changed nothing and waits for its window or for the end of a freeze.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub deferred_until: Option<Time>,
     /// When the old version was last seen in use during the overlap.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub last_used: Option<Time>,
     /// Set while an abort moves consumers back to the previous version: the consumers that the rotation waits for.
     /// After the rollback step, `from` and `to` are swapped until the rotation ends.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub reverting: Option<BTreeSet<ConsumerName>>,
     /// `overlapMax` has passed, and `drain_until` was extended so that gates can close connections on the old version.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub is_closing_gate_connections: bool,
 }
 
 impl Row for Rotation {
     type Key = RotationId;
     const TAG: u8 = 7;
-
-    fn added_fields(&self) -> AddedFields {
-        AddedFields::default()
-            .with(2, &self.overlap_min)
-            .with(2, &self.held_until)
-            .with(3, &self.is_acknowledged)
-            .with(3, &self.used_by)
-            .with(3, &self.inherited)
-            .with(3, &self.job_wait_until)
-            .with(4, &self.target_change)
-            .with(4, &self.deferred_until)
-            .with(4, &self.last_used)
-            .with(4, &self.reverting)
-            .with(4, &self.is_closing_gate_connections)
-    }
 }
 
 impl Rotation {

@@ -11,7 +11,6 @@ use crate::{
         attempt::{Job, Step, StepOutcome},
         rotation::{Cause, Rotation, Stage},
     },
-    resource::target::BY_HAND,
     time::Span,
 };
 
@@ -44,7 +43,7 @@ impl State {
     /// Manual targets are not tracked, because a person may change one at any time without notifying Revolve.
     pub(super) fn initial_target_change(&self, credential: &CredentialName) -> TargetChange {
         let target = self.credentials.get(credential).and_then(|row| self.targets.get(&row.target));
-        let is_tracked = self.level() >= Level::FOURTH && target.is_some_and(|it| it.provider != BY_HAND);
+        let is_tracked = self.level() >= Level::FOURTH && target.is_some_and(|it| !it.is_manual());
         if is_tracked { TargetChange::NotYet } else { TargetChange::Possible }
     }
 

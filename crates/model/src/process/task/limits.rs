@@ -30,6 +30,7 @@ pub struct LimitCounters(pub Vec<LimitCounter>);
 impl Row for LimitCounters {
     type Key = RunKey;
     const TAG: u8 = 162;
+    const SINCE: Level = Level::FOURTH;
 }
 
 /// The usage that one gate process has counted for a task.

@@ -58,7 +58,7 @@ impl State {
         }
         // The identity may have become more autonomous since the template was declared.
         template.check_autonomy(identity)?;
-        let naming = Naming::at(self.known_target(&template.target)?);
+        let naming = self.known_target(&template.target)?.profile().naming;
         let expiry = template.exception.as_ref().map(|it| it.ends).filter(|ends| *ends > self.now());
         match (template.may.as_ref().map(|may| may.why_wide(naming)), expiry) {
             (Some(Some(why)), None) => {

@@ -363,6 +363,7 @@ mod tests {
             secrets: SecretPolicy::default(),
             break_glass_roles: roles.iter().map(|role| (*role).to_owned()).collect(),
             network: None,
+            profile: None,
         }
     }
 

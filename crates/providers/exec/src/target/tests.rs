@@ -17,6 +17,7 @@ fn target(params: &[(&str, &str)]) -> Target {
         secrets: SecretPolicy::default(),
         break_glass_roles: Vec::new(),
         network: None,
+        profile: None,
     }
 }
 

@@ -22,6 +22,7 @@ fn asked_again() -> Site {
         secrets: SecretPolicy::default(),
         break_glass_roles: vec!["dba".into()],
         network: None,
+        profile: None,
     };
     site.act("admin", target);
     let state = site.node.context.consensus.local();

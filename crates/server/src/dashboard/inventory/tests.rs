@@ -274,6 +274,7 @@ impl Fleet {
             secrets: Default::default(),
             break_glass_roles: vec!["dba".into()],
             network: None,
+            profile: None,
         });
         fleet.credential("cart", "checkout", "db", "Checkout0");
         fleet.credential("till", "checkout", "erp", "till");

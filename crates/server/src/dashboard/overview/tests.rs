@@ -283,6 +283,7 @@ impl Fleet {
             secrets: Default::default(),
             break_glass_roles: Vec::new(),
             network: None,
+            profile: None,
         });
     }
 

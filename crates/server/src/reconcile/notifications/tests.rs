@@ -68,6 +68,7 @@ fn cluster() -> Arc<FakeCluster> {
         secrets: SecretPolicy::default(),
         break_glass_roles: vec!["reader".into()],
         network: None,
+        profile: None,
     };
     cluster.apply("test", target.into()).unwrap();
     for name in ["dead", "ops"] {

@@ -57,6 +57,7 @@ fn node_with(limits: Limits) -> Node {
         secrets: SecretPolicy::default(),
         break_glass_roles: vec![],
         network: None,
+        profile: None,
     }
     .into());
     for name in ["first", "second"] {

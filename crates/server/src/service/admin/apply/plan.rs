@@ -203,6 +203,7 @@ impl Parser<'_> {
         let mut put = PutTarget::try_from(wire)?;
         let kind = target::kind(&put.provider).map_err(|error| FieldError::new("provider", error))?;
         kind.check(&put).map_err(|error| FieldError::new("params", error))?;
+        put.set_profile(kind.profile());
         let names = access.iter().map(|(name, _)| name);
         kind.description().check_access(names).map_err(|error| FieldError::new("access", error))?;
         self.targets.insert(put.name.clone(), put.clone());
@@ -242,7 +243,7 @@ impl Parser<'_> {
         let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
         let (sealed, supplied) = self.seal_if_changed(&text, stored, &associated::notification(&put.name))?;
         put.access = sealed;
-        Ok((put.into(), None, given))
+        Ok((put.into(), None, supplied))
     }
 
     /// A template's role must pass the same checks as a break-glass role.

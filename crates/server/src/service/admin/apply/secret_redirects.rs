@@ -195,6 +195,7 @@ mod tests {
                 secrets: Default::default(),
                 break_glass_roles: vec![],
                 network: None,
+                profile: None,
             };
             try_each(kind, put([].into(), Some(sealed())).into(), |state, params, knows| {
                 of_target(state, &put(params, None), knows).is_some()

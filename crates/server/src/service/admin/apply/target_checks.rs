@@ -18,7 +18,7 @@ use model::{
     refusal::Code,
     resource::{
         credential::{Credential, Strategy, System, Version},
-        target::{BY_HAND, Target},
+        target::Target,
     },
     sealed::{Ciphertext, associated},
     timing::Timing,
@@ -134,7 +134,7 @@ async fn try_password(
         Err(error) => return LoginResult::Unknown(error.to_string()),
     };
     let access = access::of_target(state, &*call.context.keys, &target).ok().flatten();
-    let is_issued = target.provider != BY_HAND
+    let is_issued = !target.is_manual()
         && kind(&target.provider).is_ok_and(|kind| kind.capabilities(&target).origin == Origin::Issued);
     let mut principals: Vec<String> = put.strategy.usernames().into_iter().map(str::to_owned).collect();
     if is_issued {

@@ -247,6 +247,7 @@ async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
         secrets: Default::default(),
         break_glass_roles: Vec::new(),
         network: None,
+        profile: None,
     });
     let apply = async |by, resources| {
         let request = scene.node.request(by, v1::ApplyRequest { resources, ..Default::default() });

@@ -1,0 +1,215 @@
+//! Generations count the changes to each resource's declaration, for optimistic updates and watches.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    State,
+    apply::{Apply, refuse},
+    command::Command,
+    level::Level,
+    outcome::Outcome,
+    refusal::{Code, Refusal},
+    table::Row,
+};
+
+/// The key of the highest generation of any removed resource. New resources start above it, so that a resource that
+/// is removed and created again never repeats a generation.
+const REMOVED: &str = "";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Generation {
+    pub number: u64,
+}
+
+impl Row for Generation {
+    /// The kind and name, such as `credential/orders-db`.
+    type Key = String;
+    const TAG: u8 = 182;
+    const SINCE: Level = Level::FOURTH;
+}
+
+/// Applies `command` only if the resource has this generation. Generation 0 means that it must not exist.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IfGeneration {
+    /// The kind and name, such as `credential/orders-db`.
+    pub resource: String,
+    pub generation: u64,
+    #[serde(with = "inner_command")]
+    pub command: Box<Command>,
+}
+
+impl IfGeneration {
+    pub(crate) fn check(&self, state: &State) -> Result<(), Refusal> {
+        state.check_generation(&self.resource, self.generation)
+    }
+}
+
+impl Apply for IfGeneration {
+    const SINCE: Level = Level::FOURTH;
+
+    fn level(&self) -> Level {
+        Self::SINCE.max(self.command.level())
+    }
+
+    fn object(&self) -> String {
+        self.resource.clone()
+    }
+
+    /// Reached only when the check fails. Otherwise the inner command is applied and audited in place of this one.
+    fn apply(&self, state: &mut State, actor: &str) -> Outcome {
+        self.check(state)?;
+        self.command.apply(state, actor)
+    }
+}
+
+impl State {
+    /// The generation of `kind/name`. It is 0 if the resource does not exist, and below feature level 4.
+    #[must_use]
+    pub fn generation_of(&self, resource: &str) -> u64 {
+        self.generations.get(&resource.to_owned()).map_or(0, |row| row.number)
+    }
+
+    /// Refuses with [`Code::Conflict`] unless the resource has the `expected` generation.
+    pub fn check_generation(&self, resource: &str, expected: u64) -> Result<(), Refusal> {
+        let message = match (self.generation_of(resource), expected) {
+            (actual, expected) if actual == expected => return Ok(()),
+            (0, _) => format!("`{resource}` does not exist, but generation {expected} was expected"),
+            (actual, 0) => format!("`{resource}` already exists, at generation {actual}"),
+            (actual, _) => format!("`{resource}` is at generation {actual}, but {expected} was expected"),
+        };
+        refuse(Code::Conflict, message)
+    }
+
+    /// The resources, as `kind/name`, that were created, changed or removed since the `earlier` state.
+    pub fn resources_changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a str> {
+        self.generations.changed_keys(&earlier.generations).map(String::as_str).filter(|key| *key != REMOVED)
+    }
+
+    /// Gives every existing resource its first generation when the cluster reaches feature level 4.
+    pub(crate) fn start_generations(&mut self) {
+        for resource in self.resource_ids() {
+            self.generations.put(resource, Generation { number: 1 });
+        }
+    }
+
+    pub(crate) fn advance_generation(&mut self, resource: String) {
+        if self.level() >= Level::FOURTH {
+            let previous =
+                self.generations.get(&resource).map_or(self.generation_of(REMOVED), |row| row.number);
+            self.generations.put(resource, Generation { number: previous + 1 });
+        }
+    }
+
+    pub(crate) fn remove_generation(&mut self, resource: &str) {
+        let removed = self.generations.remove(&resource.to_owned());
+        if let Some(row) = removed.filter(|row| row.number > self.generation_of(REMOVED)) {
+            self.generations.put(REMOVED.to_owned(), row);
+        }
+    }
+}
+
+/// Encodes a command within a command as its number and its bytes.
+mod inner_command {
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer, de::Error as _};
+    use serde_bytes::ByteBuf;
+
+    use crate::command::Command;
+
+    /// The number of [`super::IfGeneration`]. Nesting it would allow unbounded recursion.
+    const CONDITIONAL: u16 = 171;
+
+    pub(super) fn serialize<S: Serializer>(command: &Command, to: S) -> Result<S::Ok, S::Error> {
+        (command.tag(), ByteBuf::from(command.encode_body())).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Command>, D::Error> {
+        match <(u16, ByteBuf)>::deserialize(from)? {
+            (CONDITIONAL, _) => Err(D::Error::custom("conditional commands cannot be nested")),
+            (tag, body) => Command::decode_body(tag, &body).map(Box::new).map_err(D::Error::custom),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        command::{PutStore, RaiseLevel, RemoveStore, SetLabels, StampedCommand},
+        outcome::CommandEffect,
+        time::Time,
+    };
+
+    fn apply(state: &mut State, command: impl Into<Command>) -> Outcome {
+        let stamped = StampedCommand { at: Time(1), actor: "ann".into(), command: command.into() };
+        state.apply(&StampedCommand::decode(&stamped.encode()).unwrap())
+    }
+
+    fn store(name: &str, path: &str) -> PutStore {
+        let params = [("path".to_owned(), path.to_owned())].into();
+        PutStore { name: name.parse().unwrap(), kind: "demo".into(), params, access: None }
+    }
+
+    fn at(generation: u64, command: impl Into<Command>) -> IfGeneration {
+        IfGeneration { resource: "store/a".into(), generation, command: Box::new(command.into()) }
+    }
+
+    fn upgraded_with_store() -> State {
+        let mut state = State::default();
+        apply(&mut state, store("a", "1")).unwrap();
+        assert_eq!(state.generation_of("store/a"), 0, "below level 4");
+        apply(&mut state, RaiseLevel { to: Level::FOURTH }).unwrap();
+        state
+    }
+
+    #[test]
+    fn only_changes_advance_the_generation_and_it_never_repeats() {
+        let mut state = upgraded_with_store();
+        let labels = SetLabels { resource: "store/a".into(), labels: [("k".into(), "v".into())].into() };
+        let removal = RemoveStore { name: "a".parse().unwrap() };
+        let steps: [(Command, u64); 5] = [
+            (store("a", "1").into(), 1),
+            (store("a", "2").into(), 2),
+            (labels.into(), 3),
+            (removal.into(), 0),
+            (store("a", "1").into(), 4),
+        ];
+        for (command, generation) in steps {
+            apply(&mut state, command).unwrap();
+            assert_eq!(state.generation_of("store/a"), generation);
+        }
+    }
+
+    #[test]
+    fn of_two_updates_from_one_generation_only_the_first_applies() {
+        let mut state = upgraded_with_store();
+        assert_eq!(apply(&mut state, at(1, store("a", "2"))), Ok(CommandEffect::Changed));
+        assert_eq!(state.audit().values().next_back().unwrap().action, "store.put");
+        for stale in [0, 1] {
+            assert_eq!(apply(&mut state, at(stale, store("a", "3"))).unwrap_err().code, Code::Conflict);
+        }
+        assert_eq!(state.stores().get(&"a".parse().unwrap()), Some(&store("a", "2")));
+    }
+
+    #[test]
+    fn nested_conditions_do_not_decode() {
+        let command = at(1, at(1, store("a", "2"))).into();
+        assert!(
+            StampedCommand::decode(&StampedCommand { at: Time(1), actor: "ann".into(), command }.encode())
+                .is_err()
+        );
+    }
+
+    #[test]
+    fn changed_resources_are_found_among_many() {
+        let mut state = upgraded_with_store();
+        for number in 0..300 {
+            apply(&mut state, store(&format!("s-{number}"), "1")).unwrap();
+        }
+        let earlier = state.clone();
+        apply(&mut state, store("s-150", "2")).unwrap();
+        apply(&mut state, store("z", "1")).unwrap();
+        apply(&mut state, RemoveStore { name: "a".parse().unwrap() }).unwrap();
+        let changed: Vec<_> = state.resources_changed_since(&earlier).collect();
+        assert_eq!(changed, ["store/a", "store/s-150", "store/z"]);
+    }
+}

@@ -1,0 +1,102 @@
+//! Encodes rows, commands, ledger statements and audit records.
+//!
+//! Everything from feature level 4 on is tagged: MessagePack with field names, so that a struct at any depth can gain
+//! a field. A value that uses nothing of level 4 keeps the frozen positional format, which earlier releases read. The
+//! format follows from the value alone, so equal states have equal digests and no upgrade rewrites data.
+//!
+//! A new field names its level. Its default must mean the old behaviour, and is never written:
+//!
+//! ```text
+//! #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+//! pub overlap_quiet: Span,
+//! ```
+
+mod positional;
+#[cfg(test)]
+mod tests;
+
+use std::{any::Any, cell::Cell};
+
+use serde::{Serialize, de::DeserializeOwned};
+
+pub(crate) use self::positional::implied_profile;
+use crate::level::Level;
+
+/// Precedes a tagged value. It is an overlong zero, which the positional format never writes for a number or length.
+const TAGGED: [u8; 2] = [0x80, 0x00];
+
+thread_local! {
+    /// The highest level among the fields written since it was reset. Serde gives a field no other way to report it.
+    static HIGHEST_LEVEL: Cell<Level> = const { Cell::new(Level::FIRST) };
+}
+
+/// Encodes a value of a type that feature level `since` introduced.
+pub(crate) fn encode<T: Serialize + Any>(value: &T, since: Level) -> Vec<u8> {
+    let positional = (since < Level::FOURTH).then(|| positional::encode(value)).flatten();
+    positional.unwrap_or_else(|| encode_tagged(value))
+}
+
+/// Decodes what [`encode`] wrote in this or an earlier build. Returns `None` for damaged bytes and unknown fields.
+pub(crate) fn decode<T: Serialize + DeserializeOwned + Any>(bytes: &[u8], since: Level) -> Option<T> {
+    // A positional value that starts with a hash may start with the marker too, but is no valid tagged value then.
+    let tagged = bytes.strip_prefix(&TAGGED).and_then(|body| {
+        T::deserialize(&mut rmp_serde::Deserializer::from_read_ref(body).with_human_readable()).ok()
+    });
+    match tagged {
+        // Serde skips unknown fields. Dropping them would make this replica differ from the others.
+        Some(value) => (encode(&value, since) == bytes).then_some(value),
+        None => (since < Level::FOURTH).then(|| positional::decode(bytes)).flatten(),
+    }
+}
+
+/// The lowest feature level that knows every field that the value uses.
+pub(crate) fn required_level<T: Serialize + Any>(value: &T) -> Level {
+    positional::required_level(value).unwrap_or_else(|| {
+        HIGHEST_LEVEL.set(Level::FOURTH);
+        encode_tagged(value);
+        HIGHEST_LEVEL.get()
+    })
+}
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Added fields tell the two formats apart by serde's "human readable" flag, which only the tagged format sets.
+fn encode_tagged(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = TAGGED.to_vec();
+    let mut serializer = rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable();
+    value.serialize(&mut serializer).expect("plain data always encodes into memory");
+    bytes
+}
+
+/// Defines the serde adapter for the fields that one feature level added.
+macro_rules! fields_of_level {
+    ($module:ident = $level:expr) => {
+        pub(crate) mod $module {
+            use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error as _};
+
+            use crate::{level::Level, stored::HIGHEST_LEVEL};
+
+            pub(crate) fn serialize<S: Serializer>(value: &impl Serialize, to: S) -> Result<S::Ok, S::Error> {
+                if !to.is_human_readable() {
+                    return Err(S::Error::custom("the positional format cannot hold this field"));
+                }
+                HIGHEST_LEVEL.set(HIGHEST_LEVEL.get().max($level));
+                value.serialize(to)
+            }
+
+            pub(crate) fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+            where
+                T: Deserialize<'de> + Default,
+                D: Deserializer<'de>,
+            {
+                if from.is_human_readable() { T::deserialize(from) } else { Ok(T::default()) }
+            }
+        }
+    };
+}
+
+fields_of_level!(level_4 = Level::FOURTH);
+#[cfg(test)]
+fields_of_level!(level_5 = Level(5));

@@ -1,0 +1,147 @@
+//! The format of feature levels 1 to 3: fields by position, in postcard. It is frozen.
+//!
+//! Levels 2 and 3 appended fields to rows and commands. Trailing zero bytes of those fields are omitted, so a value
+//! that uses none of them has the bytes that level 1 wrote.
+
+use std::any::Any;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::access::token::IssueToken;
+use crate::access::token::Token;
+use crate::cluster::node::Node;
+use crate::command::Begin;
+use crate::command::RecordLoginChecks;
+use crate::command::RecordRead;
+use crate::command::WaiveReceipt;
+use crate::feed::receipt::Acknowledge;
+use crate::finding::RecordedFinding;
+use crate::ledger::LoginCheck;
+use crate::process::grant::Grant;
+use crate::process::lease::IssueLease;
+use crate::process::rotation::Rotation;
+use crate::process::task::Task;
+use crate::resource::activity::IdentityActivity;
+use crate::resource::consumer::Consumer;
+use crate::resource::consumer::PutConsumer;
+use crate::resource::credential::Credential;
+use crate::resource::credential::PutCredential;
+use crate::resource::credential::Version;
+use crate::resource::identity::Identity;
+use crate::resource::notification::Notification;
+use crate::resource::notification::RecordNews;
+use crate::resource::schedule::PauseSchedule;
+use crate::resource::schedule::PutSchedule;
+use crate::resource::schedule::Schedule;
+use crate::resource::sign_in::SignIn;
+use crate::resource::target::Target;
+use crate::resource::template::LeaseTemplate;
+use crate::state::Meta;
+use crate::{
+    ledger::{LedgerFact, Statement},
+    level::Level,
+    resource::{permissions::Naming, target::ProviderProfile},
+};
+
+/// Stands in for omitted bytes. The appended fields of any type fit in it at their defaults.
+const PADDING: [u8; 64] = [0; 64];
+
+/// Returns `None` if the value uses a field that this format cannot hold.
+pub(super) fn encode<T: Serialize + Any>(value: &T) -> Option<Vec<u8>> {
+    let mut bytes = postcard::to_extend(value, Vec::with_capacity(256)).ok()?;
+    let original_len = bytes.len().saturating_sub(appended_len(value));
+    let used = bytes[original_len..].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    bytes.truncate(original_len + used);
+    Some(bytes)
+}
+
+pub(super) fn decode<T: DeserializeOwned + Any>(bytes: &[u8]) -> Option<T> {
+    if let Ok((value, rest)) = postcard::take_from_bytes(bytes) {
+        return rest.is_empty().then_some(value);
+    }
+    let padded = [bytes, &PADDING].concat();
+    let (value, rest): (T, _) = postcard::take_from_bytes(&padded).ok()?;
+    let original_len = (padded.len() - rest.len()).checked_sub(appended_len(&value))?;
+    // The original fields are never omitted, so shorter input is corrupt.
+    (original_len <= bytes.len() && rest.len() < PADDING.len()).then_some(value)
+}
+
+/// The level that the value's appended fields need, or `None` if this format cannot hold the value.
+pub(super) fn required_level<T: Serialize + Any>(value: &T) -> Option<Level> {
+    postcard::experimental::serialized_size(value).ok()?;
+    let used = appended_fields(value).into_iter().filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0));
+    Some(used.map(|(level, _)| level).max().unwrap_or_default())
+}
+
+/// Targets stored no profile in this format, because these providers were recognized by name.
+pub(crate) fn implied_profile(provider: &str) -> ProviderProfile {
+    ProviderProfile {
+        is_manual: provider == "manual",
+        naming: if provider == "redis" { Naming::KeyPatterns } else { Naming::Tables },
+        default_port: (provider == "postgres").then_some(5432),
+    }
+}
+
+fn appended_len(value: &dyn Any) -> usize {
+    appended_fields(value).iter().map(|(_, bytes)| bytes.len()).sum()
+}
+
+/// Only these facts end with a row that had fields appended.
+fn row_of_statement(statement: &Statement) -> &dyn Any {
+    if let LedgerFact::Version(version) = &statement.what {
+        version
+    } else if let LedgerFact::Grant(grant) = &statement.what {
+        &**grant
+    } else {
+        &()
+    }
+}
+
+macro_rules! appended {
+    ($($type:ident { $($level:literal: $($($field:ident).+)+),+ })*) => {
+        /// The level and the encoding of each appended field, in order.
+        fn appended_fields(value: &dyn Any) -> Vec<(Level, Vec<u8>)> {
+            let value = value.downcast_ref().map_or(value, row_of_statement);
+            $(if let Some(value) = value.downcast_ref::<$type>() {
+                return vec![$($((Level($level), crate::table::encode(&value.$($field).+))),+),+];
+            })*
+            Vec::new()
+        }
+    };
+}
+
+appended! {
+    Acknowledge { 2: instances }
+    Begin { 3: measured }
+    Consumer {
+        2: instances instance_enforced channel needs_snapshot undelivered by_label silence waived_until received_after enforced_after,
+        3: turns undelivered_since is_gone environment listen_only gate
+    }
+    Credential { 2: unrotated, 3: owed access_for controls }
+    Grant { 2: notes lease, 3: envelope may }
+    Identity { 2: authentication autonomy, 3: hours keys_from declared_tasks }
+    IdentityActivity { 3: read_by }
+    IssueLease { 3: gate }
+    IssueToken { 2: reason environments owners identity, 3: terms }
+    LeaseTemplate { 3: may gates }
+    LoginCheck { 3: stores }
+    Meta { 2: leases findings }
+    Node { 3: silent_since }
+    Notification { 3: recurrences }
+    PauseSchedule { 3: until }
+    PutConsumer { 2: instances channel labels silence, 3: environment listen_only gate }
+    PutCredential { 2: unrotated, 3: access_for controls }
+    PutSchedule { 2: overlap_min, 3: window stagger max_delay job_wait }
+    RecordLoginChecks { 3: stores }
+    RecordNews { 3: counted }
+    RecordRead { 2: reader, 3: address }
+    RecordedFinding { 3: target identity }
+    Rotation { 2: overlap_min held_until, 3: is_acknowledged used_by inherited job_wait_until }
+    Schedule { 2: overlap_min, 3: window stagger max_delay paused_until deferral job_wait }
+    SignIn { 3: client_secret flow }
+    Target { 3: network }
+    Task { 3: origin declaration }
+    Token { 2: issued_by reason environments owners renewed identity, 3: terms }
+    Version { 3: places }
+    WaiveReceipt { 2: lasts }
+}
