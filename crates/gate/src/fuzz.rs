@@ -1,4 +1,4 @@
-//! What the fuzz targets run: one function for each parser of what callers, upstreams and the disk hand to a gate.
+//! Entry points of the fuzz targets: one for each parser of input from callers, upstreams or the disk.
 
 pub use crate::{
     http::fuzz::http_request,

@@ -1,5 +1,7 @@
-//! The gate uses a login for an application or agent, so that neither holds it. A protocol (`postgres`, `http`, `mcp`) lets a
-//! caller in by `session`, has each request judged by `judge`, and puts it on `record`. It knows the cluster by its messages.
+//! The gate is a proxy that uses a login on behalf of an application or agent, so that neither holds the secret.
+//!
+//! Each protocol module ([`postgres`], [`http`](mod@crate::http), [`mcp`]) authenticates a caller with [`session`],
+//! authorizes each request with [`judge`], and records it with [`record`]. The gate depends only on the cluster's API.
 
 pub mod config;
 #[cfg(any(test, feature = "fuzz"))]

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::session::{Entrance, Shared};
 
-/// Further ones wait in the kernel's queue.
+/// Further connections wait in the kernel's accept queue.
 const MAX_CONNECTIONS: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -68,7 +68,7 @@ impl Monitor {
                 http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
             connections.spawn(async move {
                 if !matches!(timeout(REQUEST_TIMEOUT, connection).await, Ok(Ok(()))) {
-                    tracing::debug!("a monitoring connection has ended without a complete request");
+                    tracing::debug!("a monitoring connection closed without a complete request");
                 }
             });
         }

@@ -1,30 +1,30 @@
-//! Why a gate says no. Each protocol gives it the form that its callers know.
+//! The error with which a gate refuses a caller or a request. Each protocol converts it to its own error format.
 
-/// Shown to the caller, so it holds no secret.
+/// A refusal is shown to the caller, so it must not contain a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
     pub cause: Cause,
-    /// Names the rule.
+    /// Names the rule that was violated.
     pub message: String,
-    /// What would help; may be empty.
+    /// How to fix the problem. May be empty.
     pub remedy: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The caller has not shown who it is.
+    /// The caller is not authenticated.
     Unproven,
-    /// The request cannot be read.
+    /// The request cannot be parsed.
     Malformed,
     Forbidden,
     /// Forbidden, unless a person approves it.
     NeedsApproval,
-    /// A limit of the task is reached.
+    /// The task has reached one of its limits.
     Limit,
-    /// The session or its login is over.
+    /// The session has been closed, or its login is no longer valid.
     Ended,
-    /// The cluster, the upstream or the disk is away; it may work later.
+    /// The cluster, the upstream or the disk is unavailable. A retry may succeed.
     Unavailable,
 }
 
@@ -33,7 +33,7 @@ impl Refusal {
         Self { cause, message: message.into(), remedy: remedy.into() }
     }
 
-    /// With its remedy, for protocols that have one text.
+    /// Joins the message and the remedy, for protocols whose errors have a single text field.
     #[must_use]
     pub fn line(&self) -> String {
         if self.remedy.is_empty() {

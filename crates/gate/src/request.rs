@@ -1,4 +1,4 @@
-//! Who asks for what, as policies and records see it.
+//! Callers and their requests, as policies and records see them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,23 +6,24 @@ use std::{
     sync::Arc,
 };
 
-/// Fixed for as long as a session lasts. Texts are empty where they do not apply.
+/// The authenticated caller of a session. It never changes during the session. Fields that do not apply are empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub identity: String,
     /// For a caller with a fixed password, the name of the listener.
     pub task: String,
-    /// For a subtask of a declared task, the name of that task. Policies see it in place of `task`, and `step` is its step.
+    /// For a subtask of a declared task, the name of the declared task. Policies see it in place of `task`, and `step`
+    /// refers to it.
     pub root_task: Option<String>,
     pub step: String,
     pub on_behalf_of: String,
-    /// `password` for a fixed one; otherwise as the cluster says.
+    /// How the caller authenticated: `password` for a fixed password, otherwise the kind that the cluster reports.
     pub proof: String,
     pub address: IpAddr,
-    /// The gate's consumer.
+    /// The name of the gate's consumer.
     pub gate: String,
     pub listener: String,
-    /// That of the login; without one, the listener's name.
+    /// The target of the login, or the listener's name if there is no login.
     pub target: String,
     pub provider: String,
     pub role: String,
@@ -31,12 +32,12 @@ pub struct Caller {
 
 #[derive(Clone, Copy, Debug)]
 pub enum Request<'a> {
-    /// One text, of any number of statements.
+    /// One SQL text, which may contain any number of statements.
     Query(&'a Arc<Statement>, Database<'a>),
     /// The path is normalised, and the upstream gets that same path.
     Http { method: &'a str, path: &'a str },
-    /// `method` is that of MCP, such as `tools/call`; `name` is the tool, the prompt or the URI. Arguments are by their paths, such
-    /// as `filter.country`. `sql` is what those of them say that hold SQL, which runs in the target's `database`.
+    /// `method` is the MCP method, such as `tools/call`, and `name` is the tool, prompt or URI. `arguments` is keyed by
+    /// path, such as `filter.country`. `sql` holds the parsed SQL arguments, which run in the target's `database`.
     Mcp {
         method: &'a str,
         name: &'a str,
@@ -46,15 +47,15 @@ pub enum Request<'a> {
     },
 }
 
-/// Where SQL runs.
+/// The database in which a statement runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Database<'a> {
     pub name: &'a str,
-    /// Whether it is the one that the login names: the credential's own database, or else the target's.
+    /// Whether this is the login's database: the credential's own database if it has one, otherwise the target's.
     pub is_default: bool,
 }
 
-/// How closely a text of SQL is read.
+/// How thoroughly an SQL text is analyzed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SqlDepth {
     /// Only its literals are removed, which is enough for records.
@@ -66,25 +67,26 @@ pub enum SqlDepth {
     Resolved,
 }
 
-/// What a text of SQL does.
+/// The result of analyzing an SQL text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statement {
-    /// Unique in this process, for caches.
+    /// A cache key that is unique within this process.
     pub id: u64,
     pub depth: SqlDepth,
-    /// Without literals and comments. It ends with `…` if it is truncated, because it is long or does not parse.
+    /// The SQL without literals and comments. Ends with `…` if it was truncated because it is long or does not parse.
     pub text: Arc<str>,
-    /// Of every statement in it, also nested ones: `select`, `insert`, `update`, `delete`, `merge`, `copy`, `truncate`, `explain`,
-    /// `ddl`, `grant`, `maintenance`, `transaction`, `session`, `code`.
+    /// The kinds of all statements in the text, including nested ones: `select`, `insert`, `update`, `delete`, `merge`,
+    /// `copy`, `truncate`, `explain`, `ddl`, `grant`, `maintenance`, `transaction`, `session`, `code`.
     pub kinds: BTreeSet<&'static str>,
-    /// All that it names, as `schema.table`, and those of them that it changes.
+    /// All referenced tables, as `schema.table`. `writes` is the subset that is modified.
     pub tables: BTreeSet<String>,
     pub writes: BTreeSet<String>,
-    /// As `schema.table.column`. A star or a whole row is every column, and `schema.table.*` too.
+    /// Referenced columns, as `schema.table.column`. A `*` or a whole-row reference adds every column and also
+    /// `schema.table.*`.
     pub columns: BTreeSet<String>,
-    /// Without their schemas.
+    /// Function names, without their schemas.
     pub functions: BTreeSet<String>,
-    /// Why the sets may lack something: it runs or defines code, or the grammar does not take it.
+    /// Why the sets above may be incomplete: the text runs or defines code, or the parser rejects it.
     pub opaque: Option<String>,
 }
 

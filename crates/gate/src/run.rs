@@ -1,4 +1,4 @@
-//! Runs a gate: binds its listeners, keeps in touch with the cluster, and stops in order.
+//! Runs a gate: binds its listeners, stays connected to the cluster, and shuts down gracefully.
 
 use std::{
     fs::DirBuilder, io, net::SocketAddr, os::unix::fs::DirBuilderExt as _, path::PathBuf, sync::Arc,
@@ -15,7 +15,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
     Cause, Refusal,
-    config::{Config, Drain, Protocol},
+    config::{BoxError, Config, Drain, Protocol},
     http, mcp,
     monitoring::Monitor,
     postgres::{self, LoginVerifier},
@@ -23,15 +23,16 @@ use crate::{
     session::{self, Entrance, Link, Proof, Shared, VerifyLogin},
 };
 
-/// After the signal to stop: for transactions to finish, for cut connections to close, and for each of ending the leases and
-/// committing the records.
+/// How long open transactions may take to finish during shutdown.
 const FINISH_WITHIN: Duration = Duration::from_secs(10);
+/// How long connections may take to close after they have been cut.
 const CLOSE_WITHIN: Duration = Duration::from_secs(3);
+/// How long shutdown waits for the leases to be revoked, and for the records to be committed.
 const LEAVE_WITHIN: Duration = Duration::from_secs(10);
-/// How often a draining gate checks whether its callers have left.
+/// How often a draining gate checks whether its callers have disconnected.
 const DRAIN_POLL: Duration = Duration::from_millis(100);
 
-/// A gate whose listeners are bound. Clones share it.
+/// A handle to a gate whose listeners are bound. Clones refer to the same gate.
 #[derive(Clone)]
 pub struct Gate(Arc<Inner>);
 
@@ -41,7 +42,7 @@ struct Inner {
     verifier: Arc<LoginVerifier>,
     drain: Drain,
     draining: CancellationToken,
-    /// Taken by the run.
+    /// [`Gate::run`] takes the sockets out.
     sockets: std::sync::Mutex<Sockets>,
 }
 
@@ -54,29 +55,29 @@ struct Sockets {
 
 #[derive(Debug, thiserror::Error)]
 pub enum GateError {
-    /// What a person must mend in the configuration or its files.
+    /// The configuration, or a file that it refers to, is invalid.
     #[error("{0}")]
     Config(String),
     #[error("listener `{listener}` cannot listen on {address}")]
     Listen { listener: String, address: SocketAddr, source: io::Error },
-    #[error("the state folder `{}` cannot be used", path.display())]
+    #[error("the state directory `{}` cannot be used", path.display())]
     State { path: PathBuf, source: io::Error },
-    /// The cluster does not take this gate.
+    /// The cluster rejects this gate.
     #[error(transparent)]
     Cluster(#[from] client::Error),
-    /// The caller on standard input is refused or cut.
+    /// The caller on standard input was refused or disconnected.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    #[error("a part of the gate has stopped: {0}")]
+    #[error("a component of the gate stopped unexpectedly: {0}")]
     Broken(String),
 }
 
 impl Gate {
-    /// Binds the listeners. `options` says how to reach the cluster, and is asked again when the
-    /// token or the certificate is refused, since it may have been replaced.
+    /// Binds the listeners. `options` returns the settings for connecting to the cluster. It is called again when the
+    /// cluster rejects the token or the certificate, since they may have been replaced.
     pub async fn bind(
         config: Config,
-        options: impl Fn() -> Result<client::Options, String> + Send + Sync + 'static,
+        options: impl Fn() -> Result<client::Options, BoxError> + Send + Sync + 'static,
     ) -> Result<Self, GateError> {
         let (mut listeners, mut sockets) = (Vec::new(), Sockets::default());
         for (mut listener, protocol) in config.listeners {
@@ -101,65 +102,70 @@ impl Gate {
             );
             sockets.monitoring = Some(socket);
         }
-        Self::new(Config { listeners, ..config }, Link::new(options)?, true, sockets)
+        Self::new(
+            Config { listeners, ..config },
+            Link::new(move || options().map_err(config_error))?,
+            true,
+            sockets,
+        )
     }
 
-    /// A gate for one caller of one MCP listener on standard input. It comes and goes with that caller, beside others of the
-    /// same configuration, so it acknowledges nothing.
+    /// Creates a gate that serves one caller of one MCP listener on standard input. It lives only as long as that
+    /// caller, and other gates may run with the same configuration, so it does not acknowledge events.
     pub fn for_stdio(
         mut config: Config,
         listener: &str,
-        options: impl Fn() -> Result<client::Options, String> + Send + Sync + 'static,
+        options: impl Fn() -> Result<client::Options, BoxError> + Send + Sync + 'static,
     ) -> Result<Self, GateError> {
         config.listeners.retain(|(it, protocol)| it.name == listener && matches!(protocol, Protocol::Mcp(_)));
         let Some((only, _)) = config.listeners.first_mut() else {
             return Err(GateError::Config(format!("no listener with `mcp` is named `{listener}`")));
         };
         (only.listen, only.tls) = (None, None);
-        Self::new(config, Link::new(options)?, false, Sockets::default())
+        Self::new(config, Link::new(move || options().map_err(config_error))?, false, Sockets::default())
     }
 
-    /// Commits the calls so far within a second, for somebody who is watching.
+    /// Commits the calls recorded so far within a second, for a user who is waiting to see them.
     pub fn commit_soon(&self) {
         self.0.shared.recorder.seal_soon();
     }
 
-    /// Where a listener listens.
+    /// Returns the address to which a listener is bound.
     #[must_use]
     pub fn address(&self, listener: &str) -> Option<SocketAddr> {
         let mut all = self.0.listeners.iter().map(|(entrance, _)| entrance.listener());
         all.find(|it| it.name == listener)?.listen
     }
 
-    /// Resolves once a running gate has heard the cluster and asked for its credentials.
+    /// Resolves once a running gate has reached the cluster and requested its credentials.
     pub async fn ready(&self) {
         self.0.shared.ready().await;
     }
 
-    /// Reads the listeners' certificates, and what it needs to reach the cluster, again.
+    /// Reloads the listeners' certificates, and the token and certificates for connecting to the cluster.
     pub fn reload(&self) {
         self.0.listeners.iter().for_each(|(entrance, _)| entrance.reload_certificate());
         self.0.shared.link.reconnect();
     }
 
-    /// Reports that the gate is not ready, and resolves when its drain time is over. It serves as before until it is stopped.
+    /// Marks the gate as not ready, and resolves when the drain time is over. The gate serves until it is stopped.
     pub async fn drain(&self) {
         let Drain { min, max } = self.0.drain;
         self.0.draining.cancel();
         let (min_s, max_s) = (min.as_secs_f32(), max.as_secs_f32());
         tracing::info!("draining: serving for {min_s}s, and for up to {max_s}s while callers are connected");
-        let unused = async {
+        let drained = async {
             sleep(min).await;
             while self.0.listeners.iter().any(|(entrance, _)| entrance.stats().open > 0) {
                 sleep(DRAIN_POLL).await;
             }
         };
-        if timeout(max, unused).await.is_err() {
+        if timeout(max, drained).await.is_err() {
             tracing::info!("callers are still connected after `drainMax`");
         }
     }
 
-    /// Serves until `stop`. Then it lets transactions finish, ends the leases and commits the records.
+    /// Serves until `stop` is cancelled. Then lets transactions finish, revokes the leases and commits the records.
     pub async fn run(&self, stop: CancellationToken) -> Result<(), GateError> {
         let mut serving = JoinSet::new();
         let sockets = std::mem::take(&mut *self.0.sockets.lock().expect("nothing panics under this lock"));
@@ -186,7 +192,7 @@ impl Gate {
         self.supervise(serving, stop).await
     }
 
-    /// Serves the caller on standard input until it leaves or is cut, or until `stop`.
+    /// Serves the caller on standard input until it disconnects or is cut off, or until `stop` is cancelled.
     pub async fn run_stdio(
         &self,
         proof: Proof,
@@ -198,27 +204,27 @@ impl Gate {
         };
         let (mut serving, task) = (JoinSet::new(), task.to_owned());
         serving.spawn(async move {
-            let here = std::net::Ipv4Addr::LOCALHOST.into();
-            let session = entrance.admit(proof, &task, here, Duration::ZERO).await?;
+            let address = std::net::Ipv4Addr::LOCALHOST.into();
+            let session = entrance.admit(proof, &task, address, Duration::ZERO).await?;
             Ok(mcp::serve_stdio(entrance, *settings, session).await?)
         });
         self.supervise(serving, stop).await
     }
 
     fn new(config: Config, link: Link, acknowledges: bool, sockets: Sockets) -> Result<Self, GateError> {
-        crate::config::find_programs(&config.listeners).map_err(GateError::Config)?;
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&config.state);
-        let recorder = made
+        crate::config::find_programs(&config.listeners).map_err(config_error)?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.state);
+        let recorder = created
             .and_then(|()| Recorder::open(&config.state, config.keep))
             .map_err(|source| GateError::State { path: config.state.clone(), source })?;
-        let verifier = Arc::new(LoginVerifier::load(&config).map_err(GateError::Config)?);
+        let verifier = Arc::new(LoginVerifier::load(&config).map_err(config_error)?);
         let Config { instance, drain, listeners, .. } = config;
         let credentials = listeners.iter().filter_map(|(listener, _)| listener.credential());
         let shared = Shared::new(link, recorder, acknowledges.then_some(instance), credentials);
         let mut entrances = Vec::new();
         for (listener, protocol) in listeners {
             let alpn = if matches!(protocol, Protocol::Postgres(_)) { "postgresql" } else { "http/1.1" };
-            entrances.push((Entrance::new(&shared, listener, alpn).map_err(GateError::Config)?, protocol));
+            entrances.push((Entrance::new(&shared, listener, alpn).map_err(config_error)?, protocol));
         }
         Ok(Self(Arc::new(Inner {
             shared,
@@ -230,7 +236,7 @@ impl Gate {
         })))
     }
 
-    /// A gate that has lost a part stops: it would go on without hearing of revocations, or without records.
+    /// Stops the gate if any of its tasks exits, because it would otherwise miss revocations or lose records.
     async fn supervise(
         &self,
         mut serving: JoinSet<Result<(), GateError>>,
@@ -254,7 +260,7 @@ impl Gate {
                 Some(ended) = serving.join_next() => break ended.map_err(broken).and_then(|outcome| outcome),
                 _ = &mut recording => {
                     is_recording = false;
-                    break Err(GateError::Broken("the records".to_owned()));
+                    break Err(GateError::Broken("the recorder".to_owned()));
                 }
                 () = self.ready(), if !is_ready => {
                     is_ready = true;
@@ -267,10 +273,12 @@ impl Gate {
         let committed = async { !is_recording || timeout(LEAVE_WITHIN, recording).await.is_ok() };
         let (ended, committed) = tokio::join!(timeout(LEAVE_WITHIN, shared.leases_ended()), committed);
         if ended.is_err() {
-            tracing::warn!("some leases could not be ended, and end by themselves");
+            tracing::warn!("failed to revoke some leases; they will expire on their own");
         }
         if !committed {
-            tracing::warn!("the last records are committed at the next start");
+            tracing::warn!(
+                "the last records were not committed in time; they will be committed at the next start"
+            );
         }
         outcome
     }
@@ -283,17 +291,21 @@ impl Gate {
         })
     }
 
-    async fn close_listeners(&self, mut serving: JoinSet<Result<(), GateError>>, patience: Duration) {
-        tracing::info!("stopping: no more callers are let in");
+    async fn close_listeners(&self, mut serving: JoinSet<Result<(), GateError>>, grace_period: Duration) {
+        tracing::info!("stopping: no longer accepting callers");
         self.0.shared.stopping.cancel();
-        if timeout(patience, finished(&mut serving)).await.is_err() && !patience.is_zero() {
-            tracing::warn!("cutting the connections that have not finished within {patience:?}");
+        if timeout(grace_period, finished(&mut serving)).await.is_err() && !grace_period.is_zero() {
+            tracing::warn!("cutting the connections that have not finished within {grace_period:?}");
         }
         self.0.shared.cut_all(&Refusal::new(Cause::Ended, "the gate is stopping", "connect again"));
         if timeout(CLOSE_WITHIN, finished(&mut serving)).await.is_err() {
             serving.shutdown().await;
         }
     }
+}
+
+fn config_error(error: impl std::fmt::Display) -> GateError {
+    GateError::Config(error.to_string())
 }
 
 async fn finished(serving: &mut JoinSet<Result<(), GateError>>) {

@@ -1,23 +1,25 @@
-//! The checked configuration of a gate.
+//! The validated configuration of a gate.
 
+mod error;
 mod written;
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use secrecy::SecretString;
 
+pub use error::{BoxError, GateConfigError, ListenAddressError, ListenerConfigError};
 pub use written::{ReadSecret, WrittenListener, parse_address};
 
 use crate::{http, mcp, postgres};
 
-/// How long records stay, unless `keep` says otherwise.
+/// How long records are kept, unless `keep` is set.
 pub const KEEP: Duration = Duration::from_secs(30 * 24 * 3600);
 
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The name under which this copy of the consumer acknowledges.
+    /// The name under which this instance of the consumer acknowledges events.
     pub instance: String,
-    /// The folder of the records.
+    /// The directory in which records are stored.
     pub state: PathBuf,
     pub keep: Duration,
     /// Where health checks and metrics are served.
@@ -29,9 +31,9 @@ pub struct Config {
 /// How long the gate keeps serving after SIGTERM, for an application that is stopped at the same time or later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drain {
-    /// In any case.
+    /// The gate serves at least this long.
     pub min: Duration,
-    /// While callers are connected.
+    /// The gate serves up to this long while callers are connected.
     pub max: Duration,
 }
 
@@ -44,15 +46,15 @@ impl Default for Drain {
 #[derive(Clone, Debug)]
 pub struct Listener {
     pub name: String,
-    /// None for one that is only used with `--stdio`.
+    /// `None` for a listener that is only used with `--stdio`.
     pub listen: Option<SocketAddr>,
     pub login: LoginSource,
     pub callers: Callers,
     pub limits: Limits,
-    /// Whether records have literals, query strings and arguments.
+    /// Whether records include literals, query strings and arguments.
     pub literals: bool,
     pub tls: Option<Tls>,
-    /// How long it goes on without the cluster; None for ever.
+    /// How long the listener keeps serving while the cluster is unreachable. `None` means no limit.
     pub max_stale: Option<Duration>,
 }
 
@@ -68,11 +70,11 @@ pub enum LoginSource {
 pub enum Callers {
     /// `username` is empty where the protocol needs none.
     Password { username: String, password: SecretString },
-    /// With a lease, no identities stand for those of its template.
+    /// With a lease, an empty list means the identities of the lease's template.
     Proven { identities: Vec<String> },
 }
 
-/// For each task.
+/// Limits that apply to each task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     pub rows: Option<u64>,
@@ -83,7 +85,7 @@ pub struct Limits {
 #[derive(Clone, Debug)]
 pub struct Tls {
     pub files: tls::Files,
-    /// Whether callers are asked for a certificate.
+    /// Whether the listener requests a client certificate.
     pub client_certificates: bool,
 }
 
@@ -94,18 +96,19 @@ pub enum Protocol {
     Mcp(Box<mcp::Settings>),
 }
 
-/// Apart from the check of the file, because it depends on the machine.
-pub fn find_programs(listeners: &[(Listener, Protocol)]) -> Result<(), String> {
+/// Checks that the MCP servers' executables exist. This is separate from validating the file, because the result
+/// depends on the host.
+pub fn find_programs(listeners: &[(Listener, Protocol)]) -> Result<(), GateConfigError> {
     listeners.iter().try_for_each(|(listener, protocol)| match protocol {
-        Protocol::Mcp(it) => {
-            it.find_program().map_err(|problem| format!("listener `{}`: {problem}", listener.name))
-        }
+        Protocol::Mcp(settings) => settings
+            .find_program()
+            .map_err(|error| GateConfigError::in_listener(&listener.name, error.into())),
         Protocol::Postgres(_) | Protocol::Http(_) => Ok(()),
     })
 }
 
 impl Listener {
-    /// Plain and without limits.
+    /// Creates a listener without TLS or limits.
     #[must_use]
     pub fn new(name: &str, login: LoginSource, callers: Callers) -> Self {
         Self {
@@ -128,15 +131,15 @@ impl Listener {
         }
     }
 
-    /// Whether a connection to this host and port would come back here, as far as that shows without asking for names.
+    /// Whether a connection to this host and port would reach this listener, as far as can be told without DNS.
     #[must_use]
     pub fn is_at(&self, host: &str, port: u16) -> bool {
         let Some(own) = self.listen.filter(|own| own.port() == port) else { return false };
-        let is_everywhere = own.ip().is_unspecified();
+        let is_wildcard = own.ip().is_unspecified();
         match host.trim_matches(['[', ']']).parse::<std::net::IpAddr>() {
-            Ok(ip) if ip.is_unspecified() => is_everywhere || own.ip().is_loopback(),
-            Ok(ip) => ip.to_canonical() == own.ip() || (is_everywhere && ip.is_loopback()),
-            Err(_) => host.eq_ignore_ascii_case("localhost") && (is_everywhere || own.ip().is_loopback()),
+            Ok(ip) if ip.is_unspecified() => is_wildcard || own.ip().is_loopback(),
+            Ok(ip) => ip.to_canonical() == own.ip() || (is_wildcard && ip.is_loopback()),
+            Err(_) => host.eq_ignore_ascii_case("localhost") && (is_wildcard || own.ip().is_loopback()),
         }
     }
 }

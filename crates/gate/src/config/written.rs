@@ -1,4 +1,4 @@
-//! Listeners as people write them, and their checks.
+//! Listeners as they appear in the configuration file, and their validation.
 
 use std::{
     net::SocketAddr,
@@ -10,14 +10,17 @@ use api::document::Span;
 use secrecy::SecretString;
 use serde::{Deserialize, Deserializer};
 
-use super::{Callers, Limits, Listener, LoginSource, Protocol, Tls};
+use super::{
+    BoxError, Callers, GateConfigError, Limits, ListenAddressError, Listener, ListenerConfigError,
+    LoginSource, Protocol, Tls,
+};
 use crate::{http, mcp, postgres, session::Certificate};
 
-/// For callers with proofs, unless `maxStale` says otherwise.
+/// The default `maxStale` for listeners whose callers present a token or certificate.
 const MAX_STALE: Duration = Duration::from_secs(300);
-/// Several reviews fit into it.
+/// Long enough for the cluster to review the sessions several times.
 const MAX_STALE_MIN: Duration = Duration::from_secs(1);
-/// The default task adds nine bytes to it, and is a name too.
+/// The default task name is the listener's name plus nine bytes, and must still be a valid name.
 const NAME_BYTES: usize = 54;
 const UNITS: [(&str, u64); 8] = [
     ("", 1),
@@ -30,8 +33,8 @@ const UNITS: [(&str, u64); 8] = [
     ("GiB", 1 << 30),
 ];
 
-/// Reads a file with one secret. The problem names the file and the next step.
-pub type ReadSecret<'a> = &'a dyn Fn(&Path) -> Result<SecretString, String>;
+/// Reads a file that contains one secret. The error names the file and says how to fix the problem.
+pub type ReadSecret<'a> = &'a dyn Fn(&Path) -> Result<SecretString, BoxError>;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -82,26 +85,26 @@ struct WrittenLimits {
 }
 
 impl WrittenListener {
-    /// Checks all listeners of a file, whose paths are relative to `folder`. The problem names listener and field.
+    /// Validates all listeners of a configuration file. Relative paths are resolved against `directory`.
     pub fn check_all(
-        written: Vec<Self>,
-        folder: &Path,
+        raw_listeners: Vec<Self>,
+        directory: &Path,
         read_secret: ReadSecret<'_>,
-    ) -> Result<Vec<(Listener, Protocol)>, String> {
-        if written.is_empty() {
-            return Err("`listeners` is empty".to_owned());
+    ) -> Result<Vec<(Listener, Protocol)>, GateConfigError> {
+        if raw_listeners.is_empty() {
+            return Err(GateConfigError::NoListeners);
         }
         let mut listeners: Vec<(Listener, Protocol)> = Vec::new();
-        for written in written {
-            let name = written.name.clone();
-            let wrong = |problem: String| format!("listener `{}`: {problem}", name.escape_debug());
-            let (listener, protocol) = written.check(folder, read_secret).map_err(wrong)?;
+        for raw in raw_listeners {
+            let name = raw.name.clone();
+            let invalid = |error| GateConfigError::in_listener(&name, error);
+            let (listener, protocol) = raw.check(directory, read_secret).map_err(invalid)?;
             for (other, _) in &listeners {
                 if other.name == name {
-                    return Err(wrong("another one has this `name`".to_owned()));
+                    return Err(invalid(ListenerConfigError::DuplicateName));
                 }
                 if listener.listen.is_some_and(|own| own.port() != 0 && other.listen == Some(own)) {
-                    return Err(wrong(format!("`listen` is that of listener `{}`", other.name)));
+                    return Err(invalid(ListenerConfigError::DuplicateAddress { other: other.name.clone() }));
                 }
             }
             listeners.push((listener, protocol));
@@ -109,164 +112,166 @@ impl WrittenListener {
         Ok(listeners)
     }
 
-    fn check(self, folder: &Path, read_secret: ReadSecret<'_>) -> Result<(Listener, Protocol), String> {
-        let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    fn check(
+        self,
+        directory: &Path,
+        read_secret: ReadSecret<'_>,
+    ) -> Result<(Listener, Protocol), ListenerConfigError> {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         let name = &self.name;
-        if !(1..=NAME_BYTES).contains(&name.len()) || !name.chars().all(is_plain) || name.starts_with('-') {
-            return Err(format!("write a `name` of up to {NAME_BYTES} small letters, digits and hyphens"));
+        if !(1..=NAME_BYTES).contains(&name.len()) || !name.chars().all(is_allowed) || name.starts_with('-') {
+            return Err(ListenerConfigError::InvalidName { max_bytes: NAME_BYTES });
         }
         let login = self.login()?;
         let listener = Listener {
             name: name.clone(),
             listen: self.listen()?,
-            callers: self.callers(&login, folder, read_secret)?,
+            callers: self.callers(&login, directory, read_secret)?,
             login,
             limits: self.limits.check()?,
             literals: self.literals,
-            tls: self.tls.as_ref().map(|tls| tls.check(folder)).transpose()?,
+            tls: self.tls.as_ref().map(|tls| tls.check(directory)).transpose()?,
             max_stale: self.max_stale()?,
         };
         let protocol = match (self.postgres, self.http, self.mcp) {
-            (Some(mut it), None, None) => it.check(&listener, folder).map(|()| Protocol::Postgres(it)),
-            (None, Some(mut it), None) => it.check(&listener, folder).map(|()| Protocol::Http(it)),
-            (None, None, Some(mut it)) => it.check(&listener, folder).map(|()| Protocol::Mcp(it)),
-            _ => Err("write exactly one of `postgres`, `http` and `mcp`, such as `postgres: {}`".to_owned()),
-        }?;
+            (Some(mut settings), None, None) => {
+                settings.check(&listener, directory)?;
+                Protocol::Postgres(settings)
+            }
+            (None, Some(mut settings), None) => {
+                settings.check(&listener, directory)?;
+                Protocol::Http(settings)
+            }
+            (None, None, Some(mut settings)) => {
+                settings.check(&listener, directory)?;
+                Protocol::Mcp(settings)
+            }
+            _ => return Err(ListenerConfigError::NotOneProtocol),
+        };
         if listener.listen.is_none() && !matches!(protocol, Protocol::Mcp(_)) {
-            return Err("`listen` is missing; write one such as `127.0.0.1:5432`".to_owned());
+            return Err(ListenerConfigError::MissingAddress);
         }
         if listener.limits.rows.is_some() && !matches!(protocol, Protocol::Postgres(_)) {
-            return Err("`limits.rows` counts only with `postgres`; write `limits.bytes`".to_owned());
+            return Err(ListenerConfigError::RowLimitWithoutPostgres);
         }
         let has_no_username =
             matches!(&listener.callers, Callers::Password { username, .. } if username.is_empty());
         if has_no_username && matches!(protocol, Protocol::Postgres(_)) {
-            return Err(
-                "`password.username` is missing; write the user name that the application sends".to_owned()
-            );
+            return Err(ListenerConfigError::MissingUsername);
         }
         Ok((listener, protocol))
     }
 
-    fn listen(&self) -> Result<Option<SocketAddr>, String> {
+    fn listen(&self) -> Result<Option<SocketAddr>, ListenerConfigError> {
         let Some(text) = &self.listen else { return Ok(None) };
         let address = parse_address("listen", text)?;
         if !address.ip().is_loopback() && self.tls.is_none() && !self.insecure_plaintext {
-            return Err(format!(
-                "on `{address}`, passwords and tokens would cross the network in plain text; add `tls`, or \
-                 `insecurePlaintext: true`"
-            ));
+            return Err(ListenerConfigError::Plaintext(address));
         }
         Ok(Some(address))
     }
 
-    fn login(&self) -> Result<LoginSource, String> {
+    fn login(&self) -> Result<LoginSource, ListenerConfigError> {
         match (&self.credential, &self.lease) {
             (None, None) => Ok(LoginSource::None),
-            (Some(name), None) if name.is_empty() => Err("`credential` is empty".to_owned()),
+            (Some(name), None) if name.is_empty() => Err(ListenerConfigError::EmptyCredential),
             (Some(name), None) => Ok(LoginSource::Credential(name.clone())),
             (None, Some(lease)) => match lease.split_once('/') {
                 Some((target, role)) if !target.is_empty() && !role.is_empty() => {
                     Ok(LoginSource::Lease { target: target.to_owned(), role: role.to_owned() })
                 }
-                Some(_) | None => {
-                    Err(format!("`lease` is `{lease}`; write TARGET/ROLE, such as `pg-main/readonly`"))
-                }
+                Some(_) | None => Err(ListenerConfigError::InvalidLease(lease.clone())),
             },
-            (Some(_), Some(_)) => Err("keep one of `credential` and `lease`".to_owned()),
+            (Some(_), Some(_)) => Err(ListenerConfigError::CredentialAndLease),
         }
     }
 
     fn callers(
         &self,
         login: &LoginSource,
-        folder: &Path,
+        directory: &Path,
         read_secret: ReadSecret<'_>,
-    ) -> Result<Callers, String> {
+    ) -> Result<Callers, ListenerConfigError> {
         let identities = self.identities.clone().unwrap_or_default();
         let Some(WrittenPassword { username, file }) = &self.password else {
             if self.identities.is_some() && identities.is_empty() {
-                return Err(
-                    "`identities` is empty; name them, or leave it out for those of the lease's template"
-                        .to_owned(),
-                );
+                return Err(ListenerConfigError::EmptyIdentities);
             }
             if identities.is_empty() && !matches!(login, LoginSource::Lease { .. }) {
-                return Err("nobody could call it; add `identities`, or `password`".to_owned());
+                return Err(ListenerConfigError::NoCallers);
             }
             return Ok(Callers::Proven { identities });
         };
         if !matches!(login, LoginSource::Credential(_)) {
-            return Err("`password` needs `credential`, whose identity its callers act as".to_owned());
+            return Err(ListenerConfigError::PasswordWithoutCredential);
         }
         if !identities.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.client_certificates) {
-            return Err("`password` goes with neither `identities` nor `tls.clientCertificates`; \
-                        callers with proofs need a listener of their own"
-                .to_owned());
+            return Err(ListenerConfigError::PasswordWithProofs);
         }
-        let password =
-            read_secret(&folder.join(file)).map_err(|problem| format!("`password.file`: {problem}"))?;
+        let password = read_secret(&directory.join(file)).map_err(ListenerConfigError::PasswordFile)?;
         Ok(Callers::Password { username: username.clone(), password })
     }
 
-    fn max_stale(&self) -> Result<Option<Duration>, String> {
+    fn max_stale(&self) -> Result<Option<Duration>, ListenerConfigError> {
         match self.max_stale.as_deref() {
             None => Ok(self.password.is_none().then_some(MAX_STALE)),
             Some(text) => {
-                let span: Span = text.parse().map_err(|problem| format!("`maxStale`: {problem}"))?;
+                let span = text
+                    .parse::<Span>()
+                    .map_err(|error| ListenerConfigError::InvalidMaxStale(error.into()))?;
                 let span = Some(Duration::from_millis(span.0)).filter(|span| *span >= MAX_STALE_MIN);
-                span.map(Some).ok_or_else(|| format!("`maxStale` is `{text}`; write `1s` or more"))
+                span.map(Some).ok_or_else(|| ListenerConfigError::MaxStaleTooShort(text.to_owned()))
             }
         }
     }
 }
 
 impl WrittenTls {
-    fn check(&self, folder: &Path) -> Result<Tls, String> {
-        let files = tls::Files { certificate: folder.join(&self.cert), key: folder.join(&self.key) };
+    fn check(&self, directory: &Path) -> Result<Tls, ListenerConfigError> {
+        let files = tls::Files { certificate: directory.join(&self.cert), key: directory.join(&self.key) };
         let tls = Tls { files, client_certificates: self.client_certificates };
-        Certificate::load(&tls, "").map_err(|problem| format!("`tls`: {problem}"))?;
+        Certificate::load(&tls, "").map_err(ListenerConfigError::Tls)?;
         Ok(tls)
     }
 }
 
 impl WrittenLimits {
-    fn check(&self) -> Result<Limits, String> {
+    fn check(&self) -> Result<Limits, ListenerConfigError> {
         let size = |text: &String| {
             let (number, unit) =
                 text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-            let unit = UNITS.iter().find(|(known, _)| known.eq_ignore_ascii_case(unit.trim()));
+            let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()));
             let size = unit.and_then(|(_, unit)| number.parse::<u64>().ok()?.checked_mul(*unit));
-            size.ok_or_else(|| {
-                format!("`limits.bytes` is `{text}`; write a whole size such as `10MiB` or `500kB`")
-            })
+            size.ok_or_else(|| ListenerConfigError::InvalidByteLimit(text.clone()))
         };
         let (rows, requests_per_minute) = (self.rows, self.requests_per_minute);
         let bytes = self.bytes.as_ref().map(size).transpose()?;
         for (field, limit) in [("rows", rows), ("bytes", bytes), ("requestsPerMinute", requests_per_minute)] {
             if limit == Some(0) {
-                return Err(format!(
-                    "`limits.{field}` is 0, so nothing would pass; leave it out for no limit"
-                ));
+                return Err(ListenerConfigError::ZeroLimit { field });
             }
         }
         Ok(Limits { rows, bytes, requests_per_minute })
     }
 }
 
-/// Parses the address in `field`, at which the gate is to listen.
-pub fn parse_address(field: &str, text: &str) -> Result<SocketAddr, String> {
+/// Parses a listen address. `field` names the setting in the error.
+pub fn parse_address(field: &'static str, text: &str) -> Result<SocketAddr, ListenAddressError> {
     text.replacen("localhost:", "127.0.0.1:", 1).parse().map_err(|_| {
-        let note = if text.contains('/') { ", but the gate has no Unix sockets" } else { "" };
-        format!("`{field}` is `{text}`{note}; write an IP address and a port, such as `127.0.0.1:5432`")
+        let text = text.to_owned();
+        if text.contains('/') {
+            ListenAddressError::UnixSocket { field, text }
+        } else {
+            ListenAddressError::Invalid { field, text }
+        }
     })
 }
 
-/// `postgres:` with nothing behind it means the defaults.
+/// Deserializes `postgres:` without a value as the default settings.
 fn even_if_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    from: D,
+    deserializer: D,
 ) -> Result<Option<T>, D::Error> {
-    Ok(Some(Option::<T>::deserialize(from)?.unwrap_or_default()))
+    Ok(Some(Option::<T>::deserialize(deserializer)?.unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -276,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_not_limited_where_nothing_counts_them() {
+    fn a_row_limit_is_rejected_for_http_and_mcp() {
         for (protocol, settings) in
             [("http", json!({"upstream": "http://127.0.0.1:1"})), ("mcp", json!({"command": ["sh"]}))]
         {
@@ -284,7 +289,7 @@ mod tests {
                 "name": "a", "listen": "127.0.0.1:0", "identities": ["b"], "limits": {"rows": 5}, protocol: settings,
             });
             let written: WrittenListener = serde_json::from_value(written).unwrap();
-            let problem = written.check(Path::new(""), &|_| Err(String::new())).unwrap_err();
+            let problem = written.check(Path::new(""), &|_| Err("unused".into())).unwrap_err().to_string();
             assert!(problem.contains("write `limits.bytes`"), "{problem}");
         }
     }

@@ -1,4 +1,4 @@
-//! The content codings that the gate can look into.
+//! The content codings that the gate can decompress.
 
 use std::io::{self, Write as _};
 
@@ -16,7 +16,7 @@ pub(super) enum ContentCoding {
     Deflate,
 }
 
-/// Compresses or decompresses a stream, without holding anything back.
+/// Compresses or decompresses a stream, and flushes after every chunk.
 pub(super) enum BodyCodec {
     Identity,
     GzipDecoder(Box<MultiGzDecoder<Vec<u8>>>),
@@ -88,8 +88,8 @@ impl BodyCodec {
     }
 }
 
-/// Keeps only the codings that the gate can decompress. If the caller accepts none of them, it still gets its choice unless
-/// the response `must_be_masked`.
+/// Reduces `Accept-Encoding` to the codings that the gate can decompress. If none would remain, the header is left
+/// unchanged, unless the response `must_be_masked`.
 pub(super) fn restrict_accepted(headers: &mut HeaderMap, must_be_masked: bool) {
     let values = headers.get_all(header::ACCEPT_ENCODING).iter();
     let accepted = values.flat_map(|value| value.to_str().unwrap_or("unknown").split(',')).map(str::trim);
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_upstream_is_offered_the_codings_that_the_gate_can_read() {
+    fn the_upstream_is_offered_the_codings_that_the_gate_can_decompress() {
         for (accepted, must_be_masked, expected) in [
             ("gzip,deflate", true, "gzip,deflate"),
             ("br, GZIP;q=0.5, zstd, *", false, "GZIP;q=0.5"),

@@ -1,4 +1,4 @@
-//! A caller's connection: TLS, HTTP/1.1, its deadlines, and admission for each request.
+//! Serves a caller's connection: TLS, HTTP/1.1, timeouts, and the authentication of each request.
 
 use std::{
     convert::Infallible,
@@ -31,35 +31,36 @@ use crate::{
     session::{Entrance, Proof, Session},
 };
 
-/// For the handshake and the head of the first request.
+/// Covers the TLS handshake and the head of the first request.
 const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(10);
 /// Longer than common clients and load balancers keep an idle connection.
 const NEXT_REQUEST_WITHIN: Duration = Duration::from_secs(100);
-/// How long a caller may neither take nor send the next bytes of a body.
+/// How long a caller may stall while it sends or receives a body.
 pub(super) const STALL: Duration = Duration::from_secs(60);
 const FINISH_WITHIN: Duration = Duration::from_secs(10);
 const LINGER: Duration = Duration::from_secs(60);
 const HEAD_BYTES: usize = 64 << 10;
 
-/// How a request has reached the gate.
+/// How a request reached the gate. It is stored in the request's extensions.
 #[derive(Clone)]
 pub struct Arrival {
-    /// The scheme and host under which the caller knows the listener.
+    /// The scheme and host that the caller used to reach the listener.
     pub origin: String,
-    /// Otherwise the task's name is derived from the proof.
+    /// Whether the request names its task. If not, the task's name is derived from the proof.
     pub names_task: bool,
 }
 
 impl Arrival {
-    /// For a request that [`serve_callers`] has admitted.
+    /// Panics unless [`serve_callers`] has admitted the request.
     #[must_use]
     pub fn of(request: &Parts) -> &Self {
         request.extensions.get().expect("every admitted request has one")
     }
 }
 
-/// Accepts, does TLS, checks `Host` and `Origin`, serves the OAuth metadata, authenticates, strips the caller's credentials and
-/// `Revolve-Task`, then calls `handle`. Returns after `stopping`, once its connections have finished.
+/// Accepts connections, terminates TLS and serves the OAuth metadata. For any other request, checks `Host` and
+/// `Origin`, authenticates the caller, strips its credentials and `Revolve-Task`, and calls `handle`. Returns when the
+/// gate is stopping and all connections have finished.
 pub async fn serve_callers<H, F>(entrance: Entrance, front: Front, socket: TcpListener, handle: H)
 where
     H: Fn(Session, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
@@ -129,7 +130,7 @@ impl Connection {
             async move {
                 Ok::<_, Infallible>(match this.admit(&mut request).await {
                     Ok(session) => handle(session, request).await,
-                    // Only callers that were let in may keep a connection.
+                    // Only authenticated callers may keep a connection open.
                     Err(mut response) => {
                         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                         *response
@@ -141,7 +142,7 @@ impl Connection {
         builder.timer(TokioTimer::new()).header_read_timeout(NEXT_REQUEST_WITHIN);
         builder.max_header_size(HEAD_BYTES).max_buf_size(HEAD_BYTES);
         let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));
-        let silent = async {
+        let first_request_timeout = async {
             sleep_until(deadline).await;
             if this.has_asked.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
@@ -149,16 +150,16 @@ impl Connection {
         };
         tokio::select! {
             result = serving.as_mut() => return result.map_err(io::Error::other),
-            () = silent => return Err(io::ErrorKind::TimedOut.into()),
+            () = first_request_timeout => return Err(io::ErrorKind::TimedOut.into()),
             () = this.entrance.stopping().cancelled() => serving.as_mut().graceful_shutdown(),
         }
         timeout(FINISH_WITHIN, serving).await?.map_err(io::Error::other)
     }
 
-    /// The caller's session, or else the answer.
+    /// Returns the caller's session, or the response to send instead: a refusal or the OAuth metadata.
     async fn admit(&self, request: &mut Request<Incoming>) -> Result<Session, Box<Response<Body>>> {
         let listener = self.entrance.listener();
-        // The entrance logs its own refusals.
+        // [`Entrance::admit`] logs its own refusals.
         let log = |refusal: &Refusal| {
             if self.logged.is_news(Some(self.from), "refused") {
                 tracing::warn!(listener = listener.name, from = %self.from, why = refusal.line(), "a caller is refused");
@@ -176,9 +177,9 @@ impl Connection {
         if let Some(metadata) = self.front.metadata(request) {
             return Err(Box::new(metadata));
         }
-        let taken =
+        let extracted =
             proof::take(request.headers_mut(), self.front.password_header(), &listener.callers, &self.chain);
-        let (proof, task) = taken.map_err(refuse)?;
+        let (proof, task) = extracted.map_err(refuse)?;
         let had_token = matches!(proof, Proof::Token(_));
         if let Proof::Token(token) = &proof {
             self.front.check_token(token.expose_secret()).map_err(refuse_token)?;
@@ -191,7 +192,7 @@ impl Connection {
         })
     }
 
-    /// A load balancer that ends TLS says so in `X-Forwarded-Proto`. The origin is only sent back to the caller.
+    /// A load balancer that terminates TLS sets `X-Forwarded-Proto`. The origin is only ever sent back to the caller.
     fn origin(&self, headers: &HeaderMap) -> String {
         let is_https =
             self.over_tls || headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
@@ -199,7 +200,7 @@ impl Connection {
         format!("{}://{host}", if is_https { "https" } else { "http" })
     }
 
-    /// `token_error` is OAuth's code for what is wrong with the caller's token.
+    /// `token_error` is the OAuth error code, if the caller's token was rejected.
     fn turn_away(&self, refusal: &Refusal, token_error: Option<&str>) -> Box<Response<Body>> {
         let mut response = refused(refusal);
         if refusal.cause == Cause::Unproven || token_error.is_some() {
@@ -210,7 +211,7 @@ impl Connection {
     }
 }
 
-/// Fails a write that the caller does not take, for which hyper has no setting.
+/// Fails a write when the caller stops reading. hyper has no setting for this.
 struct WriteTimeout {
     stream: TcpStream,
     stalled: Option<Pin<Box<Sleep>>>,

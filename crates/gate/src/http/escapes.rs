@@ -2,13 +2,13 @@
 
 /// Escapes nest, as in a URL inside JSON inside JSON.
 const MAX_DEPTH: usize = 4;
-/// HTML's names for ASCII punctuation, which some encoders prefer to numbers.
+/// The named HTML entities for ASCII punctuation, which some encoders prefer to numeric ones.
 const ENTITIES: &str = "amp& lt< gt> quot\" apos' plus+ sol/ equals= excl! num# dollar$ percnt% lpar( rpar) ast* \
     comma, period. colon: semi; quest? commat@ lbrack[ lsqb[ bsol\\ rbrack] rsqb] Hat^ lowbar_ grave` lbrace{ lcub{ \
     vert| verbar| rbrace} rcub}";
 const MAX_ENTITY_BYTES: usize = 12;
 
-/// A text, and what it becomes each time its escapes are decoded.
+/// A text, and the result of each successive round of unescaping it.
 pub(super) struct EscapeLayers<'a> {
     original: &'a [u8],
     decoded: Vec<Layer>,
@@ -26,7 +26,7 @@ impl<'a> EscapeLayers<'a> {
         Self { original, decoded: decoded.take(MAX_DEPTH).collect() }
     }
 
-    /// The original comes first. The index of a text is its depth.
+    /// Iterates over the layers, starting with the original. The index of a layer is its depth.
     pub(super) fn texts(&self) -> impl Iterator<Item = &[u8]> {
         std::iter::once(self.original).chain(self.decoded.iter().map(|layer| layer.text.as_slice()))
     }
@@ -66,7 +66,7 @@ enum Escaped {
     Char(char),
 }
 
-/// The escape at the start of `text`, and its length.
+/// Decodes the escape at the start of `text`, and returns it with its length.
 fn escape(text: &[u8]) -> Option<(Escaped, usize)> {
     match text {
         [b'%', digits @ ..] => Some((Escaped::Byte(hex_bytes::<1>(digits)?[0]), 3)),

@@ -1,4 +1,4 @@
-//! What happens to the body of a response: it is decompressed, masked, cut to the requested range, and has its links rewritten.
+//! Filters a response body: decompresses it, masks secrets, trims it to the requested range, and rewrites links.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{Cause, Refusal};
 
-/// How much is decompressed at a time. It can grow a thousandfold.
+/// How many compressed bytes are decoded at a time. They can expand a thousandfold.
 const COMPRESSED_STEP_BYTES: usize = 4 << 10;
 
 pub(super) struct BodyFilter {
@@ -27,9 +27,9 @@ pub(super) struct BodyFilter {
 }
 
 enum Output {
-    /// The filtered text, in the coding of the response.
+    /// The filtered body, encoded in the response's content coding.
     Encoded(BodyCodec),
-    /// The compressed bytes as they came. Each piece waits until the mask has passed the text up to the given offset.
+    /// The original compressed chunks. Each is held until the mask has released the decoded text up to its offset.
     Original(VecDeque<(Bytes, u64)>),
 }
 
@@ -42,7 +42,7 @@ pub(super) enum Next {
 }
 
 impl BodyFilter {
-    /// Unless it `may_recompress`, a compressed body passes byte for byte, and fails before it would reveal a secret.
+    /// Without `may_recompress`, a compressed body is forwarded unchanged, and fails before it would reveal a secret.
     pub(super) fn new(
         coding: ContentCoding,
         may_recompress: bool,
@@ -59,7 +59,7 @@ impl BodyFilter {
         Self { decoder, mask, excerpt, links, output, has_input: false, decoded_bytes: 0, passed_bytes: 0 }
     }
 
-    /// Returns what the caller may get now.
+    /// Filters a chunk, and returns the bytes that can be sent to the caller now.
     pub(super) async fn push(&mut self, mut chunk: Bytes, next: Next) -> Result<Bytes, Refusal> {
         self.has_input |= !chunk.is_empty();
         // Servers label empty bodies as compressed too.
@@ -74,7 +74,7 @@ impl BodyFilter {
         Ok(join(output.into(), self.step(chunk, next)?))
     }
 
-    /// What counts towards the byte limit: the body so far, without compression.
+    /// The uncompressed size of the body so far, which counts towards the byte limit.
     pub(super) const fn passed_bytes(&self) -> u64 {
         self.passed_bytes
     }
@@ -83,7 +83,7 @@ impl BodyFilter {
         self.mask.has_masked() || self.links.as_ref().is_some_and(JsonLinks::has_rewritten)
     }
 
-    /// Whether only the margin of a range is left.
+    /// Whether the requested range is complete, so that only its margin remains.
     pub(super) fn is_complete(&self) -> bool {
         self.excerpt.is_some_and(|excerpt| excerpt.length == 0)
     }
@@ -125,7 +125,7 @@ impl BodyFilter {
     }
 }
 
-/// Splits off up to `count` bytes, and subtracts them from it.
+/// Splits up to `count` bytes off the front of `text`, and subtracts their number from `count`.
 fn take(text: &mut Bytes, count: &mut u64) -> Bytes {
     let taken = text.split_to(usize::try_from(*count).unwrap_or(usize::MAX).min(text.len()));
     *count -= taken.len() as u64;
@@ -152,7 +152,7 @@ mod tests {
         BodyFilter::new(coding, may_recompress, mask, excerpt, None)
     }
 
-    /// What the caller gets, and whether that is the whole.
+    /// Returns the output, and whether the body was filtered without an error.
     async fn run(filter: &mut BodyFilter, body: &Bytes, size: usize) -> (Bytes, bool) {
         let mut output = Vec::new();
         let chunks = body.chunks(size).map(|chunk| (body.slice_ref(chunk), Next::More));
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_compressed_body_passes_unchanged_and_counts_as_its_text() {
+    async fn a_compressed_body_passes_unchanged_and_counts_at_its_decoded_size() {
         let text = (0..5000).map(|number: u32| number.to_string()).collect::<Vec<_>>().join(" ");
         for (coding, size) in
             [(ContentCoding::Gzip, 7), (ContentCoding::Gzip, 9000), (ContentCoding::Deflate, 100)]
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_secret_in_a_compressed_body_is_masked_or_ends_it() {
+    async fn a_secret_in_a_compressed_body_is_masked_or_aborts_the_response() {
         for (coding, size) in
             [(ContentCoding::Gzip, 1), (ContentCoding::Gzip, 1000), (ContentCoding::Deflate, 3)]
         {

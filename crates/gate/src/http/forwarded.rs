@@ -1,4 +1,4 @@
-//! What of a message's head is passed on, in each direction.
+//! Decides which methods and headers are forwarded, in each direction.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 
@@ -19,10 +19,10 @@ const OF_THE_CONNECTION: [&str; 12] = [
     "transfer-encoding",
     "upgrade",
 ];
-/// A cookie is a login too: with the upstream's, a caller could go round the gate.
+/// Cookies count as credentials: with the upstream's cookie, a caller could bypass the gate.
 const CREDENTIALS: [&str; 5] =
     ["authorization", "cookie", "proxy-authorization", "revolve-task", "set-cookie"];
-/// Servers believe these more than the request line and the connection.
+/// Prefixes of proxy headers, which servers trust over the request line and the peer address.
 const OF_PROXIES: [&str; 8] = [
     "forwarded",
     "x-forwarded-",
@@ -34,7 +34,7 @@ const OF_PROXIES: [&str; 8] = [
     "x-middleware-",
 ];
 const OTHER_METHOD: [&str; 3] = ["x-http-method", "x-http-method-override", "x-method-override"];
-/// Parameters that do the same, by their letters alone: `_method`, `$httpMethod`.
+/// Query parameters that override the method, reduced to their letters: `_method`, `$httpMethod`.
 const OTHER_METHOD_IN_QUERY: [&str; 5] =
     ["method", "httpmethod", "xhttpmethod", "xhttpmethodoverride", "xmethodoverride"];
 const METHOD_BYTES: usize = 20;
@@ -43,13 +43,13 @@ pub(super) fn is_of_the_connection(name: &str) -> bool {
     OF_THE_CONNECTION.contains(&name)
 }
 
-/// Refuses what a gate never passes on: tunnels, and requests whose response is the request with its secret.
+/// Refuses requests that a gate never forwards: tunnels, and methods that echo the request and hence the secret.
 pub(super) fn check_supported(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
     if ["CONNECT", "TRACE", "TRACK"].iter().any(|name| name.eq_ignore_ascii_case(method.as_str())) {
-        return refuse(&format!("a gate does not pass on {method}"), "");
+        return refuse(&format!("a gate does not forward {method}"), "");
     }
     if !is_only(headers, &header::TRANSFER_ENCODING, "chunked") {
-        return refuse("the only `Transfer-Encoding` that a gate takes is `chunked`", "");
+        return refuse("the only `Transfer-Encoding` that a gate accepts is `chunked`", "");
     }
     Ok(())
 }
@@ -58,10 +58,10 @@ pub(super) fn check_supported(method: &Method, headers: &HeaderMap) -> Result<()
 pub(super) fn check_unambiguous(method: &Method, query: &str, headers: &HeaderMap) -> Result<(), Refusal> {
     let name = method.as_str();
     if name.len() > METHOD_BYTES || !name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-') {
-        return refuse("the method is not a word in capitals", "");
+        return refuse("the method must be an uppercase word", "");
     }
     if headers.keys().any(|name| OTHER_METHOD.contains(&spelled(name).as_str())) || names_a_method(query) {
-        return refuse("the request names a second method", "send it with the method that is meant");
+        return refuse("method overrides are not allowed", "send the request with the intended method");
     }
     if headers.contains_key("destination") {
         return refuse("header `Destination` names a second path, which policies do not see", "");
@@ -73,20 +73,20 @@ fn refuse(message: &str, remedy: &str) -> Result<(), Refusal> {
     Err(Refusal::new(Cause::Malformed, message, remedy))
 }
 
-/// The caller's headers that the upstream gets. The gate's `own` come on top.
+/// Returns the caller's headers to forward to the upstream. Drops those that the gate sets itself, which are in `own`.
 pub(super) fn to_upstream(headers: &HeaderMap, own: &Headers) -> HeaderMap {
     let own: Vec<String> = own.names().map(spelled).collect();
     let mut passed = HeaderMap::new();
     for (name, value) in end_to_end(headers) {
-        let spelled = spelled(name);
-        if !own.contains(&spelled) && !OF_PROXIES.iter().any(|start| spelled.starts_with(start)) {
+        let normalized = spelled(name);
+        if !own.contains(&normalized) && !OF_PROXIES.iter().any(|start| normalized.starts_with(start)) {
             passed.append(name, value.clone());
         }
     }
     passed
 }
 
-/// The upstream's headers that the caller gets.
+/// Returns the upstream's headers to forward to the caller.
 pub(super) fn to_caller(headers: &HeaderMap, mask: &Mask) -> Result<HeaderMap, Refusal> {
     if !is_only(headers, &header::TRANSFER_ENCODING, "chunked") {
         let message = "the upstream's response has a `Transfer-Encoding` other than `chunked`";
@@ -107,7 +107,7 @@ pub(super) fn to_caller(headers: &HeaderMap, mask: &Mask) -> Result<HeaderMap, R
     Ok(passed)
 }
 
-/// Without credentials, and without what belongs to one connection (RFC 9110, section 7.6.1).
+/// Iterates over the headers, skipping credentials and hop-by-hop headers (RFC 9110, section 7.6.1).
 fn end_to_end(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
     let listed = headers
         .get_all(header::CONNECTION)
@@ -115,19 +115,19 @@ fn end_to_end(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &Header
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let listed: Vec<&[u8]> = listed.map(<[u8]>::trim_ascii).collect();
     headers.iter().filter(move |(name, _)| {
-        let spelled = spelled(name);
-        !is_of_the_connection(&spelled)
-            && !CREDENTIALS.contains(&spelled.as_str())
+        let normalized = spelled(name);
+        !is_of_the_connection(&normalized)
+            && !CREDENTIALS.contains(&normalized.as_str())
             && !listed.iter().any(|listed| listed.eq_ignore_ascii_case(name.as_str().as_bytes()))
     })
 }
 
-/// Servers in the tradition of CGI take `X_Api.Key` for `X-Api-Key`.
+/// Replaces punctuation with hyphens, because CGI-style servers treat `X_Api.Key` as `X-Api-Key`.
 fn spelled(name: &HeaderName) -> String {
     name.as_str().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-")
 }
 
-/// Whether the header is absent, or there once with this value.
+/// Whether the header is absent, or appears once with this value.
 fn is_only(headers: &HeaderMap, name: &HeaderName, value: &str) -> bool {
     let mut values = headers.get_all(name).iter();
     values.next().is_none_or(|first| first.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
@@ -140,7 +140,7 @@ fn names_a_method(query: &str) -> bool {
     };
     pairs.iter().any(|(name, _)| {
         let letters = name.replace(|letter: char| !letter.is_ascii_alphabetic(), "").to_ascii_lowercase();
-        // Many APIs have an ordinary parameter of this very name.
+        // Many APIs have an ordinary parameter that is called just `method`.
         !name.starts_with(['m', 'M']) && OTHER_METHOD_IN_QUERY.contains(&letters.as_str())
     })
 }
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_second_method_or_path_gets_past_a_policy() {
+    fn method_and_path_overrides_are_refused() {
         let passes = |method: &str, query: &str, pairs: &[(&str, &str)]| {
             let (method, headers) = (method.parse().unwrap(), headers(pairs));
             check_supported(&method, &headers).and(check_unambiguous(&method, query, &headers)).is_ok()
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_upstream_gets_only_what_is_meant_for_it() {
+    fn credentials_and_hop_by_hop_and_proxy_headers_are_not_forwarded() {
         let own =
             Headers::try_from(BTreeMap::from([("X-Api-Key".to_owned(), "{{password}}".to_owned())])).unwrap();
         let mut sent =
@@ -182,13 +182,13 @@ mod tests {
     }
 
     #[test]
-    fn the_caller_gets_neither_the_secret_nor_an_answer_that_could_hide_it() {
+    fn the_caller_gets_neither_the_secret_nor_a_response_that_could_hide_it() {
         let mut mask = Mask::default();
         mask.add("Secret");
-        let answered =
+        let received =
             [("x-echo", "key Secret"), ("x-Secret", "1"), ("set-cookie", "a=b"), ("content-length", "3")];
         let expected = headers(&[("x-echo", "key ******"), ("content-length", "3")]);
-        assert_eq!(to_caller(&headers(&answered), &mask), Ok(expected));
+        assert_eq!(to_caller(&headers(&received), &mask), Ok(expected));
         assert!(to_caller(&headers(&[("transfer-encoding", "gzip, chunked")]), &mask).is_err());
     }
 

@@ -1,4 +1,4 @@
-//! Under which names a listener is reached, and what it tells callers about signing in.
+//! The `callers` settings of a listener: allowed hosts and origins, and how callers are told to authenticate.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, h
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Body, full};
+use super::{Body, CallerSettingsError, full};
 use crate::{
     Cause, Refusal,
     config::{Callers, Listener},
@@ -19,20 +19,21 @@ const CLUSTER_TOKEN_PREFIX: &str = "rvlt_";
 pub(super) const INVALID_TOKEN: &str = "invalid_token";
 const INSUFFICIENT_SCOPE: &str = "insufficient_scope";
 
-/// The setting `callers` of a listener.
+/// The `callers` section of an HTTP or MCP listener.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Front {
-    /// Names besides `localhost` and addresses. With TLS and none of these, any name does.
+    /// Allowed host names, besides `localhost` and IP addresses. If this is empty, any name is allowed over TLS.
     hosts: Vec<String>,
-    /// Besides the listener's own.
+    /// Allowed origins, besides the listener's own.
     origins: Vec<String>,
-    /// Carries the fixed password or the token, besides `Authorization`.
+    /// A header that may carry the fixed password or the token, besides `Authorization`.
     password_header: Option<String>,
     oauth: Option<OAuth>,
 }
 
-/// What RFC 9728 tells clients. A JWT must be for this resource and have these scopes, besides proving an identity.
+/// The protected resource metadata of RFC 9728. Besides proving an identity, a JWT must be issued for this resource and
+/// have these scopes.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct OAuth {
@@ -44,29 +45,26 @@ struct OAuth {
 }
 
 impl Front {
-    /// The problem names a field below `callers`.
-    pub fn check(&self, listener: &Listener) -> Result<(), String> {
+    pub fn check(&self, listener: &Listener) -> Result<(), CallerSettingsError> {
         let is_name = |host: &&String| host.parse::<Authority>().is_ok_and(|parsed| parsed.host() == *host);
         if let Some(host) = self.hosts.iter().find(|host| !is_name(host) || host.contains('*')) {
-            return Err(format!(
-                "`hosts` has `{host}`; write a name without a port, such as `gate.example.com`"
-            ));
+            return Err(CallerSettingsError::InvalidHost(host.clone()));
         }
         let is_origin = |origin: &&String| {
             origin.split_once("://").is_some_and(|(_, authority)| authority.parse::<Authority>().is_ok())
         };
         if let Some(origin) = self.origins.iter().find(|origin| !is_origin(origin)) {
-            return Err(format!("`origins` has `{origin}`; write one such as `https://app.example.com`"));
+            return Err(CallerSettingsError::InvalidOrigin(origin.clone()));
         }
         if let Some(name) = &self.password_header
             && !HeaderName::try_from(name).is_ok_and(|name| name != header::AUTHORIZATION)
         {
-            return Err(format!("`passwordHeader` is `{name}`; name a header other than `Authorization`"));
+            return Err(CallerSettingsError::InvalidPasswordHeader(name.clone()));
         }
         match (&self.oauth, &listener.callers) {
             (None, _) => Ok(()),
             (Some(oauth), Callers::Proven { .. }) => oauth.check(),
-            (Some(_), Callers::Password { .. }) => Err("`oauth` and `password` exclude each other".into()),
+            (Some(_), Callers::Password { .. }) => Err(CallerSettingsError::OAuthWithPassword),
         }
     }
 
@@ -74,7 +72,7 @@ impl Front {
         self.password_header.as_deref()
     }
 
-    /// Keeps out web pages: of another site, or of a name that was rebound to this address.
+    /// Checks `Host` and `Origin`, to block cross-origin requests from web pages and DNS rebinding.
     pub(super) fn check_names<B>(&self, request: &Request<B>, over_tls: bool) -> Result<(), Refusal> {
         if request.uri().authority().is_some() {
             let message = "the request names a host in its target";
@@ -102,7 +100,7 @@ impl Front {
         Err(Refusal::new(Cause::Forbidden, "the request comes from another origin", remedy))
     }
 
-    /// The answer, if this request asks how to sign in.
+    /// Returns the response if this is a request for the OAuth metadata.
     pub(super) fn metadata<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let oauth = self.oauth.as_ref().filter(|_| request.method() == Method::GET)?;
         let rest = request.uri().path().strip_prefix(METADATA)?;
@@ -122,27 +120,29 @@ impl Front {
         Some(response)
     }
 
-    /// Checks the audience and the scopes of a JWT, whose signature the cluster verifies afterwards. The cluster's own tokens
-    /// have neither. An error comes with its OAuth code.
+    /// Checks the audience and scopes of a JWT. The cluster verifies the signature afterwards. Tokens issued by the
+    /// cluster have neither and are skipped. An error includes its OAuth error code.
     pub(super) fn check_token(&self, token: &str) -> Result<(), (Refusal, &'static str)> {
         let Some(oauth) = self.oauth.as_ref().filter(|_| !token.starts_with(CLUSTER_TOKEN_PREFIX)) else {
             return Ok(());
         };
         let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap_or_default()).unwrap_or_default();
         let claims: Value = serde_json::from_slice(&payload).unwrap_or_default();
-        let texts = |name: &str| {
+        let claim_values = |name: &str| {
             let values = claims[name].as_array().map_or(std::slice::from_ref(&claims[name]), Vec::as_slice);
             values.iter().filter_map(Value::as_str)
         };
         let resource = &oauth.resource;
-        if !texts("aud").any(|audience| audience.trim_end_matches('/') == resource.trim_end_matches('/')) {
+        if !claim_values("aud")
+            .any(|audience| audience.trim_end_matches('/') == resource.trim_end_matches('/'))
+        {
             let remedy = format!("request a token with the audience `{resource}`");
             let refusal = Refusal::new(Cause::Unproven, "the token was not issued for this resource", remedy);
             return Err((refusal, INVALID_TOKEN));
         }
         // Entra and Okta call the claim `scp`.
         let granted: Vec<&str> =
-            texts("scope").chain(texts("scp")).flat_map(|text| text.split(' ')).collect();
+            claim_values("scope").chain(claim_values("scp")).flat_map(|text| text.split(' ')).collect();
         let Some(missing) = oauth.scopes.iter().find(|scope| !granted.contains(&scope.as_str())) else {
             return Ok(());
         };
@@ -152,7 +152,7 @@ impl Front {
         Err((refusal, INSUFFICIENT_SCOPE))
     }
 
-    /// For `WWW-Authenticate`.
+    /// Builds the value of `WWW-Authenticate`.
     pub(super) fn challenge(&self, callers: &Callers, token_error: Option<&str>) -> HeaderValue {
         if matches!(callers, Callers::Password { .. }) {
             return HeaderValue::from_static("Basic realm=\"revolve gate\", charset=\"UTF-8\"");
@@ -181,7 +181,7 @@ impl Front {
 }
 
 impl OAuth {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), CallerSettingsError> {
         let is_word = |text: &str| {
             !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(&byte))
         };
@@ -191,20 +191,18 @@ impl OAuth {
                 && text.parse::<Uri>().is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")))
         };
         if !is_url(&self.resource) {
-            return Err(
-                "`oauth.resource` must be the listener's URL as callers know it, without a query".into()
-            );
+            return Err(CallerSettingsError::InvalidResource);
         }
         if self.issuers.is_empty() || !self.issuers.iter().all(|issuer| is_url(issuer)) {
-            return Err("`oauth.issuers` must be one or more URLs".into());
+            return Err(CallerSettingsError::InvalidIssuers);
         }
         if !self.scopes.iter().all(|scope| is_word(scope)) {
-            return Err("`oauth.scopes` must be words without spaces or quotes".into());
+            return Err(CallerSettingsError::InvalidScopes);
         }
         Ok(())
     }
 
-    /// The well-known part goes between the two (RFC 9728, section 3.1).
+    /// Splits the resource URL where the well-known path is inserted (RFC 9728, section 3.1).
     fn origin_and_path(&self) -> (&str, &str) {
         let third_slash = self.resource.match_indices('/').nth(2);
         let (origin, path) = self.resource.split_at(third_slash.map_or(self.resource.len(), |(at, _)| at));
@@ -212,12 +210,12 @@ impl OAuth {
     }
 }
 
-/// The host of a URL, if it is an address.
+/// Parses the host of a URL as an IP address.
 pub(super) fn address_of(host: &str) -> Option<IpAddr> {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host).parse().ok()
 }
 
-/// A header that may be there once at most.
+/// Returns the value of a header that must not be repeated.
 pub(super) fn only<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Refusal> {
     let malformed = |problem| Refusal::new(Cause::Malformed, format!("header `{name}` {problem}"), "");
     let mut values = headers.get_all(name).iter();
@@ -226,7 +224,7 @@ pub(super) fn only<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a 
         (Some(value), None) => {
             str::from_utf8(value.as_bytes()).map(Some).map_err(|_| malformed("is not UTF-8"))
         }
-        (Some(_), Some(_)) => Err(malformed("is there twice")),
+        (Some(_), Some(_)) => Err(malformed("is repeated")),
     }
 }
 
@@ -235,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rebound_name_and_another_origin_are_kept_out() {
+    fn unknown_hosts_and_other_origins_are_refused() {
         let named = front(json!({"hosts": ["gate.example"], "origins": ["https://app.example"]}));
         let cause = |front: &Front, over_tls, headers: &[(&str, &str)]| {
             let request = headers

@@ -1,4 +1,4 @@
-//! What the fuzzer runs.
+//! The fuzz target for HTTP requests and responses.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
@@ -8,13 +8,14 @@ use crate::config::Callers;
 
 const SECRET: &str = "s3cr/et";
 
-/// The first line is a request's target, the others are headers. All of it is also an answer that may echo the secret.
+/// Treats the first line as a request target and the other lines as headers. The whole input also serves as a response
+/// that may echo the secret.
 pub fn http_request(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut lines = text.lines();
     let target = lines.next().unwrap_or_default();
-    let (written, query) = target.split_once('?').unwrap_or((target, ""));
-    path_has_one_reading(written);
+    let (raw_path, query) = target.split_once('?').unwrap_or((target, ""));
+    path_has_one_reading(raw_path);
 
     let header = |line: &str| {
         let (name, value) = line.split_once(": ")?;
@@ -46,8 +47,8 @@ pub fn http_request(data: &[u8]) {
     assert!(template::fields(&text).unwrap_or_default().iter().all(|field| !field.is_empty()));
 }
 
-fn path_has_one_reading(written: &str) {
-    let Ok(normal) = path::normalise(written, false) else { return };
+fn path_has_one_reading(raw_path: &str) {
+    let Ok(normal) = path::normalise(raw_path, false) else { return };
     assert_eq!(path::normalise(&normal, false).as_ref(), Ok(&normal));
     let sent: http::uri::PathAndQuery = normal.parse().expect("a normal path can be sent");
     assert_eq!(sent.path(), normal);
@@ -58,12 +59,14 @@ fn path_has_one_reading(written: &str) {
 }
 
 fn secret_is_hidden(headers: &HeaderMap, body: &[u8]) {
-    let shows = |bytes: &[u8]| memchr::memmem::find(bytes, SECRET.as_bytes()).is_some();
+    let contains_secret = |bytes: &[u8]| memchr::memmem::find(bytes, SECRET.as_bytes()).is_some();
     let mut mask = Mask::default();
     mask.add(SECRET);
     if let Ok(passed) = forwarded::to_caller(headers, &mask) {
         assert!(
-            passed.iter().all(|(name, value)| name == header::CONTENT_LENGTH || !shows(value.as_bytes()))
+            passed
+                .iter()
+                .all(|(name, value)| name == header::CONTENT_LENGTH || !contains_secret(value.as_bytes()))
         );
     }
     let whole = mask.hide(body);
@@ -71,7 +74,7 @@ fn secret_is_hidden(headers: &HeaderMap, body: &[u8]) {
     let chunks = body.chunks(1 + body.len() % 11);
     let mut streamed: Vec<u8> = chunks.flat_map(|chunk| stream.push(Bytes::copy_from_slice(chunk))).collect();
     streamed.extend(stream.finish());
-    assert!(streamed.len() == body.len() && !shows(&streamed) && !shows(&whole));
+    assert!(streamed.len() == body.len() && !contains_secret(&streamed) && !contains_secret(&whole));
 }
 
 fn excerpt_is_within_the_range(mut headers: HeaderMap) {
@@ -96,7 +99,7 @@ fn links_do_not_depend_on_chunks(mut headers: HeaderMap, body: &[u8]) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_request_has_two_readings_and_no_answer_shows_the_secret() {
+    fn no_request_is_ambiguous_and_no_response_reveals_the_secret() {
         let seeds = [
             "/a/%2e%2e//b/./caf%C3%A9/100%25?_method=PUT&a=b\nhost: localhost:80\norigin: http://localhost:80",
             "/x/..;/%252e/a%2fb?q\nauthorization: Bearer s3cr/et\nconnection: x-a, range\nx_http_method_override: PUT",

@@ -1,20 +1,21 @@
-//! Points the upstream's links to itself at the gate, so that a caller that follows them is authorized and recorded again.
+//! Rewrites links to the upstream so that they point at the gate. A caller that follows them is then authorized and
+//! recorded again.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 
 pub(super) struct LinkRewriter<'a> {
-    /// The spellings of the upstream's origin.
+    /// The upstream's origin, with and without a default port.
     pub upstream: &'a [String],
-    /// The origin under which the caller has reached the gate.
+    /// The origin that the caller used to reach the gate.
     pub gate: &'a str,
 }
 
 /// Rewrites the JSON strings that begin with a URL at the upstream.
 pub(super) struct JsonLinks {
-    /// Each begins with the opening quote.
+    /// Pairs of old and new prefixes. Each prefix begins with the opening quote.
     replacements: Vec<(String, String)>,
-    /// The end of the stream, if it may be the beginning of a link.
+    /// The end of the stream so far, held back because it may be the start of a link.
     held: Vec<u8>,
     follows_backslash: bool,
     has_rewritten: bool,
@@ -53,7 +54,7 @@ impl LinkRewriter<'_> {
         self.target(url).map_or_else(|| url.to_owned(), |target| format!("{}{target}", self.gate))
     }
 
-    /// The path and query of a URL at the upstream.
+    /// Returns the path and query of `url` if it points at the upstream.
     fn target<'u>(&self, url: &'u str) -> Option<&'u str> {
         self.upstream.iter().find_map(|origin| {
             let (start, rest) = url.split_at_checked(origin.len())?;
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_lead_back_to_the_gate() {
+    fn links_in_headers_point_at_the_gate() {
         let links = LinkRewriter { upstream: &["https://api.example".into()], gate: "http://gate:81" };
         for (name, written, expected) in [
             (

@@ -1,4 +1,4 @@
-//! Hides a login in what an upstream sends back. Each byte of a secret becomes an asterisk, so lengths do not change.
+//! Masks a login's secrets in upstream responses. Each byte of a secret becomes an asterisk, so lengths do not change.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
@@ -8,11 +8,11 @@ use secrecy::{ExposeSecret as _, SecretSlice};
 use super::{escapes::EscapeLayers, template};
 use crate::{Refusal, session::Login};
 
-/// Shorter parts of a secret would be found in unrelated text.
+/// Shorter fragments of a secret would match unrelated text.
 const MIN_PART_BYTES: usize = 8;
 /// The longest form of one escaped byte that a stream is searched for, such as `\u0026#x002F;`.
 const MAX_ESCAPE_BYTES: usize = 16;
-/// How much of a secret a stream must contain for the rest to be awaited during a pause.
+/// If a paused stream ends with this many bytes of a secret, they are held back until the rest arrives.
 const PREFIX_BYTES: usize = 4;
 
 #[derive(Clone, Default)]
@@ -22,20 +22,21 @@ pub struct Mask {
 
 /// Masks a stream, in which a secret may span chunks.
 ///
-/// What is held back never depends on more than the first bytes of a secret. Otherwise a caller that has its own text echoed
-/// could guess the secret byte by byte.
+/// The bytes that are held back depend only on the first few bytes of a secret. Otherwise a caller that gets its own
+/// text echoed could guess the secret byte by byte.
 pub(super) struct StreamMask {
     mask: Mask,
-    /// The end of the stream, in which a secret may have begun, before and after masking.
+    /// The end of the stream, where a secret may have started. `masked` holds the same bytes after masking.
     tail: Vec<u8>,
     masked: Vec<u8>,
-    /// How much of the tail has been passed on.
+    /// How many bytes of the tail have been forwarded.
     released: usize,
     has_masked: bool,
 }
 
 impl Mask {
-    /// Hides the password, the other secrets that the templates name, and every secret that is long enough to be unmistakable.
+    /// Creates a mask for the password, the other secrets that the templates refer to, and every secret that is long
+    /// enough not to match by accident.
     pub fn of<'a>(login: &Login, templates: impl IntoIterator<Item = &'a str>) -> Result<Self, Refusal> {
         let named = templates.into_iter().flat_map(|text| template::fields(text).unwrap_or_default());
         let secret = |field: &str| {
@@ -57,9 +58,9 @@ impl Mask {
         self.add_pattern(&STANDARD_NO_PAD.encode(secret));
     }
 
-    /// What is left of a secret in a log that is read by lines, or in a file that is sent as base64.
+    /// Adds the fragments of a secret that appear in a log that is read line by line, or in a base64-encoded file.
     fn add_parts(&mut self, secret: &str) {
-        // Within a longer text, a secret begins at one of three positions in a base64 group. These are its whole groups.
+        // In a longer text, a secret starts at one of three offsets in a base64 group. Match its complete groups.
         let encoded = (0..3).filter_map(|skipped| {
             let rest = secret.as_bytes().get(skipped..)?;
             Some(STANDARD_NO_PAD.encode(&rest[..rest.len() / 3 * 3]))
@@ -89,7 +90,7 @@ impl Mask {
         masked
     }
 
-    /// For names of headers, which have lost their case.
+    /// Whether `name` contains a secret, ignoring case. Header names have been lowercased by the time they get here.
     pub(super) fn is_in_lowercase(&self, name: &str) -> bool {
         self.patterns()
             .any(|secret| name.as_bytes().windows(secret.len()).any(|part| part.eq_ignore_ascii_case(secret)))
@@ -116,7 +117,7 @@ impl Mask {
         is_found
     }
 
-    /// Where a secret begins whose end may still be to come.
+    /// Returns the offset at which a possibly incomplete secret starts.
     fn unfinished_start(&self, text: &[u8]) -> Option<usize> {
         let layers = &EscapeLayers::new(text);
         let starts = layers.texts().enumerate().flat_map(|(depth, text)| {
@@ -141,7 +142,7 @@ impl Mask {
 }
 
 impl StreamMask {
-    /// Returns what may be passed on now, which is all but the last word.
+    /// Masks a chunk, and returns the bytes that can be forwarded now: everything except the last word.
     pub(super) fn push(&mut self, chunk: Bytes) -> Bytes {
         let Some(longest) = self.mask.patterns().map(<[u8]>::len).max() else { return chunk };
         self.tail.extend_from_slice(&chunk);
@@ -157,7 +158,7 @@ impl StreamMask {
         released
     }
 
-    /// For a stream that pauses: returns the last word too, unless a secret has begun in it.
+    /// Releases the last word of a paused stream, up to where a secret may have started.
     pub(super) fn flush(&mut self) -> Bytes {
         self.release(self.mask.unfinished_start(&self.tail).unwrap_or(self.tail.len()))
     }

@@ -1,7 +1,9 @@
-//! HTTP. `front` lets callers in, here and for MCP; `proxy` passes their requests on to one upstream, with its secret put in.
+//! The HTTP gate. [`serve_callers`] authenticates callers, for both HTTP and MCP listeners. [`serve`] forwards their
+//! requests to one upstream and adds the secret.
 
 mod coding;
 mod connection;
+mod error;
 mod escapes;
 mod filter;
 mod forwarded;
@@ -32,6 +34,10 @@ use serde::Deserialize;
 use tokio::net::TcpListener;
 
 pub use connection::{Arrival, serve_callers};
+pub use error::{
+    CallerSettingsError, HeaderSettingsError, HttpSettingsError, LoginTemplateError, MissingFieldError,
+    UpstreamUrlError,
+};
 pub use front::Front;
 pub use mask::Mask;
 pub use problem::refused;
@@ -48,12 +54,12 @@ pub type Body = UnsyncBoxBody<Bytes, BodyError>;
 pub struct Settings {
     upstream: String,
     cacert: Option<PathBuf>,
-    /// Allows an upstream without TLS that is not on this machine.
+    /// Allows an upstream on another host without TLS.
     #[serde(default)]
     insecure_plaintext: bool,
     #[serde(default)]
     headers: Headers,
-    /// Says that the upstream does not read `%2F` as a separator, so policies can decide on paths that contain it.
+    /// Declares that the upstream does not treat `%2F` as a separator, so policies can decide on paths that contain it.
     #[serde(default)]
     allow_encoded_slashes: bool,
     #[serde(default)]
@@ -61,27 +67,26 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn check(&mut self, listener: &Listener, folder: &Path) -> Result<(), String> {
-        self.cacert = self.cacert.take().map(|file| folder.join(file));
+    pub fn check(&mut self, listener: &Listener, directory: &Path) -> Result<(), HttpSettingsError> {
+        self.cacert = self.cacert.take().map(|file| directory.join(file));
         if upstream::Upstream::new(self)?.is(listener) {
-            return Err("`http.upstream` is the listener itself; name the service behind it".into());
+            return Err(HttpSettingsError::UpstreamIsListener);
         }
-        self.headers.check(listener).map_err(|problem| format!("`http.headers`: {problem}"))?;
+        self.headers.check(listener).map_err(HttpSettingsError::InvalidHeaders)?;
         if self.headers.is_empty() && template::has_login(listener) {
-            return Err("`http.headers` is missing, so the upstream would not get the secret; \
-                        add one such as `Authorization: \"Bearer {{password}}\"`"
-                .into());
+            return Err(HttpSettingsError::MissingHeaders);
         }
-        self.callers.check(listener).map_err(|problem| format!("`http.callers`: {problem}"))
+        self.callers.check(listener).map_err(HttpSettingsError::InvalidCallers)
     }
 }
 
-/// Returns after `stopping`, once its connections have finished.
+/// Serves an HTTP listener. Returns when the gate is stopping and all connections have finished.
 pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) {
     let proxy = match upstream::Upstream::new(&settings) {
         Ok(upstream) => proxy::Proxy::new(upstream, &settings, entrance.listener()),
-        Err(problem) => {
-            return tracing::error!(listener = entrance.listener().name, problem, "the listener is closed");
+        Err(error) => {
+            let (listener, problem) = (&entrance.listener().name, error.to_string());
+            return tracing::error!(listener, problem, "failed to start the listener");
         }
     };
     let proxy = Arc::new(proxy);
@@ -91,7 +96,7 @@ pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) 
     .await;
 }
 
-/// A body that is all there.
+/// Creates a body from bytes in memory.
 pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }

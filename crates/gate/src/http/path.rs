@@ -1,14 +1,14 @@
-//! One spelling for each path, for when a policy reads it. The upstream then gets that spelling, and whatever servers read in
-//! different ways is refused.
+//! Normalizes request paths when a policy reads them. The upstream receives the same normalized path. Paths that
+//! servers interpret in different ways are refused.
 
 use super::escapes::hex_bytes;
 use crate::{Cause, Refusal};
 
 const MAX_BYTES: usize = 4096;
-/// Besides letters and digits, what is written without an escape (RFC 3986, section 3.3).
+/// Characters that need no escaping, besides letters and digits (RFC 3986, section 3.3).
 const PLAIN: &[u8] = b"-._~!$&'()*+,=:@";
 
-/// Resolves dots, joins slashes, and escapes exactly what has to be, with capitals.
+/// Resolves dot segments, merges repeated slashes, and percent-encodes only what must be encoded, in uppercase hex.
 pub(super) fn normalise(path: &str, allow_encoded_slashes: bool) -> Result<String, Refusal> {
     let segments = path.strip_prefix('/').ok_or_else(|| unclear("does not begin with a slash"))?;
     let mut kept: Vec<String> = Vec::new();
@@ -56,7 +56,8 @@ fn escaped(digits: &[u8]) -> Option<u8> {
     hex_bytes(digits).map(|[byte]| byte)
 }
 
-/// A second server behind the upstream may decode once more, cut at `;`, or trim.
+/// Refuses a segment that a second server behind the upstream could change by decoding it again, cutting it at `;`, or
+/// trimming it.
 fn check_name(segment: &str) -> Result<(), Refusal> {
     if segment.contains(['\\', ';', '?', '#']) {
         return Err(unclear("has a backslash, a `;`, or an escaped `?` or `#`"));
@@ -88,7 +89,7 @@ fn encode(segment: &str) -> String {
 }
 
 fn unclear(problem: &str) -> Refusal {
-    let remedy = "servers read such a path in different ways, so write it without that";
+    let remedy = "servers interpret such paths in different ways, so use an unambiguous path";
     Refusal::new(Cause::Malformed, format!("the path {problem}"), remedy)
 }
 
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_spelling_of_a_path_becomes_the_same() {
+    fn equivalent_paths_have_one_normal_form() {
         for (written, normal) in [
             ("/", "/"),
             ("//admin///users", "/admin/users"),
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_servers_read_differently_is_refused() {
+    fn an_ambiguous_path_is_refused() {
         let long = "/a".repeat(MAX_BYTES);
         for written in [
             "*",

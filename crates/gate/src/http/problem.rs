@@ -1,4 +1,4 @@
-//! Refusals as problem documents (RFC 9457), with the fields that those of the cluster have.
+//! Converts refusals to problem documents (RFC 9457), with the same fields as the cluster's errors.
 
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::json;
@@ -28,7 +28,7 @@ pub fn refused(refusal: &Refusal) -> Response<Body> {
     response
 }
 
-/// The upstream may have acted on the request, so nothing invites the caller to repeat it.
+/// Has no `Retry-After`, because the upstream may already have executed the request.
 pub(super) fn bad_gateway(refusal: &Refusal) -> Response<Body> {
     problem(StatusCode::BAD_GATEWAY, "upstream_failed", refusal)
 }

@@ -1,4 +1,4 @@
-//! What a caller shows to be let in.
+//! Extracts a caller's password, token or client certificate from a request.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -13,25 +13,25 @@ use crate::{Cause, Refusal, config::Callers, session::Proof};
 const AUTHORIZATION: &str = "authorization";
 const TASK: &str = "revolve-task";
 
-/// The proof and the task. Takes them out of the headers, so that nothing behind this sees them.
+/// Returns the proof and the task name. Removes their headers, so that later handlers cannot see them.
 pub(super) fn take(
     headers: &mut HeaderMap,
     password_header: Option<&str>,
     callers: &Callers,
     chain: &[CertificateDer<'static>],
 ) -> Result<(Proof, String), Refusal> {
-    let named = password_header.map(|name| only(headers, name)).transpose()?.flatten();
+    let from_password_header = password_header.map(|name| only(headers, name)).transpose()?.flatten();
     let authorization = only(headers, AUTHORIZATION)?;
-    let secret = named.or_else(|| with_scheme(authorization?, "bearer"));
-    let shown = match callers {
+    let secret = from_password_header.or_else(|| with_scheme(authorization?, "bearer"));
+    let proof_and_task = match callers {
         Callers::Password { username, password } => {
             let password = password.expose_secret();
             let basic = || STANDARD.decode(with_scheme(authorization?, "basic")?).ok();
-            let is_right = match secret {
+            let is_valid = match secret {
                 Some(secret) => same(secret.as_bytes(), password),
                 None => basic().is_some_and(|pair| is_login(&pair, username, password)),
             };
-            if !is_right {
+            if !is_valid {
                 let remedy = "send the listener's fixed password as Basic or Bearer";
                 return Err(Refusal::new(Cause::Unproven, "the password is missing or wrong", remedy));
             }
@@ -43,7 +43,11 @@ pub(super) fn take(
                 None if !chain.is_empty() => Proof::Certificate(chain.to_vec()),
                 None => {
                     let remedy = "send a token as `Authorization: Bearer`";
-                    return Err(Refusal::new(Cause::Unproven, "the request shows no proof", remedy));
+                    return Err(Refusal::new(
+                        Cause::Unproven,
+                        "the request has no token or client certificate",
+                        remedy,
+                    ));
                 }
             };
             (proof, only(headers, TASK)?.unwrap_or_default().to_owned())
@@ -52,23 +56,23 @@ pub(super) fn take(
     for name in [AUTHORIZATION, "proxy-authorization", TASK].into_iter().chain(password_header) {
         headers.remove(name);
     }
-    Ok(shown)
+    Ok(proof_and_task)
 }
 
 fn with_scheme<'a>(authorization: &'a str, scheme: &str) -> Option<&'a str> {
-    let (named, rest) = authorization.split_once(' ')?;
-    Some(rest.trim_start()).filter(|rest| named.eq_ignore_ascii_case(scheme) && !rest.is_empty())
+    let (actual_scheme, rest) = authorization.split_once(' ')?;
+    Some(rest.trim_start()).filter(|rest| actual_scheme.eq_ignore_ascii_case(scheme) && !rest.is_empty())
 }
 
-/// Without a user name in the configuration, any does.
+/// Checks a `user:password` pair. If no user name is configured, any is accepted.
 fn is_login(pair: &[u8], username: &str, password: &str) -> bool {
     let Some(colon) = memchr::memchr(b':', pair) else { return false };
     same(&pair[colon + 1..], password) & (username.is_empty() | same(&pair[..colon], username))
 }
 
-/// Compares hashes, so that the time tells neither the content nor the length.
-fn same(shown: &[u8], known: &str) -> bool {
-    verify_slices_are_equal(&Sha256::digest(shown), &Sha256::digest(known)).is_ok()
+/// Compares hashes in constant time, so that timing reveals neither the content nor the length.
+fn same(provided: &[u8], expected: &str) -> bool {
+    verify_slices_are_equal(&Sha256::digest(provided), &Sha256::digest(expected)).is_ok()
 }
 
 #[cfg(test)]
@@ -76,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fixed_password_counts_in_three_places_and_is_taken_out() {
+    fn a_fixed_password_is_accepted_in_three_forms_and_removed() {
         let callers = Callers::Password { username: "app".into(), password: "o:ld".to_owned().into() };
         let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
         for (name, value, is_right) in [

@@ -1,4 +1,4 @@
-//! One request: it is judged, gets the secret, and goes to the upstream.
+//! Handles one HTTP request: authorizes it, adds the secret, and forwards it to the upstream.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,9 +29,9 @@ use crate::{
     session::{Login, Session},
 };
 
-/// A body of a known length up to this is kept, so that its request can be repeated with a newer login.
+/// A request body of known length up to this size is buffered, so that the request can be retried with a newer login.
 const KEPT_BYTES: u64 = 64 << 10;
-/// How long a 401 is held back. The target may have a new password a moment before the gate hears of it.
+/// How long a 401 waits for a newer login. The target's password may change just before the gate is notified.
 const NEWER_LOGIN_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) struct Proxy {
@@ -39,18 +39,19 @@ pub(super) struct Proxy {
     headers: Headers,
     upstream_origins: Vec<String>,
     allow_encoded_slashes: bool,
-    /// Callers with a proof of their own must not learn the secret. One with the fixed password is the secret's application.
+    /// Callers with their own proof must not learn the secret. A caller with the fixed password is the application that
+    /// the secret belongs to.
     must_be_masked: bool,
     rotates: bool,
     literals: bool,
 }
 
-/// A request as the upstream gets it, but for the secret.
+/// The head of the upstream request, before the secret is added.
 struct Head {
     method: Method,
     url: Uri,
     headers: HeaderMap,
-    /// What the caller has requested, if `headers` ask for more.
+    /// The range that the caller requested, if `headers` request a wider one.
     range: Option<ByteRange>,
 }
 
@@ -60,7 +61,7 @@ enum Payload {
     Stream(Incoming, Box<BodyFilter>),
 }
 
-/// How a request ends without the upstream's answer.
+/// Why the caller does not get the upstream's response.
 enum Failure {
     Refused(Refusal),
     Cut(Refusal),
@@ -151,7 +152,7 @@ impl Proxy {
                 Payload::Whole { body, counted_bytes: filter.passed_bytes() }
             }
             Transfer::Streamed(body, filter) => {
-                // A length that is known to be too much gets a refusal instead of half a response.
+                // If the length is known to exceed the byte limit, refuse now instead of sending half a response.
                 let length = response
                     .headers
                     .get(header::CONTENT_LENGTH)
@@ -200,14 +201,14 @@ impl Proxy {
             Some(length) => drop(headers.insert(header::CONTENT_LENGTH, length.into())),
             None => drop(headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))),
         }
-        // A server that expects no body here would read it as the start of the next request, which nobody has judged.
+        // A server that expects no body here would parse it as the next request, which has not been authorized.
         if length != Some(0) && ![Method::POST, Method::PUT, Method::PATCH].contains(&parts.method) {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         Ok(Head { method: parts.method.clone(), url: self.upstream.url(target), headers, range })
     }
 
-    /// A 401 says that the request was not carried out, so it may be repeated once there is a newer login.
+    /// Sends the request. A 401 means that it was not executed, so it is safe to retry once with a newer login.
     async fn ask(
         &self,
         exchange: &Exchange,
@@ -215,20 +216,20 @@ impl Proxy {
         body: Incoming,
     ) -> Result<(Response<Incoming>, Option<Login>), Failure> {
         let session = &exchange.session;
-        let (kept, body) = if body.size_hint().exact().is_some_and(|length| length <= KEPT_BYTES) {
-            let kept = exchange.unless_cut(None, read(body)).await.flatten()?;
-            (Some(kept.clone()), full(kept))
+        let (buffered, body) = if body.size_hint().exact().is_some_and(|length| length <= KEPT_BYTES) {
+            let buffered = exchange.unless_cut(None, read(body)).await.flatten()?;
+            (Some(buffered.clone()), full(buffered))
         } else {
             (None, exchange.upload(body))
         };
         let login = exchange.unless_cut(None, session.login()).await.flatten()?;
         let response = self.send(exchange, head, login.as_ref(), body).await?;
-        let may_repeat = self.rotates && response.status() == StatusCode::UNAUTHORIZED;
-        if may_repeat && let (Some(kept), Some(old)) = (kept, &login) {
+        let may_retry = self.rotates && response.status() == StatusCode::UNAUTHORIZED;
+        if may_retry && let (Some(buffered), Some(old)) = (buffered, &login) {
             let newer = timeout(NEWER_LOGIN_WITHIN, session.login_after(old));
             if let Ok(Ok(newer)) = exchange.unless_cut(None, newer).await.map_err(Failure::Cut)? {
                 drop((response, login));
-                return Ok((self.send(exchange, head, Some(&newer), full(kept)).await?, Some(newer)));
+                return Ok((self.send(exchange, head, Some(&newer), full(buffered)).await?, Some(newer)));
             }
         }
         Ok((response, login))
@@ -251,10 +252,10 @@ impl Proxy {
         let sending = unless_silent(SILENCE, &exchange.upload_progress, self.upstream.send(request));
         let sent = exchange.unless_cut(login, sending).await;
         let response =
-            sent.map_err(Failure::Cut)?.ok_or_else(|| failed("the upstream did not answer in time"))?;
+            sent.map_err(Failure::Cut)?.ok_or_else(|| failed("the upstream did not respond in time"))?;
         let response = response.map_err(Failure::Upstream)?;
         if response.status().is_informational() {
-            return Err(failed("the upstream changed to another protocol"));
+            return Err(failed("the upstream switched to another protocol"));
         }
         Ok(response)
     }
@@ -265,7 +266,7 @@ async fn read_filtered(body: Incoming, filter: &mut BodyFilter) -> Result<Bytes,
     let Ok(Ok(collected)) = timeout(SILENCE, body.collect()).await else {
         return Err(Refusal::new(
             Cause::Unavailable,
-            "the upstream's response broke off",
+            "the upstream's response was interrupted",
             "check the upstream",
         ));
     };
@@ -277,8 +278,6 @@ async fn read_filtered(body: Incoming, filter: &mut BodyFilter) -> Result<Bytes,
 async fn read(body: Incoming) -> Result<Bytes, Refusal> {
     match timeout(STALL, body.collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(_)) | Err(_) => {
-            Err(Refusal::new(Cause::Malformed, "the request's body did not arrive whole", ""))
-        }
+        Ok(Err(_)) | Err(_) => Err(Refusal::new(Cause::Malformed, "the request body is incomplete", "")),
     }
 }

@@ -1,12 +1,13 @@
-//! Byte ranges for callers that must not learn the secret. A range could end in the middle of a secret, where the mask would not
-//! recognize it. So the gate requests a margin on both sides, masks the whole, and passes on the requested part.
+//! Byte ranges for callers that must not learn the secret. A range could end in the middle of a secret, where the mask
+//! would not recognize it. The gate therefore requests a margin on both sides, masks the wider range, and forwards
+//! only the requested part.
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 use crate::{Cause, Refusal};
 
 const MARGIN_BYTES: u64 = 8 << 10;
-/// Azure's clients send the second, which takes precedence.
+/// Azure clients send `x-ms-range`, which takes precedence.
 const RANGE_HEADERS: [&str; 2] = ["range", "x-ms-range"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,9 +24,10 @@ pub(super) struct RangeExcerpt {
 }
 
 impl ByteRange {
-    /// Adds the margins to a request, and returns the range that the caller wants. Several ranges become a request for the whole.
+    /// Adds the margins to a request, and returns the range that the caller requested. A request for several ranges
+    /// becomes a request for the whole resource.
     pub(super) fn widen(headers: &mut HeaderMap) -> Option<Self> {
-        let mut wanted = None;
+        let mut requested = None;
         for name in RANGE_HEADERS {
             let Some(ranges) = in_bytes(headers, name) else { continue };
             let Some(range) = ranges.strip_prefix('=').and_then(Self::parse) else {
@@ -41,12 +43,13 @@ impl ByteRange {
             };
             headers.insert(name, header_value(wider));
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-            wanted = Some(range);
+            requested = Some(range);
         }
-        wanted
+        requested
     }
 
-    /// Makes the headers of a partial response describe this range. Returns `None` if the range begins after the end.
+    /// Rewrites the headers of a partial response to describe this range. Returns `None` if the range starts past the
+    /// end of the resource.
     pub(super) fn narrow(self, headers: &mut HeaderMap) -> Result<Option<RangeExcerpt>, Refusal> {
         let (start, end, total) = content_range(headers).ok_or_else(unmaskable)?;
         let (first, last) = match self {
@@ -86,7 +89,7 @@ impl ByteRange {
     }
 }
 
-/// Whether the body is a part of a sequence of bytes. Some APIs also use ranges for pages of items.
+/// Whether the response holds a byte range. Some APIs also use ranges to paginate items.
 pub(super) fn is_partial(status: StatusCode, headers: &HeaderMap) -> bool {
     let has_items =
         headers.contains_key(header::CONTENT_RANGE) && in_bytes(headers, "content-range").is_none();
@@ -98,24 +101,24 @@ pub(super) fn unmaskable() -> Refusal {
     Refusal::new(
         Cause::Unavailable,
         message,
-        "request the whole, or one range with `Range: bytes=FIRST-LAST`",
+        "request the whole resource, or one range with `Range: bytes=FIRST-LAST`",
     )
 }
 
-/// The first and last byte of a partial response, and the length of the whole.
+/// Parses `Content-Range` into the first byte, the last byte and the total length.
 fn content_range(headers: &HeaderMap) -> Option<(u64, u64, Option<u64>)> {
     let (range, total) = in_bytes(headers, "content-range")?.split_once('/')?;
     let ByteRange::From { first, last: Some(last) } = ByteRange::parse(range)? else { return None };
     Some((first, last, total.parse().ok()))
 }
 
-/// What follows the unit in a header, if the unit is bytes.
+/// Returns the rest of a header's value if it starts with the unit `bytes`.
 fn in_bytes<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let (unit, rest) = headers.get(name)?.to_str().ok()?.split_at_checked("bytes".len())?;
     unit.eq_ignore_ascii_case("bytes").then_some(rest)
 }
 
-/// Many servers read offsets as signed numbers.
+/// Saturates at `i64::MAX`, because many servers parse offsets as signed numbers.
 fn add_margin(offset: u64) -> u64 {
     offset.saturating_add(MARGIN_BYTES).min(u64::MAX >> 1)
 }
@@ -128,7 +131,7 @@ fn header_value(text: String) -> HeaderValue {
 mod tests {
     use super::*;
 
-    /// The range that the upstream gets, and what the caller gets of a response with this `Content-Range`.
+    /// Returns the range sent to the upstream, and what the caller receives of a response with this `Content-Range`.
     fn exchange(
         range: &str,
         content_range: &str,
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_without_its_margins_is_not_passed_on() {
+    fn a_partial_response_without_margins_is_refused() {
         for sent in ["9000-20000/50000", "808-9009/50000", "0-3/50000", "garbage"] {
             assert_eq!(exchange("9000-9009", sent).1, Err(unmaskable()), "{sent}");
         }

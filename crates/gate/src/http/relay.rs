@@ -1,4 +1,4 @@
-//! A request that is under way: its bodies stream, it can be cut, and it goes on record however it ends.
+//! An HTTP request in flight. Streams its bodies, aborts it when access is lost, and records it however it ends.
 
 use std::{
     future::pending,
@@ -32,19 +32,19 @@ use crate::{
     session::{Login, Session},
 };
 
-/// How long the upstream may be silent, before its answer and within it.
+/// How long the upstream may send nothing, before or during its response.
 pub(super) const SILENCE: Duration = Duration::from_secs(600);
-/// How long the last word of a stream waits for its continuation, which could make it a secret.
+/// How long the end of a stream is held back in case the next chunk completes a secret.
 const PAUSE: Duration = Duration::from_millis(50);
 const CALLER_LEFT: &str = "the caller left";
 const RECORDED_BYTES: usize = 4200;
 
 pub(super) struct Exchange {
     pub session: Session,
-    /// Notified for each chunk of the request's body that the upstream takes.
+    /// Notified each time the upstream accepts a chunk of the request body.
     pub upload_progress: Arc<Notify>,
     method: String,
-    /// As the upstream gets it.
+    /// The path that is sent to the upstream.
     path: String,
     query: Option<String>,
     /// Why a policy could not tell what the request does.
@@ -58,7 +58,7 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// From here on no change of the rules is missed.
+    /// Subscribes to the rules, so that no later change is missed.
     pub(super) fn begin(
         session: Session,
         request: &Parts,
@@ -86,7 +86,7 @@ impl Exchange {
         (self.outcome, self.bytes) = (Some(outcome), bytes);
     }
 
-    /// Asks the policies, and returns the path that the upstream gets.
+    /// Evaluates the policies, and returns the path to send to the upstream.
     pub(super) fn authorize(&mut self) -> Result<&str, Refusal> {
         if let Some(normal) = self.normal_path()? {
             self.path = normal;
@@ -100,7 +100,8 @@ impl Exchange {
         is_read.then(|| path::normalise(&self.path, self.allow_encoded_slashes)).transpose()
     }
 
-    /// A path that was sent before a policy read it may not be normal. Both spellings must then be allowed.
+    /// A request that was forwarded before any policy read the path may have an unnormalized path. Both forms must then
+    /// be allowed.
     fn check_policies(&self) -> Result<(), Refusal> {
         if let Some(refusal) = &self.ambiguity
             && self.session.policy_reads(Action::Request, &["method", "path"])
@@ -112,7 +113,7 @@ impl Exchange {
         paths.try_for_each(|path| self.session.judge(&Request::Http { method: &self.method, path }))
     }
 
-    /// Does `work`, unless the session or the login ends first, or new rules forbid the request.
+    /// Runs `work`, and aborts it if the session or the login ends, or if new rules forbid the request.
     pub(super) async fn unless_cut<T>(
         &self,
         login: Option<&Login>,
@@ -142,23 +143,25 @@ impl Exchange {
         }
     }
 
-    /// The caller's body for the upstream. It fails when the exchange is over, so that a part never looks like the whole.
+    /// Streams the request body to the upstream. The stream fails when the exchange is dropped, so that a truncated
+    /// body never looks complete.
     pub(super) fn upload(&self, body: Incoming) -> Body {
         let state = (body, self.over.clone(), Arc::clone(&self.upload_progress));
         let chunks = stream::try_unfold(state, |(mut body, over, progress)| async move {
             let chunk = over.run_until_cancelled(timeout(STALL, next_chunk(&mut body))).await;
             let chunk =
-                chunk.ok_or("the request was cut")?.map_err(|_| "the caller's body has stalled")??;
+                chunk.ok_or("the request was aborted")?.map_err(|_| "the caller's body has stalled")??;
             progress.notify_one();
             Ok::<_, BodyError>(chunk.map(|chunk| (Frame::data(chunk), (body, over, progress))))
         });
         StreamBody::new(chunks).boxed_unsync()
     }
 
-    /// The upstream's body for the caller. A task of its own moves it, so a caller that stops reading is cut all the same.
+    /// Streams the response body to the caller. A separate task drives the stream, so that it can be aborted even if
+    /// the caller stops reading.
     pub(super) fn download(
         self,
-        whole: Outcome,
+        outcome: Outcome,
         body: Incoming,
         login: Option<Login>,
         filter: BodyFilter,
@@ -166,13 +169,13 @@ impl Exchange {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut bytes = 0;
-            let moved =
+            let result =
                 self.unless_cut(login.as_ref(), pump(&self.session, body, filter, &sender, &mut bytes)).await;
-            self.end(moved.flatten().map_or_else(|cut| Outcome::Cut(cut.message), |()| whole), bytes);
+            self.end(result.flatten().map_or_else(|cut| Outcome::Cut(cut.message), |()| outcome), bytes);
         });
         let chunks = stream::try_unfold(Some(receiver), |receiver| async move {
             let Some(mut receiver) = receiver else { return Ok::<_, BodyError>(None) };
-            let Piece { bytes, is_last } = receiver.recv().await.ok_or("the answer was cut")?;
+            let Piece { bytes, is_last } = receiver.recv().await.ok_or("the response was aborted")?;
             Ok(Some((Frame::data(bytes), (!is_last).then_some(receiver))))
         });
         StreamBody::new(chunks).boxed_unsync()
@@ -197,7 +200,7 @@ impl Drop for Exchange {
     }
 }
 
-/// Does `work`, unless `limit` passes without any `progress`.
+/// Runs `work`. Returns `None` if `limit` passes without a notification on `progress`.
 pub(super) async fn unless_silent<T>(
     limit: Duration,
     progress: &Notify,
@@ -231,8 +234,8 @@ async fn pump(
             () = caller.closed() => return Err(broken(CALLER_LEFT)),
             () = sleep_until(pause_at), if !is_flushed => (Bytes::new(), Next::Pause),
             chunk = timeout(SILENCE, next_chunk(&mut body)) => {
-                let chunk = chunk.map_err(|_| broken("the upstream fell silent"))?;
-                let chunk = chunk.map_err(|_| broken("the upstream broke off"))?;
+                let chunk = chunk.map_err(|_| broken("the upstream stopped sending data"))?;
+                let chunk = chunk.map_err(|_| broken("the upstream's response was interrupted"))?;
                 let next = if chunk.is_none() || body.is_end_stream() { Next::End } else { Next::More };
                 (chunk.unwrap_or_default(), next)
             }
@@ -254,7 +257,7 @@ async fn pump(
     }
 }
 
-/// Trailers are dropped: they are headers that nobody has looked at.
+/// Drops trailers, because they have not been filtered as the headers have.
 async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, hyper::Error> {
     while let Some(frame) = body.frame().await {
         if let Ok(chunk) = frame?.into_data() {

@@ -1,4 +1,4 @@
-//! Turns the upstream's response into the caller's.
+//! Converts the upstream's response into the response for the caller.
 
 use http::{HeaderMap, Response, StatusCode, header};
 use http_body::Body as _;
@@ -14,17 +14,17 @@ use super::{
 };
 use crate::{Cause, Refusal};
 
-/// A body of a known length up to this is read whole if the gate may have to change it, so that the length stays known.
+/// A body of known length up to this size is buffered if the gate may modify it, so that it keeps a `Content-Length`.
 const BUFFERED_BYTES: u64 = 1 << 20;
 const CHECKSUM_HEADERS: [&str; 4] = ["content-digest", "content-md5", "digest", "repr-digest"];
 
-/// What the request has determined about its response.
+/// How to process the response to one request.
 pub(super) struct ResponseRules<'a> {
     pub mask: Mask,
     /// The caller must not learn the secret, so a body in which the mask could miss it is refused.
     pub must_be_masked: bool,
     pub has_byte_limit: bool,
-    /// What the caller has requested, if the upstream was asked for more.
+    /// The range that the caller requested, if the gate requested a wider one from the upstream.
     pub range: Option<ByteRange>,
     pub links: LinkRewriter<'a>,
 }
@@ -58,7 +58,7 @@ impl ResponseRules<'_> {
             _ if body.is_end_stream() || status != head.status => Transfer::Empty,
             None if self.must_be_masked => {
                 let message = "the upstream's response is compressed in a way that the gate cannot mask";
-                let remedy = "request the whole, and have the upstream use gzip or no compression";
+                let remedy = "request the whole resource, and have the upstream use gzip or no compression";
                 return Err(Refusal::new(Cause::Unavailable, message, remedy));
             }
             None => Transfer::Streamed(
@@ -83,7 +83,7 @@ impl ResponseRules<'_> {
     }
 }
 
-/// For a body that differs from the upstream's.
+/// Removes the checksum headers, which are wrong once the body has been modified.
 pub(super) fn remove_checksums(headers: &mut HeaderMap) {
     for name in CHECKSUM_HEADERS {
         headers.remove(name);
@@ -95,13 +95,14 @@ fn is_json(headers: &HeaderMap) -> bool {
     media_type == "application/json" || media_type.ends_with("+json")
 }
 
-/// A stored file keeps its bytes, because checksums and resumed downloads depend on them.
+/// Whether the response is a stored file. Links in files are not rewritten, because checksums and resumed downloads
+/// depend on the exact bytes.
 fn is_file(headers: &HeaderMap) -> bool {
     first_word(headers, "accept-ranges") == "bytes"
         || first_word(headers, "content-disposition") == "attachment"
 }
 
-/// A header's value in lower case, without its parameters.
+/// Returns a header's value in lowercase, without its parameters.
 fn first_word(headers: &HeaderMap, name: &str) -> String {
     let value = headers.get(name).and_then(|value| value.as_bytes().split(|byte| *byte == b';').next());
     String::from_utf8_lossy(value.unwrap_or_default()).trim().to_ascii_lowercase()

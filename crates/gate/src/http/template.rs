@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use secrecy::ExposeSecret as _;
 use serde::Deserialize;
 
-use super::{Mask, forwarded};
+use super::{HeaderSettingsError, LoginTemplateError, Mask, MissingFieldError, forwarded};
 use crate::{
     Cause, Refusal,
     config::{Listener, LoginSource},
@@ -18,9 +18,10 @@ use crate::{
 pub struct Headers(Vec<(HeaderName, String)>);
 
 impl Headers {
-    pub fn check(&self, listener: &Listener) -> Result<(), String> {
+    pub fn check(&self, listener: &Listener) -> Result<(), HeaderSettingsError> {
         self.0.iter().try_for_each(|(name, template)| {
-            check_template(template, listener).map_err(|problem| format!("`{name}` {problem}"))
+            check_template(template, listener)
+                .map_err(|error| HeaderSettingsError::InvalidTemplate { name: name.clone(), error })
         })
     }
 
@@ -33,14 +34,16 @@ impl Headers {
         self.0.iter().map(|(name, _)| name)
     }
 
-    /// The values are marked as sensitive, so `Debug` hides them.
+    /// Fills in the placeholders. The values are marked as sensitive, so `Debug` hides them.
     pub fn fill(&self, login: Option<&Login>) -> Result<HeaderMap, Refusal> {
         let filled = self.0.iter().map(|(name, template)| {
             let value = match login {
                 Some(login) => {
-                    let named =
-                        |why: Refusal| Refusal { message: format!("`headers`: `{name}`: {why}"), ..why };
-                    HeaderValue::from_str(login.fill(template).map_err(named)?.expose_secret())
+                    let with_header_name = |refusal: Refusal| Refusal {
+                        message: format!("`headers`: `{name}`: {refusal}"),
+                        ..refusal
+                    };
+                    HeaderValue::from_str(login.fill(template).map_err(with_header_name)?.expose_secret())
                 }
                 None => HeaderValue::from_str(template),
             };
@@ -58,7 +61,7 @@ impl Headers {
         filled.collect()
     }
 
-    /// Hides what `fill` puts in.
+    /// Returns a mask for the secrets that [`Self::fill`] inserts.
     pub fn mask(&self, login: Option<&Login>) -> Result<Mask, Refusal> {
         let templates = self.0.iter().map(|(_, template)| template.as_str());
         login.map_or_else(|| Ok(Mask::default()), |login| Mask::of(login, templates))
@@ -66,20 +69,21 @@ impl Headers {
 }
 
 impl TryFrom<BTreeMap<String, String>> for Headers {
-    type Error = String;
+    type Error = HeaderSettingsError;
 
-    fn try_from(written: BTreeMap<String, String>) -> Result<Self, String> {
+    fn try_from(templates: BTreeMap<String, String>) -> Result<Self, HeaderSettingsError> {
         let mut headers = Vec::new();
-        for (name, template) in written {
-            let name = HeaderName::try_from(&name).map_err(|_| format!("`{name}` is no name of a header"))?;
+        for (name, template) in templates {
+            let name =
+                HeaderName::try_from(&name).map_err(|_| HeaderSettingsError::InvalidName(name.clone()))?;
             if forwarded::is_of_the_connection(name.as_str()) {
-                return Err(format!("header `{name}` belongs to the connection and cannot be set"));
+                return Err(HeaderSettingsError::ConnectionHeader(name));
             }
             if headers.iter().any(|(other, _)| *other == name) {
-                return Err(format!("header `{name}` is there twice"));
+                return Err(HeaderSettingsError::Duplicate(name));
             }
             if HeaderValue::from_str(&template).is_err() {
-                return Err(format!("header `{name}` has a line break or another control character"));
+                return Err(HeaderSettingsError::ControlCharacter(name));
             }
             headers.push((name, template));
         }
@@ -87,17 +91,17 @@ impl TryFrom<BTreeMap<String, String>> for Headers {
     }
 }
 
-/// Somebody may have written a secret into a value.
+/// Omits the values, which may contain a literal secret.
 impl fmt::Debug for Headers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.names()).finish()
     }
 }
 
-/// Checks what can be known without a login. The problem reads as a sentence after the template's name.
-pub fn check_template(template: &str, listener: &Listener) -> Result<(), String> {
+/// Validates a template as far as is possible without a login.
+pub fn check_template(template: &str, listener: &Listener) -> Result<(), LoginTemplateError> {
     if !fields(template)?.is_empty() && !has_login(listener) {
-        return Err("has a placeholder, but the listener has neither `credential` nor `lease`".into());
+        return Err(LoginTemplateError::NoLogin);
     }
     Ok(())
 }
@@ -106,17 +110,17 @@ pub(super) const fn has_login(listener: &Listener) -> bool {
     !matches!(listener.login, LoginSource::None)
 }
 
-/// The fields that a template names.
-pub(super) fn fields(template: &str) -> Result<Vec<String>, String> {
+/// Returns the login fields that a template refers to.
+pub(super) fn fields(template: &str) -> Result<Vec<String>, LoginTemplateError> {
     let fields = RefCell::new(Vec::new());
-    let note = |field: &str| {
+    let collect = |field: &str| {
         if field.is_empty() || field.contains('{') {
-            return Err("a placeholder is without a field; write one such as `{{password}}`".to_owned());
+            return Err(MissingFieldError);
         }
         fields.borrow_mut().push(field.to_owned());
         Ok(String::new())
     };
-    api::placeholder::fill(template, note).map_err(|problem| format!("is wrong: {problem}"))?;
+    api::placeholder::fill(template, collect).map_err(LoginTemplateError::Syntax)?;
     Ok(fields.into_inner())
 }
 
@@ -125,14 +129,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_template_names_its_fields_or_its_mistake() {
+    fn a_template_yields_its_fields_or_a_syntax_error() {
         assert_eq!(fields("Key {{username}}:{{ password | url }}").unwrap(), ["username", "password"]);
         for (template, problem) in [
             ("{{password", "without `}}`"),
-            ("{{}}", "without a field"),
+            ("{{}}", "no field name"),
             ("{{password|hex}}", "`hex` is not known"),
         ] {
-            assert!(fields(template).unwrap_err().contains(problem), "{template}");
+            assert!(fields(template).unwrap_err().to_string().contains(problem), "{template}");
         }
     }
 
@@ -140,7 +144,7 @@ mod tests {
     fn headers_that_would_change_the_message_are_refused_and_values_are_not_shown() {
         let read = |pairs: &[(&str, &str)]| {
             let written = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            Headers::try_from(written.collect::<BTreeMap<_, _>>())
+            Headers::try_from(written.collect::<BTreeMap<_, _>>()).map_err(|error| error.to_string())
         };
         assert!(read(&[("Content-Length", "0")]).unwrap_err().contains("connection"));
         assert!(read(&[("X-Key", "a\r\nX-More: b")]).unwrap_err().contains("line break"));

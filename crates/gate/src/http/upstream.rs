@@ -1,4 +1,4 @@
-//! The one server that a listener's requests go to. Redirects are not followed.
+//! The HTTP client for a listener's single upstream. It does not follow redirects.
 
 use std::{error::Error, time::Duration};
 
@@ -10,11 +10,11 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 
-use super::{Body, Settings, front::address_of};
+use super::{Body, HttpSettingsError, Settings, UpstreamUrlError, front::address_of};
 use crate::{Cause, Refusal, config::Listener, session::upstream_tls};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// Shorter than common servers keep an idle connection, so that a request seldom meets one that is closing.
+/// Shorter than the idle timeout of common servers, so that a request rarely picks a connection that is closing.
 const KEEP_IDLE: Duration = Duration::from_secs(4);
 const IDLE_CONNECTIONS: usize = 64;
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -29,32 +29,27 @@ enum Pool {
     Tls(Client<HttpsConnector<HttpConnector>, Body>),
 }
 
-/// Checks a URL to which secrets are sent. The problem reads as a sentence after the field's name.
-pub fn check_url(text: &str, insecure_plaintext: bool) -> Result<Uri, String> {
+/// Validates a URL to which secrets will be sent.
+pub fn check_url(text: &str, insecure_plaintext: bool) -> Result<Uri, UpstreamUrlError> {
     let url = text.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
-    let url = url.ok_or("must be a URL that begins with `https://` or `http://`")?;
+    let url = url.ok_or(UpstreamUrlError::NotHttp)?;
     if url.authority().is_some_and(|authority| authority.as_str().contains('@')) {
-        return Err("has a login in it; put that into `headers`".into());
+        return Err(UpstreamUrlError::ContainsLogin);
     }
     let host = url.host().unwrap_or_default();
-    let is_here = host == "localhost" || address_of(host).is_some_and(|address| address.is_loopback());
-    if url.scheme_str() == Some("http") && !is_here && !insecure_plaintext {
-        return Err(
-            "would get the secret without TLS; use `https://`, or set `insecurePlaintext: true` beside it"
-                .into(),
-        );
+    let is_local = host == "localhost" || address_of(host).is_some_and(|address| address.is_loopback());
+    if url.scheme_str() == Some("http") && !is_local && !insecure_plaintext {
+        return Err(UpstreamUrlError::Plaintext);
     }
     Ok(url)
 }
 
 impl Upstream {
-    pub(super) fn new(settings: &Settings) -> Result<Self, String> {
+    pub(super) fn new(settings: &Settings) -> Result<Self, HttpSettingsError> {
         let url = check_url(&settings.upstream, settings.insecure_plaintext)
-            .map_err(|problem| format!("`http.upstream` {problem}"))?;
+            .map_err(HttpSettingsError::InvalidUpstream)?;
         if url.path() != "/" || url.query().is_some() {
-            return Err(
-                "`http.upstream` has a path or query; leave it out, callers send the whole path".into()
-            );
+            return Err(HttpSettingsError::UpstreamWithPath);
         }
         let mut connector = HttpConnector::new();
         connector.enforce_http(false);
@@ -67,11 +62,10 @@ impl Upstream {
             .pool_idle_timeout(KEEP_IDLE)
             .pool_max_idle_per_host(IDLE_CONNECTIONS);
         let pool = if url.scheme_str() == Some("https") {
-            let tls = upstream_tls(settings.cacert.as_deref())
-                .map_err(|problem| format!("`http.cacert`: {problem}"))?;
+            let tls = upstream_tls(settings.cacert.as_deref()).map_err(HttpSettingsError::InvalidCacert)?;
             Pool::Tls(builder.build(HttpsConnector::from((connector, tls))))
         } else if settings.cacert.is_some() {
-            return Err("`http.cacert` needs an `http.upstream` that begins with `https://`".into());
+            return Err(HttpSettingsError::CacertWithoutTls);
         } else {
             Pool::Plain(builder.build(connector))
         };
@@ -88,7 +82,7 @@ impl Upstream {
         Uri::from_parts(parts).expect("the upstream's URL has a scheme and a host")
     }
 
-    /// The spellings of its origin, with and without a default port.
+    /// Returns the upstream's origin with an explicit port, and also without one if the port is the default.
     pub(super) fn origins(&self) -> Vec<String> {
         let (scheme, host) = (self.url.scheme_str().unwrap_or_default(), self.url.host().unwrap_or_default());
         let mut origins = vec![format!("{scheme}://{host}:{}", self.port())];
@@ -114,9 +108,9 @@ impl Upstream {
         sent.await.map_err(|error| {
             let first: &(dyn Error + 'static) = &error;
             let cause = std::iter::successors(Some(first), |error| (*error).source()).last().unwrap_or(first);
-            let what = if error.is_connect() { "cannot be reached" } else { "did not answer" };
+            let problem = if error.is_connect() { "cannot be reached" } else { "did not respond" };
             let remedy = "check the upstream, and the listener's `http.upstream` and `http.cacert`";
-            Refusal::new(Cause::Unavailable, format!("the upstream {what}: {cause}"), remedy)
+            Refusal::new(Cause::Unavailable, format!("the upstream {problem}: {cause}"), remedy)
         })
     }
 }
@@ -126,13 +120,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_leaves_this_machine_only_over_tls_unless_that_is_waived() {
+    fn a_remote_upstream_needs_tls_unless_plaintext_is_allowed() {
         for url in ["https://api.example", "http://127.0.0.1:80", "http://[::1]", "http://localhost"] {
             assert!(check_url(url, false).is_ok(), "{url}");
         }
-        assert!(check_url("http://api.example", false).unwrap_err().contains("insecurePlaintext"));
+        assert!(
+            check_url("http://api.example", false).unwrap_err().to_string().contains("insecurePlaintext")
+        );
         assert!(check_url("http://api.example", true).is_ok());
-        assert!(!check_url("https://app:hidden@api.example", true).unwrap_err().contains("hidden"));
+        assert!(
+            !check_url("https://app:hidden@api.example", true).unwrap_err().to_string().contains("hidden")
+        );
         assert!(check_url("api.example:443", true).is_err());
     }
 }

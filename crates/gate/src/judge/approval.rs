@@ -1,4 +1,4 @@
-//! Asks the cluster for a person's approval of one MCP call.
+//! Requests a person's approval of one MCP call from the cluster.
 
 use api::v1::{ApprovalAnswer, AskApprovalRequest, AskApprovalResponse};
 use policy::APPROVAL_CALL_BYTES;
@@ -6,8 +6,8 @@ use policy::APPROVAL_CALL_BYTES;
 use super::policy_check::called;
 use crate::{Cause, Refusal, Request, session::Session};
 
-/// Returns who has approved the call, and uses the approval up. `whole_call` is all that the upstream will act on; it must be
-/// equal when the call is repeated, so it holds no request id or progress token.
+/// Returns the name of the approver, and consumes the approval. `whole_call` is everything that the upstream will act
+/// on. It must be identical when the call is repeated, so it must not contain a request id or progress token.
 pub async fn ask(session: &Session, request: &Request<'_>, whole_call: &str) -> Result<String, Refusal> {
     let Request::Mcp { method, name, .. } = *request else {
         return Err(Refusal::new(Cause::Forbidden, "only an MCP call can be approved", ""));
@@ -18,7 +18,7 @@ pub async fn ask(session: &Session, request: &Request<'_>, whole_call: &str) -> 
         Ok(()) => "this call needs a person's approval".to_owned(),
     };
     let caller = session.caller();
-    let asked = AskApprovalRequest {
+    let approval_request = AskApprovalRequest {
         identity: caller.identity.clone(),
         task: caller.task.clone(),
         listener: caller.listener.clone(),
@@ -26,13 +26,13 @@ pub async fn ask(session: &Session, request: &Request<'_>, whole_call: &str) -> 
         what: called(method, name),
         call: shown(whole_call, &rule)?,
     };
-    match session.client()?.ask_approval(asked).await {
+    match session.client()?.ask_approval(approval_request).await {
         Ok(response) => settle(response, &rule),
         Err(error) => Err(not_asked(&error, &rule)),
     }
 }
 
-/// The JSON in printable ASCII, so that nothing in it is invisible or looks like something else.
+/// Escapes the JSON to printable ASCII, so that the approver sees no invisible or look-alike characters.
 fn shown(call: &str, rule: &str) -> Result<String, Refusal> {
     let mut text = String::new();
     for unit in call.encode_utf16() {
@@ -41,7 +41,7 @@ fn shown(call: &str, rule: &str) -> Result<String, Refusal> {
             Ok(_) | Err(_) => text.push_str(&format!("\\u{unit:04x}")),
         }
         if text.len() > APPROVAL_CALL_BYTES {
-            let message = format!("{rule}, and it is too long to be shown to one");
+            let message = format!("{rule}, and the call is too long to show to an approver");
             let remedy =
                 format!("make smaller calls, of at most {APPROVAL_CALL_BYTES} bytes as indented JSON");
             return Err(Refusal::new(Cause::Forbidden, message, remedy));
@@ -60,7 +60,7 @@ fn settle(response: AskApprovalResponse, rule: &str) -> Result<String, Refusal> 
         ApprovalAnswer::Waiting | ApprovalAnswer::Unspecified => {
             let remedy =
                 format!("ask a person to run `revolve approval approve {id}`, then repeat exactly this call");
-            Err(Refusal::new(Cause::NeedsApproval, format!("{rule}; {id} waits for that"), remedy))
+            Err(Refusal::new(Cause::NeedsApproval, format!("{rule}; {id} is waiting for approval"), remedy))
         }
     }
 }
@@ -71,16 +71,16 @@ fn not_asked(error: &client::Error, rule: &str) -> Refusal {
             let cause = if refused.code == "too_many_approvals" { Cause::Limit } else { Cause::Forbidden };
             Refusal::new(
                 cause,
-                format!("{rule}, and none can be asked: {}", refused.message),
+                format!("{rule}, and the approval could not be requested: {}", refused.message),
                 &refused.remedy,
             )
         }
         None => {
-            // The error names the nodes, which are not the caller's business.
-            tracing::warn!(%error, "the cluster cannot be asked for an approval");
+            // The error names the cluster's nodes, so it is logged but not shown to the caller.
+            tracing::warn!(%error, "failed to request an approval from the cluster");
             Refusal::new(
                 Cause::Unavailable,
-                format!("{rule}, and the cluster does not answer"),
+                format!("{rule}, and the cluster does not respond"),
                 "repeat the call later",
             )
         }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_shown_in_ascii_and_reads_back_as_itself() {
+    fn a_call_is_escaped_to_ascii_and_round_trips() {
         let call = json!({ "to": "\u{430}dmin\u{202e}\u{7f}\u{1b}[2J\n😀", "n\u{200b}": [1, 2.5, null], "x": "\\u0041" });
         let text = shown(&call.to_string(), "").unwrap();
         assert!(text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n')), "{text}");
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_cannot_be_shown_whole_is_not_asked_for() {
+    fn a_call_that_is_too_long_to_show_is_refused() {
         assert!(shown(&"x".repeat(APPROVAL_CALL_BYTES), "").is_ok());
         let refusal = shown(&"x".repeat(APPROVAL_CALL_BYTES + 1), "").unwrap_err();
         assert_eq!(refusal.cause, Cause::Forbidden);

@@ -1,4 +1,4 @@
-//! Remembers verdicts on statements, because Cedar takes far longer than a short query does.
+//! Caches authorization decisions for statements, because Cedar takes far longer than a short query does.
 
 use std::{
     collections::HashMap,
@@ -7,9 +7,9 @@ use std::{
 
 use crate::Refusal;
 
-/// Sessions on different threads seldom wait for the same lock.
+/// Sharding keeps sessions on different threads from contending for one lock.
 const SHARDS: usize = 16;
-/// A full shard is emptied.
+/// A full shard is cleared.
 const VERDICTS_OF_SHARD: usize = 2_048;
 
 /// The session, the statement, and whether the statement's database is the default one, which can change.
@@ -24,19 +24,19 @@ struct Verdict {
 pub(super) struct Verdicts([Mutex<HashMap<Key, Verdict>>; SHARDS]);
 
 impl Verdicts {
-    /// A verdict holds only for the `second` of which it is.
+    /// Returns the cached decision, or computes it. A decision is valid only during the `second` in which it was made.
     pub(super) fn get_or_judge(
         &self,
         key: Key,
         second: u64,
-        judge: impl FnOnce() -> Result<(), Refusal>,
+        authorize: impl FnOnce() -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         let shard = &self.0[usize::from((key.0 ^ key.1).to_le_bytes()[0]) % SHARDS];
         let lock = || shard.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = lock().get(&key).filter(|it| it.second == second) {
-            return known.refusal.as_deref().cloned().map_or(Ok(()), Err);
+        if let Some(cached) = lock().get(&key).filter(|it| it.second == second) {
+            return cached.refusal.as_deref().cloned().map_or(Ok(()), Err);
         }
-        let outcome = judge();
+        let outcome = authorize();
         let mut verdicts = lock();
         if verdicts.len() >= VERDICTS_OF_SHARD {
             verdicts.clear();
@@ -46,7 +46,7 @@ impl Verdicts {
     }
 }
 
-/// One value for each session.
+/// Caches one value for each session.
 pub(super) struct SessionCache<T>([Mutex<HashMap<u64, T>>; SHARDS]);
 
 impl<T> Default for SessionCache<T> {
@@ -56,13 +56,13 @@ impl<T> Default for SessionCache<T> {
 }
 
 impl<T: Clone> SessionCache<T> {
-    pub(super) fn get_or_find(&self, session: u64, find: impl FnOnce() -> T) -> T {
+    pub(super) fn get_or_find(&self, session: u64, compute: impl FnOnce() -> T) -> T {
         let shard = &self.0[usize::from(session.to_le_bytes()[0]) % SHARDS];
         let mut values = shard.lock().unwrap_or_else(PoisonError::into_inner);
         if values.len() >= VERDICTS_OF_SHARD {
             values.clear();
         }
-        values.entry(session).or_insert_with(find).clone()
+        values.entry(session).or_insert_with(compute).clone()
     }
 }
 
@@ -71,20 +71,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verdict_is_kept_for_its_session_statement_and_second_and_few_are_kept() {
+    fn decisions_are_cached_by_session_statement_and_second_within_a_bound() {
         let verdicts = Verdicts::default();
-        let is_judged = |(session, statement), second| {
-            let mut is_judged = false;
-            let judge = || {
-                is_judged = true;
+        let is_evaluated = |(session, statement), second| {
+            let mut is_evaluated = false;
+            let authorize = || {
+                is_evaluated = true;
                 Ok(())
             };
-            verdicts.get_or_judge((session, statement, true), second, judge).unwrap();
-            is_judged
+            verdicts.get_or_judge((session, statement, true), second, authorize).unwrap();
+            is_evaluated
         };
-        let asked = [((1, 2), 0), ((1, 2), 0), ((2, 1), 0), ((1, 3), 0), ((1, 2), 1)];
-        assert_eq!(asked.map(|(key, second)| is_judged(key, second)), [true, false, true, true, true]);
-        assert!((0..50_000).all(|statement| is_judged((9, statement), 0)));
+        let lookups = [((1, 2), 0), ((1, 2), 0), ((2, 1), 0), ((1, 3), 0), ((1, 2), 1)];
+        assert_eq!(lookups.map(|(key, second)| is_evaluated(key, second)), [true, false, true, true, true]);
+        assert!((0..50_000).all(|statement| is_evaluated((9, statement), 0)));
         assert!(verdicts.0.iter().all(|shard| shard.lock().unwrap().len() <= VERDICTS_OF_SHARD));
     }
 }

@@ -1,4 +1,4 @@
-//! Judges requests by the cluster's policies. What cannot be judged is refused.
+//! Authorizes requests against the cluster's policies. A request that cannot be evaluated is refused.
 
 pub mod approval;
 mod cache;
@@ -23,14 +23,14 @@ pub struct Policies {
 }
 
 impl Policies {
-    /// If one of them cannot be read, nobody knows what it forbids, and every request is refused.
+    /// Parses the policies. If one fails to parse, every request is refused, because that policy might forbid it.
     #[must_use]
     pub fn read(texts: &BTreeMap<String, String>) -> Self {
         let read = policy::Policies::read(texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
         match read.and_then(|policies| Ok((policies.depends_on_time()?, policies))) {
             Ok((depend_on_time, policies)) => Self { read: Ok(policies), depend_on_time },
             Err(error) => {
-                tracing::error!(%error, "the policies cannot be read, so every request is refused");
+                tracing::error!(%error, "failed to parse the policies; refusing all requests");
                 let message = format!("the gate cannot read the policies: {error}");
                 let refusal = Refusal::new(
                     Cause::Unavailable,
@@ -43,13 +43,13 @@ impl Policies {
     }
 }
 
-/// The policies and identities of one moment. When either changes there are new rules, so no verdict outlives them.
+/// A snapshot of the policies and identities. It is replaced when either changes, which discards its cached decisions.
 pub struct Rules {
     policies: Arc<Policies>,
     identities: BTreeMap<String, v1::GateIdentity>,
     verdicts: Verdicts,
     sql_depths: SessionCache<SqlDepth>,
-    /// A session makes either HTTP requests or MCP calls, so the action is no part of the key.
+    /// A session makes either HTTP requests or MCP calls, so the action is not part of the key.
     attributes_read: SessionCache<Option<Vec<&'static str>>>,
 }
 
@@ -75,7 +75,8 @@ impl Rules {
         &self.identities
     }
 
-    /// `session` stands for `caller` in the cache. Only an MCP call is refused with [`Cause::NeedsApproval`].
+    /// Authorizes a request. `session` is the cache key for `caller`. Only an MCP call can be refused with
+    /// [`Cause::NeedsApproval`].
     pub fn judge(
         &self,
         session: u64,
@@ -102,14 +103,14 @@ impl Rules {
                     let message = format!("{} unless a person approves it", refusal.message);
                     Refusal { cause: Cause::NeedsApproval, message, ..refusal }
                 }
-                // It names the rule that no approval gets past.
+                // This refusal names the rule that still applies after an approval.
                 Err(refusal) => refusal,
             }),
             Request::Query(..) | Request::Http { .. } | Request::Mcp { .. } => authorize(approved),
         }
     }
 
-    /// How closely the caller's SQL has to be read for a verdict. `session` stands for `caller` in the cache.
+    /// Returns how thoroughly the caller's SQL must be analyzed. `session` is the cache key for `caller`.
     #[must_use]
     pub fn sql_depth(&self, session: u64, caller: &Caller) -> SqlDepth {
         match self.policy_check(caller, false, 0) {
@@ -123,7 +124,7 @@ impl Rules {
         }
     }
 
-    /// Whether a policy on `request` or `call` that can apply to the caller reads one of these attributes of the context.
+    /// Whether any `request` or `call` policy that can apply to the caller reads one of these context attributes.
     #[must_use]
     pub fn reads_any(&self, session: u64, caller: &Caller, action: Action, attributes: &[&str]) -> bool {
         match self.policy_check(caller, false, 0) {
@@ -136,7 +137,7 @@ impl Rules {
         }
     }
 
-    /// False only if the call is refused whatever its arguments are, and also with an approval.
+    /// Whether to list a tool, prompt or resource. False only if it is refused for all arguments, even with approval.
     #[must_use]
     pub fn may_list(&self, caller: &Caller, method: &str, name: &str, now_ms: u64) -> bool {
         let may_allow =
@@ -144,7 +145,8 @@ impl Rules {
         may_allow(false) || may_allow(true)
     }
 
-    /// The sets of a statement that was read under earlier rules may lack what the current ones forbid.
+    /// Refuses a statement that was analyzed less thoroughly than the current rules need. Its sets of names may lack
+    /// something that those rules forbid.
     fn check_depth(&self, session: u64, caller: &Caller, request: &Request<'_>) -> Result<(), Refusal> {
         let statements: &[Arc<Statement>] = match *request {
             Request::Query(statement, _) => std::slice::from_ref(statement),
@@ -174,7 +176,7 @@ impl Rules {
         let is_governed =
             || [Action::Execute, Action::Request, Action::Call].into_iter().any(|it| policies.governs(it));
         if identity.is_none() && is_governed() {
-            let message = format!("the gate has not heard of identity `{name}` from the cluster");
+            let message = format!("the gate has not yet received identity `{name}` from the cluster");
             return Err(Refusal::new(Cause::Unavailable, message, "try again"));
         }
         Ok(PolicyCheck { policies, caller, identity, approved, now_ms })

@@ -1,4 +1,4 @@
-//! Puts one request to the policies, and words the refusal.
+//! Evaluates the policies for one request, and builds the refusal if they deny it.
 
 use std::collections::BTreeSet;
 
@@ -7,16 +7,16 @@ use policy::{Action, Denial, Kind, PolicyContext, PolicyEntity, PolicyRequest, R
 
 use crate::{Caller, Cause, Database, Refusal, Request, SqlDepth, Statement};
 
-/// Most names that are tried one by one, to say which of them a policy minds.
+/// How many names are tested one by one to find those that caused a denial.
 const NAMES_TRIED: usize = 16;
-/// Refusals are cached and recorded, so what they quote is cut to these.
+/// Refusals are cached and recorded, so the texts that they quote are truncated to these lengths.
 const NAME_BYTES: usize = 200;
 const REMEDY_BYTES: usize = 500;
 
 pub(super) struct PolicyCheck<'a> {
     pub(super) policies: &'a policy::Policies,
     pub(super) caller: &'a Caller,
-    /// May be absent where no policy applies to gates.
+    /// May be `None` if no policy applies to gates.
     pub(super) identity: Option<&'a v1::GateIdentity>,
     pub(super) approved: bool,
     pub(super) now_ms: u64,
@@ -29,9 +29,9 @@ impl PolicyCheck<'_> {
             Request::Http { method, path } => {
                 let denial =
                     self.denial(Action::Request, |it| (it.method, it.path) = (method.into(), path.into()))?;
-                let what =
+                let subject =
                     || format!("this `{}` of {}", clipped(method, NAME_BYTES), clipped(path, NAME_BYTES));
-                denial.map_or(Ok(()), |denial| Err(refusal(Action::Request, &denial, &what())))
+                denial.map_or(Ok(()), |denial| Err(refusal(Action::Request, &denial, &subject())))
             }
             Request::Mcp { method, name, arguments, sql, database } => {
                 let denial = self.denial(Action::Call, |it| {
@@ -50,13 +50,13 @@ impl PolicyCheck<'_> {
         if !self.policies.governs(Action::Call) {
             return true;
         }
-        let question = self.question(Action::Call, |it| (it.method, it.tool) = (method.into(), name.into()));
-        // What cannot be asked is refused, and the refusal of the call says why.
-        self.policies.may_allow(&question).unwrap_or(false)
+        let request = self.question(Action::Call, |it| (it.method, it.tool) = (method.into(), name.into()));
+        // If evaluation fails, the call is refused, and that refusal reports the error.
+        self.policies.may_allow(&request).unwrap_or(false)
     }
 
     pub(super) fn sql_depth(&self) -> SqlDepth {
-        // What cannot be evaluated is refused, and the refusal of the statement says why.
+        // If evaluation fails, the statement is refused, and that refusal reports the error.
         let may_deny = |action| self.policies.may_deny_sql(&self.question(action, |_| {})).unwrap_or(true);
         if may_deny(Action::Query) {
             SqlDepth::Resolved
@@ -72,43 +72,46 @@ impl PolicyCheck<'_> {
         self.policies.attributes_read(&self.question(action, |_| {})).ok()
     }
 
-    /// Opaque SQL needs no `permit` of `query`, whose sets would tell only a part. A `forbid` applies to that part.
+    /// Opaque SQL needs no `permit` of `query`, because its sets of names are incomplete. A `forbid` still applies to
+    /// the names that are known.
     fn authorize_sql(&self, statement: &Statement, database: Database<'_>) -> Result<(), Refusal> {
-        if let Some(why) = &statement.opaque
+        if let Some(reason) = &statement.opaque
             && let Some(denial) =
                 self.denial(Action::Execute, |it| database.name.clone_into(&mut it.database))?
         {
             let mut refusal = refusal(Action::Execute, &denial, "SQL whose effect the gate cannot tell");
-            refusal.remedy = format!("{}; {}", clipped(why, NAME_BYTES), refusal.remedy);
+            refusal.remedy = format!("{}; {}", clipped(reason, NAME_BYTES), refusal.remedy);
             return Err(refusal);
         }
         match self.denial(Action::Query, |it| describe(it, statement, database))? {
             Some(denial) if statement.opaque.is_none() || !denial.forbidden_by.is_empty() => {
                 let kinds = statement.kinds.iter().copied().collect::<Vec<_>>().join(", ");
-                let what = if kinds.is_empty() { "this query".to_owned() } else { format!("this `{kinds}`") };
+                let subject =
+                    if kinds.is_empty() { "this query".to_owned() } else { format!("this `{kinds}`") };
                 let names = if statement.may_be_unparsed() {
                     String::new()
                 } else {
                     self.matching_names(statement, database).join(", ")
                 };
-                let mut what = if names.is_empty() {
-                    what
+                let mut subject = if names.is_empty() {
+                    subject
                 } else {
-                    format!("{what} with {}", clipped(&names, NAME_BYTES))
+                    format!("{subject} with {}", clipped(&names, NAME_BYTES))
                 };
                 if !database.is_default {
-                    what = format!("{what} in database `{}`", clipped(database.name, NAME_BYTES));
+                    subject = format!("{subject} in database `{}`", clipped(database.name, NAME_BYTES));
                 }
-                Err(refusal(Action::Query, &denial, &what))
+                Err(refusal(Action::Query, &denial, &subject))
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// The functions, columns or tables without which a refused statement would pass; failing that, all its tables.
+    /// Returns the functions, columns or tables without which a refused statement would be allowed. Falls back to all
+    /// of its tables.
     fn matching_names<'s>(&self, statement: &'s Statement, database: Database<'_>) -> Vec<&'s str> {
         type Narrow = fn(&mut PolicyContext, Option<&str>);
-        let ways: [(&BTreeSet<String>, Narrow); 3] = [
+        let filters: [(&BTreeSet<String>, Narrow); 3] = [
             (&statement.functions, |it, only| it.functions.retain(|name| Some(name.as_str()) == only)),
             (&statement.columns, |it, only| it.columns.retain(|name| Some(name.as_str()) == only)),
             (&statement.tables, |it, only| {
@@ -117,7 +120,7 @@ impl PolicyCheck<'_> {
                 it.columns.retain(|name| name.rsplit_once('.').map(|(table, _)| table) == only);
             }),
         ];
-        for (names, narrow) in ways {
+        for (names, narrow) in filters {
             let passes = |only: Option<&str>| {
                 let narrowed = |it: &mut PolicyContext| {
                     describe(it, statement, database);
@@ -153,7 +156,7 @@ impl PolicyCheck<'_> {
                 Err(Refusal::new(
                     Cause::Forbidden,
                     message,
-                    "an admin has to mend the policy; see `revolve policy schema`",
+                    "an admin has to fix the policy; see `revolve policy schema`",
                 ))
             }
         }
@@ -184,7 +187,7 @@ impl PolicyCheck<'_> {
     }
 }
 
-/// The method of MCP with the tool or the prompt. A URI loses its query, which may hold values.
+/// Formats an MCP method with its tool, prompt or URI. The query of a URI is removed, because it may contain values.
 pub(super) fn called(method: &str, name: &str) -> String {
     let name = name.split('?').next().unwrap_or_default();
     format!("{} {}", clipped(method, NAME_BYTES), clipped(name, NAME_BYTES)).trim_end().to_owned()
@@ -200,10 +203,11 @@ fn describe(context: &mut PolicyContext, statement: &Statement, database: Databa
     context.functions.clone_from(&statement.functions);
 }
 
-fn refusal(action: Action, denial: &Denial, what: &str) -> Refusal {
-    let lacking =
+fn refusal(action: Action, denial: &Denial, subject: &str) -> Refusal {
+    let missing =
         denial.lacking.as_ref().map(|name| format!(" without the argument `{}`", clipped(name, NAME_BYTES)));
-    let message = format!("{} {what}{}", clipped(&denial.rule(), REMEDY_BYTES), lacking.unwrap_or_default());
+    let message =
+        format!("{} {subject}{}", clipped(&denial.rule(), REMEDY_BYTES), missing.unwrap_or_default());
     let remedy = match (&denial.remedy, denial.forbidden_by.first()) {
         _ if denial.is_for_other_database => policy::OTHER_DATABASE_REMEDY.to_owned(),
         (Some(remedy), _) => clipped(remedy, REMEDY_BYTES),
@@ -223,7 +227,7 @@ fn refusal(action: Action, denial: &Denial, what: &str) -> Refusal {
     Refusal::new(Cause::Forbidden, message, remedy)
 }
 
-/// On one line, because a caller chooses most of these texts.
+/// Truncates `text` and replaces control characters, because most of these texts come from the caller.
 fn clipped(text: &str, bytes: usize) -> String {
     let (kept, rest) = text.split_at(text.floor_char_boundary(bytes));
     let line = kept.replace(char::is_control, " ");

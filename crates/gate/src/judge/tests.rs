@@ -13,7 +13,7 @@ const SHOP: Database<'static> = Database { name: "shop", is_default: true };
 const CALL: &str = r#"(principal, action == Action::"call", resource)"#;
 
 #[test]
-fn a_refusal_names_the_rule_and_what_it_minds() {
+fn a_refusal_names_the_rule_and_the_names_that_matched() {
     let mut join = select(&["shop.customers", "shop.orders"]);
     join.columns = ["shop.customers.card", "shop.orders.id"].map(String::from).into();
     join.functions = ["count", "pg_sleep"].map(String::from).into();
@@ -72,7 +72,7 @@ fn a_path_is_read_only_by_a_policy_that_can_apply_to_the_caller() {
 }
 
 #[test]
-fn opaque_sql_needs_its_own_permit_and_gets_past_no_forbid() {
+fn opaque_sql_needs_its_own_permit_and_forbids_still_apply() {
     let opaque = |tables| Statement { opaque: Some("it runs code".into()), ..select(tables) };
     let (application, code) = (Caller { proof: "password".into(), ..caller() }, Arc::new(opaque(&[])));
     assert_eq!(rules(&[]).judge(1, &application, &Request::Query(&code, SHOP), false, NIGHT_MS), Ok(()));
@@ -88,7 +88,7 @@ fn opaque_sql_needs_its_own_permit_and_gets_past_no_forbid() {
 }
 
 #[test]
-fn a_cached_verdict_holds_for_one_session_and_ends_with_its_second() {
+fn a_cached_decision_is_valid_for_one_session_and_one_second() {
     let text = format!(
         r#"forbid {QUERY} when {{ context.task == "other" || context.now.toTime() >= duration("3h1s") }};"#
     );
@@ -102,7 +102,7 @@ fn a_cached_verdict_holds_for_one_session_and_ends_with_its_second() {
 }
 
 #[test]
-fn a_call_needs_approval_only_if_that_is_all_it_lacks() {
+fn a_call_needs_approval_only_if_approval_would_allow_it() {
     let rules = rules(&[
         &format!(r#"forbid {CALL} when {{ context.tool == "sql" }} unless {{ context.approved }};"#),
         &format!(r#"forbid {QUERY} when {{ context.tables.contains("shop.customers") }};"#),
@@ -153,7 +153,7 @@ fn a_tool_is_listed_if_arguments_or_an_approval_would_allow_it() {
 }
 
 #[test]
-fn what_cannot_be_judged_is_refused() {
+fn a_request_that_cannot_be_evaluated_is_refused() {
     let unreadable = rules(&[r#"forbid (principal, action == Action::"of-a-newer-node", resource);"#]);
     assert!(query(&unreadable, select(&[])).unwrap_err().message.contains("p0"));
     assert!(!unreadable.may_list(&caller(), "tools/call", "search", NIGHT_MS));
@@ -174,7 +174,7 @@ fn what_cannot_be_judged_is_refused() {
 }
 
 #[test]
-fn sql_is_read_only_as_closely_as_the_callers_own_rules_need() {
+fn sql_is_analyzed_only_as_thoroughly_as_the_callers_rules_need() {
     let application = Caller { proof: "password".into(), listener: "orders".into(), ..caller() };
     let for_agents = format!(
         r#"forbid {QUERY} when {{ context.listener == "shop" }} unless {{ context.writes.isEmpty() }};"#
@@ -199,7 +199,7 @@ fn sql_is_read_only_as_closely_as_the_callers_own_rules_need() {
 }
 
 #[test]
-fn a_refusal_names_another_database_and_nothing_of_a_text_that_does_not_parse() {
+fn a_refusal_names_another_database_but_no_names_from_unparsed_sql() {
     let execute = r#"permit (principal, action == Action::"execute", resource);"#;
     let rules = rules(&[
         &format!(r#"forbid {QUERY} unless {{ ["shop.orders"].containsAll(context.tables) }};"#),

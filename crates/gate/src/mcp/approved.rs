@@ -1,4 +1,4 @@
-//! What a person approves, and how far one approval goes.
+//! Defines the text of a call that a person approves, and which follow-up requests the approval covers.
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -8,12 +8,12 @@ use super::{
     message::{Invocation, PROGRESS_TOKEN},
 };
 
-/// How often a server may ask for input during one approved call.
+/// How many times a server may request input during one approved call.
 const MAX_ROUNDS: u8 = 4;
 
 pub struct Approval {
     pub by: String,
-    /// How often the server has asked for input.
+    /// How many times the server has requested input.
     rounds: u8,
 }
 
@@ -22,15 +22,17 @@ impl Approval {
         Self { by, rounds: 0 }
     }
 
-    /// The digest of the request that may go on with this one, after the server has asked for input with `state`.
+    /// Extends the approval after the server has requested input with `state`. Returns the digest of the expected
+    /// follow-up request and its approval, or `None` if the rounds are used up or the state has not changed.
     pub fn go_on(&self, request: &Invocation, state: Option<&Value>) -> Option<(Vec<u8>, Self)> {
-        let stands_still = self.rounds > 0 && request.param("requestState") == state;
-        (self.rounds < MAX_ROUNDS && !stands_still)
+        let is_unchanged = self.rounds > 0 && request.param("requestState") == state;
+        (self.rounds < MAX_ROUNDS && !is_unchanged)
             .then(|| (continuation(request, state), Self { by: self.by.clone(), rounds: self.rounds + 1 }))
     }
 }
 
-/// The parameters as the caller wrote them, except for `without` and for `_meta`, which differs from one attempt to the next.
+/// Returns the parameters as the caller wrote them. Omits the keys in `without`, and `_meta`, which differs between
+/// attempts.
 pub fn params_text(request: &Invocation, without: &[&str]) -> String {
     let (mut params, mut text) = (request.params.clone().unwrap_or_default(), String::new());
     params.retain(|key, _| key != "_meta" && !without.contains(&key.as_str()));
@@ -38,20 +40,21 @@ pub fn params_text(request: &Invocation, without: &[&str]) -> String {
     text
 }
 
-/// What a person approves. The cluster tells calls apart by this text, so it has the values as the server will receive them. It names
-/// the gate because another gate may have a listener of the same name.
+/// Returns the text that a person approves. The cluster identifies calls by this text, so it contains the values
+/// exactly as the server will receive them. It names the gate because another gate may have a listener of the same
+/// name.
 pub fn call_text(request: &Invocation, gate: &str) -> String {
     describe_call(request, ("gate", &json!(gate)), &[])
 }
 
-/// Indented JSON with the request's method and parameters, and one more member.
+/// Formats the request's method and parameters, plus one extra member, as indented JSON.
 fn describe_call(request: &Invocation, (key, value): (&str, &Value), without: &[&str]) -> String {
     let (method, params) = (json!(request.method), params_text(request, without));
     let text = format!(r#"{{"{key}":{value},"method":{method},"params":{params}}}"#);
     WrittenJson::parse(text.as_bytes()).map_or_else(|_| text.clone(), |json| json.indented())
 }
 
-/// Nobody has seen `_meta`, so only what the protocol needs of it stays.
+/// Removes everything from `_meta` that the protocol does not need, because the approver has not seen it.
 pub fn drop_unseen(request: &mut Invocation) {
     match request.param_mut("_meta") {
         Some(Value::Object(meta)) => {
@@ -62,7 +65,8 @@ pub fn drop_unseen(request: &mut Invocation) {
     }
 }
 
-/// A server that needs input has the call sent again, with that input and its state. That is the same call.
+/// Returns the digest that identifies a follow-up request. When a server needs input, the caller repeats the call with
+/// that input and the server's state, which counts as the same call.
 pub fn continuation(request: &Invocation, state: Option<&Value>) -> Vec<u8> {
     let call = describe_call(request, ("state", &json!(state)), &["inputResponses", "requestState"]);
     Sha256::digest(call).to_vec()
@@ -73,7 +77,7 @@ mod tests {
     use super::{super::message::VERSION, *};
 
     #[test]
-    fn a_server_that_keeps_asking_does_not_keep_an_approval_alive() {
+    fn a_server_that_keeps_requesting_input_does_not_keep_an_approval_alive() {
         let passes = |state: fn(usize) -> Option<Value>| {
             let (mut request, mut approval) = (Invocation::new("m", json!({})), Approval::new("ann".into()));
             (1..100).find(|round| {
@@ -111,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn an_approved_call_carries_nothing_of_the_callers_own_in_meta() {
+    fn an_approved_call_keeps_only_protocol_keys_in_meta() {
         let mut request =
             Invocation::new("m", json!({"_meta": {PROGRESS_TOKEN: 1, VERSION: "v", "account": "other"}}));
         drop_unseen(&mut request);

@@ -1,4 +1,4 @@
-//! One request of a caller: judged, passed on, cut if need be, and put on record.
+//! Handles one MCP request: authorizes it, forwards it, aborts it if necessary, and records it.
 
 use std::{
     future::pending,
@@ -33,12 +33,12 @@ use crate::{
     session::Session,
 };
 
-/// Rules may depend on the time.
+/// How often an open call is authorized again, because rules may depend on the time.
 const JUDGE_AGAIN: Duration = Duration::from_secs(1);
-/// For a caller to take the answer.
+/// How long a caller may take to accept the response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const MAX_STATEMENTS: usize = 100;
-/// After a lock, the target may sever a lease's login before the gate's next review has told of it.
+/// After an identity is locked, the target may sever a lease's login before the gate learns of it in its next review.
 const HEAR_OF_END_WITHIN: Duration = Duration::from_millis(500);
 
 struct Call<'a> {
@@ -54,9 +54,9 @@ struct Call<'a> {
     approval: Option<Approval>,
 }
 
-/// Why the server's answer does not reach the caller.
+/// Why the caller does not get the server's response.
 enum Stop {
-    /// The server has not got the request.
+    /// The request was not sent to the server.
     Refused(Refusal),
     Failed(Refusal),
     Cut(Refusal),
@@ -87,33 +87,34 @@ pub async fn run(
     };
     let mut result = tokio::select! {
         biased;
-        why = conversation.session.ended() => Err(Stop::Cut(why)),
-        why = sender.ended() => Err(Stop::Cut(why)),
+        refusal = conversation.session.ended() => Err(Stop::Cut(refusal)),
+        refusal = sender.ended() => Err(Stop::Cut(refusal)),
         result = call.carry_out() => result,
-        why = conversation.router.ended() => Err(Stop::Cut(why)),
+        refusal = conversation.router.ended() => Err(Stop::Cut(refusal)),
         Ok(reason) = cancelled => Err(Stop::Cancelled(reason)),
-        // In a session, a lost connection cancels nothing.
+        // Within a session, a lost connection does not cancel the call.
         () = caller.closed(), if is_stateless => Err(Stop::Cancelled(None)),
         () = sleep(limit), if !listens => {
-            let message = format!("the server has not answered within {} s", limit.as_secs_f32());
-            Err(Stop::Cut(Refusal::new(Cause::Limit, message, "ask for less, or have the gate's `timeout` raised")))
+            let message = format!("the server did not respond within {} s", limit.as_secs_f32());
+            Err(Stop::Cut(Refusal::new(Cause::Limit, message, "request less data, or have an admin raise the gate's `timeout`")))
         }
     };
     if call.may_have_lost_its_lease(&result)
-        && let Ok(why) = timeout(HEAR_OF_END_WITHIN, conversation.session.ended()).await
+        && let Ok(refusal) = timeout(HEAR_OF_END_WITHIN, conversation.session.ended()).await
     {
-        result = Err(Stop::Cut(why));
+        result = Err(Stop::Cut(refusal));
     }
-    if let Some(answer) = call.conclude(result)
-        && caller.send_timeout(answer, ANSWER_WITHIN).await.is_err()
+    if let Some(response) = call.conclude(result)
+        && caller.send_timeout(response, ANSWER_WITHIN).await.is_err()
     {
-        tracing::debug!("a caller has not taken its answer");
+        tracing::debug!("failed to deliver a response to its caller");
     }
 }
 
-/// For a message that is refused or passed on at once.
-pub fn record(conversation: &Conversation, message: &Invocation, verdict: Result<(), &Refusal>) {
-    let outcome = verdict.map_or_else(|why| Outcome::Refused(why.message.clone()), |()| Outcome::Done);
+/// Records a message that is refused or forwarded immediately.
+pub fn record(conversation: &Conversation, message: &Invocation, decision: Result<(), &Refusal>) {
+    let outcome =
+        decision.map_or_else(|refusal| Outcome::Refused(refusal.message.clone()), |()| Outcome::Done);
     conversation.session.record(describe(conversation, message, &[], outcome));
 }
 
@@ -128,17 +129,17 @@ impl Call<'_> {
             ));
         }
         let authorized = self.admit().await.map_err(Stop::Refused)?;
-        // The handshake and lists work at any limit of bytes, or a caller could not even learn of it.
-        let counts = !authorized.subjects.is_empty();
-        let answer = tokio::select! {
+        // The handshake and lists are exempt from the byte limit. Otherwise a caller could not even find out about it.
+        let counts_bytes = !authorized.subjects.is_empty();
+        let response = tokio::select! {
             biased;
-            why = forbidden(conversation, &authorized) => return Err(Stop::Cut(why)),
-            answer = self.relay(counts) => answer?,
+            refusal = forbidden(conversation, &authorized) => return Err(Stop::Cut(refusal)),
+            response = self.relay(counts_bytes) => response?,
         };
-        if let Message::Response(response) = &answer {
+        if let Message::Response(response) = &response {
             lock(&conversation.server_tasks).note_result(&self.request, &authorized, &response.result);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn admit(&mut self) -> Result<AuthorizedCall, Refusal> {
@@ -148,7 +149,7 @@ impl Call<'_> {
         let mut subjects = Subject::of(&self.request);
         let started_by = lock(&conversation.server_tasks).call_of(&self.request);
         if let Some(call) = started_by {
-            // The server might read the id of another task.
+            // If the request is ambiguous, the server might read the id of another task from it.
             let mut ambiguous = subjects.iter().filter(|subject| subject.ambiguity.is_some());
             ambiguous.try_for_each(|subject| conversation.authorize(subject))?;
             return refusal_of(conversation, &call).map_or(Ok(call), Err);
@@ -159,7 +160,7 @@ impl Call<'_> {
             }
             (SUBSCRIBE, _) if !conversation.upstream.may_subscribe() => {
                 let message = format!("the session has {MAX_SUBSCRIPTIONS} subscriptions");
-                return Err(Refusal::new(Cause::Limit, message, "end one of them"));
+                return Err(Refusal::new(Cause::Limit, message, "unsubscribe from one of them"));
             }
             (CALL_TOOL, Some(subject)) => self.read_sql(subject).await?,
             _ => {}
@@ -167,11 +168,13 @@ impl Call<'_> {
         let mut unapproved = None;
         for subject in &subjects {
             match conversation.authorize(subject) {
-                Err(why) if why.cause == Cause::NeedsApproval => unapproved = unapproved.or(Some(subject)),
-                verdict => verdict?,
+                Err(refusal) if refusal.cause == Cause::NeedsApproval => {
+                    unapproved = unapproved.or(Some(subject))
+                }
+                decision => decision?,
             }
         }
-        // A server is not made to work for an answer that cannot pass.
+        // Do not make the server work on a response that would exceed the byte limit.
         if !subjects.is_empty() && session.left().bytes == Some(0) {
             session.spend(0, 1)?;
         }
@@ -192,8 +195,8 @@ impl Call<'_> {
     async fn read_sql(&mut self, subject: &mut Subject) -> Result<(), Refusal> {
         let Conversation { server, session, .. } = self.conversation;
         sql_tools::check(server)?;
-        let named = server.settings.sql.get(&subject.name);
-        let texts = match named {
+        let sql_path = server.settings.sql.get(&subject.name);
+        let texts = match sql_path {
             Some(path) => subject::sql_texts(&self.request, path)?
                 .into_iter()
                 .map(|text| (path.as_str(), text))
@@ -201,12 +204,12 @@ impl Call<'_> {
             None => sql_tools::suspects(&server.settings.sql, &self.request),
         };
         if texts.len() > MAX_STATEMENTS {
-            let message = format!("a call has up to {MAX_STATEMENTS} texts of SQL");
+            let message = format!("a call may contain at most {MAX_STATEMENTS} SQL texts");
             return Err(Refusal::new(Cause::Malformed, message, "send fewer at a time"));
         }
         for (path, text) in texts {
             let (statement, database) = sql_tools::read(server, session, text).await?;
-            if named.is_some() || !sql_tools::is_prose(path, &statement) {
+            if sql_path.is_some() || !sql_tools::is_prose(path, &statement) {
                 self.statements.push(Arc::clone(&statement));
                 subject.sql.push(statement);
                 (subject.database, self.database) = (Arc::clone(&database), Some(database));
@@ -215,7 +218,7 @@ impl Call<'_> {
         Ok(())
     }
 
-    async fn relay(&mut self, counts: bool) -> Result<Message, Stop> {
+    async fn relay(&mut self, counts_bytes: bool) -> Result<Message, Stop> {
         let conversation = self.conversation;
         let (mut changes, mut is_acknowledged) = (Changes::new(&conversation.session), false);
         loop {
@@ -223,17 +226,17 @@ impl Call<'_> {
                 self.exchange =
                     Some(conversation.upstream.call(self.request.clone()).await.map_err(Stop::Failed)?);
             }
-            let exchange = self.exchange.as_mut().expect("it was just made");
+            let exchange = self.exchange.as_mut().expect("it was just created");
             let next = tokio::select! {
                 next = exchange.next() => Some(next),
                 () = changes.next(), if is_acknowledged => None,
             };
             let mut message = match next {
                 Some(Ok(message)) => message,
-                Some(Err(Interruption::Failed(why))) if why.cause == Cause::Ended => {
-                    return Err(Stop::Cut(why));
+                Some(Err(Interruption::Failed(refusal))) if refusal.cause == Cause::Ended => {
+                    return Err(Stop::Cut(refusal));
                 }
-                Some(Err(Interruption::Failed(why))) => return Err(Stop::Failed(why)),
+                Some(Err(Interruption::Failed(refusal))) => return Err(Stop::Failed(refusal)),
                 Some(Err(Interruption::Replaced)) => {
                     self.exchange = None;
                     continue;
@@ -247,20 +250,20 @@ impl Call<'_> {
                 && notification.method == ACKNOWLEDGED
             {
                 listing::acknowledge(&self.request, notification);
-                // A server with a newer login says so again.
+                // After a switch to a newer login, the server acknowledges again. Forward only the first one.
                 if std::mem::replace(&mut is_acknowledged, true) {
                     continue;
                 }
             }
             let message = self.for_caller(message);
-            if counts || !message::is_answer(&message) {
+            if counts_bytes || !message::is_answer(&message) {
                 let Some(bytes) = conversation.release(&message).map_err(Stop::Cut)? else { continue };
                 self.bytes += bytes;
             }
             if message::is_answer(&message) {
                 return Ok(message);
             }
-            // Whether the caller is still there is up to `run`.
+            // `run` handles a caller that has disconnected.
             drop(self.caller.send(message).await);
         }
     }
@@ -272,7 +275,7 @@ impl Call<'_> {
         }
     }
 
-    /// Puts the caller's id and token back in, and leaves out of lists what it may not use.
+    /// Restores the caller's request id and progress token, and removes from lists what the caller may not use.
     fn for_caller(&self, mut message: Message) -> Message {
         if self.request.method == LIST_TOOLS
             && matches!(&message, Message::Error(error) if error.code == ErrorCode::METHOD_NOT_FOUND)
@@ -312,7 +315,7 @@ impl Call<'_> {
         let has_failed = match result {
             Ok(Message::Response(response)) => response.result["isError"] == true,
             Ok(_) | Err(Stop::Failed(_)) => true,
-            Err(Stop::Cut(why) | Stop::Refused(why)) => why.cause == Cause::Unavailable,
+            Err(Stop::Cut(refusal) | Stop::Refused(refusal)) => refusal.cause == Cause::Unavailable,
             Err(Stop::Cancelled(_)) => false,
         };
         let uses_login = self.exchange.is_some()
@@ -320,25 +323,28 @@ impl Call<'_> {
         has_failed && uses_login && !self.conversation.session.caller().lease.is_empty()
     }
 
-    /// Records the call, cancels it at the server if that has not answered, and gives what the caller is told.
+    /// Records the call, and returns the response for the caller. Dropping `self` cancels the call at the server if the
+    /// server has not responded.
     fn conclude(mut self, result: Result<Message, Stop>) -> Option<Message> {
-        let refused = |why: &Refusal| Some(self.request.refused(self.id.clone(), why));
-        let (outcome, answer) = match result {
-            Ok(answer) => (self.outcome_of(&answer), Some(answer)),
-            Err(Stop::Refused(why)) => (Outcome::Refused(why.message.clone()), refused(&why)),
-            Err(Stop::Failed(why)) => (Outcome::Failed(why.message.clone()), refused(&why)),
-            Err(Stop::Cut(mut why)) => {
-                let outcome = Outcome::Cut(why.message.clone());
+        let refused = |refusal: &Refusal| Some(self.request.refused(self.id.clone(), refusal));
+        let (outcome, response) = match result {
+            Ok(response) => (self.outcome_of(&response), Some(response)),
+            Err(Stop::Refused(refusal)) => (Outcome::Refused(refusal.message.clone()), refused(&refusal)),
+            Err(Stop::Failed(refusal)) => (Outcome::Failed(refusal.message.clone()), refused(&refusal)),
+            Err(Stop::Cut(mut refusal)) => {
+                let outcome = Outcome::Cut(refusal.message.clone());
                 if self.exchange.is_some() && self.request.method == CALL_TOOL {
-                    why.message.insert_str(0, "the call was cut, and the server may have carried it out: ");
+                    refusal
+                        .message
+                        .insert_str(0, "the call was cut, and the server may have carried it out: ");
                 }
-                (outcome, refused(&why))
+                (outcome, refused(&refusal))
             }
             Err(Stop::Cancelled(reason)) => {
                 if let Some(exchange) = &mut self.exchange {
                     exchange.reason = reason;
                 }
-                // That is how listening ends.
+                // Cancellation is the normal way to end a `subscriptions/listen` request.
                 let listens = self.request.method == LISTEN;
                 (
                     if listens { Outcome::Done } else { Outcome::Cut("the caller has cancelled it".into()) },
@@ -354,11 +360,11 @@ impl Call<'_> {
             ..described
         };
         self.conversation.session.record_in(self.database.take(), call);
-        answer
+        response
     }
 
-    fn outcome_of(&self, answer: &Message) -> Outcome {
-        match (answer, &self.approval) {
+    fn outcome_of(&self, response: &Message) -> Outcome {
+        match (response, &self.approval) {
             (Message::Error(error), _) => Outcome::Failed(format!("error {}", error.code.0)),
             (Message::Response(response), _) if response.result["isError"] == true => {
                 Outcome::Failed("the tool has failed".into())
@@ -378,23 +384,23 @@ impl Call<'_> {
     }
 }
 
-/// Returns when the rules no longer allow a call that is open.
+/// Resolves when the rules no longer allow an open call.
 async fn forbidden(conversation: &Conversation, call: &AuthorizedCall) -> Refusal {
     let mut rules = conversation.session.rules();
-    // From here on, so that no change is missed since the call was judged.
+    // Check once immediately, in case the rules have changed since the call was authorized.
     rules.mark_changed();
     while !call.subjects.is_empty() && !matches!(timeout(JUDGE_AGAIN, rules.changed()).await, Ok(Err(_))) {
-        if let Some(why) = refusal_of(conversation, call) {
-            return why;
+        if let Some(refusal) = refusal_of(conversation, call) {
+            return refusal;
         }
     }
     pending().await
 }
 
-/// Why the current rules refuse a call that was allowed before.
+/// Returns the refusal if the current rules no longer allow a call.
 fn refusal_of(conversation: &Conversation, call: &AuthorizedCall) -> Option<Refusal> {
     let mut refusals = call.subjects.iter().filter_map(|subject| conversation.authorize(subject).err());
-    refusals.find(|why| !(call.is_approved && why.cause == Cause::NeedsApproval))
+    refusals.find(|refusal| !(call.is_approved && refusal.cause == Cause::NeedsApproval))
 }
 
 fn describe(

@@ -1,4 +1,4 @@
-//! One session of MCP; or, in the versions without sessions, all requests of one caller.
+//! A conversation is one MCP session or, in protocol versions without sessions, all requests of one caller.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -33,14 +33,15 @@ use super::{
 use crate::{Cause, Refusal, session::Session};
 
 const MAX_OPEN_CALLS: usize = 64;
-/// Of the server's requests that the caller has not answered, and of approved calls that wait for input.
+/// Bounds the server's requests that await the caller's response, and the approved calls that await input.
 const REMEMBERED: usize = 64;
-/// For open calls, when the gate stops or a caller on stdio has said all.
+/// How long open calls may take to finish when the gate stops, or when a stdio caller closes its input.
 const FINISH_WITHIN: Duration = Duration::from_secs(8);
 
 pub struct Conversation {
     pub server: Arc<Server>,
-    /// The one that has started the conversation. Its login and limits apply also after the caller has refreshed its token.
+    /// The session that started the conversation. Its login and limits still apply after the caller refreshes its
+    /// token.
     pub session: Session,
     pub router: Arc<Router>,
     pub upstream: Upstream,
@@ -49,7 +50,7 @@ pub struct Conversation {
     unsolicited: Arc<tokio::sync::Mutex<mpsc::Receiver<Message>>>,
     open: watch::Sender<Open>,
     questions: Mutex<VecDeque<RequestId>>,
-    /// The digest of each approved call that the server has asked input for, with its approval.
+    /// The digest and approval of each approved call for which the server has requested input.
     continuations: Mutex<VecDeque<(Vec<u8>, Approval)>>,
 }
 
@@ -66,7 +67,7 @@ struct OpenCall {
     cancel: Option<oneshot::Sender<Option<Value>>>,
 }
 
-/// The caller's end of the messages that belong to no call.
+/// Receives the server messages that belong to no call, on behalf of the caller.
 pub struct Listener {
     conversation: Arc<Conversation>,
     sender: Session,
@@ -94,8 +95,9 @@ impl Conversation {
         conversation
     }
 
-    /// Sends all messages of the call to `caller`, the answer last; or else returns the answer that refuses it at once. `sender`
-    /// is the session of the proof that came with the request, and the call is cut when that ends.
+    /// Starts a call, and sends its messages to `caller`, ending with the response. If the call is refused immediately,
+    /// returns the response instead. `sender` is the session that authenticated this request, and the call is aborted
+    /// when that session ends.
     pub fn request(
         self: &Arc<Self>,
         sender: Session,
@@ -123,7 +125,7 @@ impl Conversation {
         }))
     }
 
-    /// For a notification of the caller, or its answer to the server.
+    /// Forwards a notification from the caller, or the caller's response to a request from the server.
     pub async fn tell(&self, message: Message) -> Result<(), Refusal> {
         self.change(|_| {});
         match &message {
@@ -132,43 +134,47 @@ impl Conversation {
                 return Ok(());
             }
             Message::Notification(notification) => self.check_notification(notification)?,
-            Message::Response(answer) => self.check_answer(Some(&answer.id))?,
-            Message::Error(answer) => self.check_answer(answer.id.as_ref())?,
+            Message::Response(response) => self.check_answer(Some(&response.id))?,
+            Message::Error(response) => self.check_answer(response.id.as_ref())?,
             Message::Request(_) => unreachable!("requests go to `request`"),
         }
         tokio::select! {
             biased;
-            why = self.router.ended() => Err(why),
+            refusal = self.router.ended() => Err(refusal),
             sent = self.upstream.tell(&message) => sent,
         }
     }
 
-    /// Nothing if the caller listens already.
+    /// Returns `None` if the caller is already listening.
     pub fn listen(self: &Arc<Self>, sender: Session) -> Option<Listener> {
         let messages = Arc::clone(&self.unsolicited).try_lock_owned().ok()?;
         self.set_listening(true);
         Some(Listener { conversation: Arc::clone(self), sender, messages })
     }
 
-    /// Lets a message of the server go to the caller, and gives the bytes that it counts as; nothing if it is left out.
+    /// Decides whether to forward a server message to the caller, and charges it to the byte limit. Returns the bytes
+    /// charged, or `None` if the message is to be dropped.
     pub fn release(&self, message: &Message) -> Result<Option<u64>, Refusal> {
         match message {
             Message::Notification(notification) if notification.method == RESOURCE_UPDATED => {
                 let subject = Subject::named(SUBSCRIBE, notification.text("uri").unwrap_or_default());
-                if self.session.judge(&subject.request()).is_err_and(|why| why.cause != Cause::NeedsApproval)
+                if self
+                    .session
+                    .judge(&subject.request())
+                    .is_err_and(|refusal| refusal.cause != Cause::NeedsApproval)
                 {
                     return Ok(None);
                 }
             }
             Message::Notification(notification) if notification.is_about_lists() => return Ok(Some(0)),
-            Message::Request(question) => remember(&self.questions, question.id.clone()),
+            Message::Request(request) => remember(&self.questions, request.id.clone()),
             Message::Notification(_) | Message::Response(_) | Message::Error(_) => {}
         }
         let bytes = message::write(message).len() as u64;
         self.session.spend(0, bytes).map(|()| Some(bytes))
     }
 
-    /// Asks the policies. A request that they could misread is refused only if they read the part in question.
+    /// Evaluates the policies. An ambiguous request is refused only if a policy reads the ambiguous part.
     pub fn authorize(&self, subject: &Subject) -> Result<(), Refusal> {
         let session = &self.session;
         if let Some(ambiguity) = &subject.ambiguity {
@@ -193,41 +199,41 @@ impl Conversation {
         remember(&self.continuations, (digest, approval));
     }
 
-    /// The approval of the call that this one goes on with. It counts once.
+    /// Takes the approval of the call that this request continues. Each approval can be taken only once.
     pub fn take_continuation(&self, digest: &[u8]) -> Option<Approval> {
-        let mut known = lock(&self.continuations);
-        let index = known.iter().position(|(known, _)| known == digest)?;
-        known.remove(index).map(|(_, approval)| approval)
+        let mut continuations = lock(&self.continuations);
+        let index = continuations.iter().position(|(expected, _)| expected == digest)?;
+        continuations.remove(index).map(|(_, approval)| approval)
     }
 
-    pub fn end(&self, why: &str) {
-        self.router.end(Refusal::new(Cause::Ended, why, "connect again"));
+    pub fn end(&self, reason: &str) {
+        self.router.end(Refusal::new(Cause::Ended, reason, "connect again"));
     }
 
     pub fn open_calls(&self) -> usize {
         self.open.borrow().calls.len()
     }
 
-    /// Nothing while a call or stream is open.
+    /// Returns `None` while a call or stream is open.
     pub fn idle_since(&self) -> Option<Instant> {
         let open = self.open.borrow();
         (open.calls.is_empty() && !open.has_listener).then_some(open.last_used)
     }
 
-    /// Returns once no call or stream has been open for so long.
+    /// Resolves once no call or stream has been open for `duration`.
     pub async fn idle_for(&self, duration: Duration) {
         let mut changes = self.open.subscribe();
         while timeout(duration, changes.changed()).await.is_ok() || self.idle_since().is_none() {}
     }
 
-    /// Gives the open calls some time, and ends.
-    pub async fn finish(&self, why: &str) {
+    /// Waits a limited time for open calls to finish, then ends the conversation.
+    pub async fn finish(&self, reason: &str) {
         let mut changes = self.open.subscribe();
         let finished = changes.wait_for(|open| open.calls.values().all(|call| call.listens)).map(drop);
         if timeout(FINISH_WITHIN, finished).await.is_err() {
-            tracing::debug!("calls are cut: {why}");
+            tracing::debug!("aborting open calls: {reason}");
         }
-        self.end(why);
+        self.end(reason);
     }
 
     async fn supervise(self: Arc<Self>) {
@@ -237,7 +243,7 @@ impl Conversation {
         };
         tokio::select! {
             _ = self.router.ended() => {}
-            why = self.session.ended() => self.router.end(why),
+            refusal = self.session.ended() => self.router.end(refusal),
             () = self.upstream.keep_listening() => {}
             () = stopped => {}
             () = self.announce_changes() => {}
@@ -259,36 +265,36 @@ impl Conversation {
         let reason = cancellation.param("reason").filter(|reason| reason.is_string()).cloned();
         let id = cancellation.param("requestId");
         self.change(|open| {
-            let mut named = open.calls.values_mut().filter(|call| id == Some(&call.id.value));
-            if let Some(cancel) = named.find_map(|call| call.cancel.take()) {
+            let mut matching = open.calls.values_mut().filter(|call| id == Some(&call.id.value));
+            if let Some(cancel) = matching.find_map(|call| call.cancel.take()) {
                 // The call may have ended just now.
                 drop(cancel.send(reason));
             }
         });
     }
 
-    /// Some servers carry out a request that lacks its id, so only notifications pass; those that we do not know are judged.
+    /// Some servers execute a request that has no id, so only methods under `notifications/` are allowed. Unknown
+    /// notifications are checked against the policies.
     fn check_notification(&self, notification: &Invocation) -> Result<(), Refusal> {
         if [INITIALIZED, PROGRESS, ROOTS_CHANGED].contains(&notification.method.as_str()) {
             return self.session.count_request();
         }
-        let verdict = self.session.count_request().and_then(|()| {
+        let decision = self.session.count_request().and_then(|()| {
             if !notification.method.starts_with("notifications/") {
                 return Err(Refusal::new(Cause::Malformed, "a request has no `id`", "give it one"));
             }
             Subject::of(notification).iter().try_for_each(|subject| self.authorize(subject))
         });
-        call::record(self, notification, verdict.as_ref().copied());
-        verdict
+        call::record(self, notification, decision.as_ref().copied());
+        decision
     }
 
     fn check_answer(&self, id: Option<&RequestId>) -> Result<(), Refusal> {
-        let mut questions = lock(&self.questions);
-        let asked = questions.iter().position(|question| Some(question) == id);
-        let asked = asked.and_then(|index| questions.remove(index));
-        asked
-            .map(drop)
-            .ok_or_else(|| Refusal::new(Cause::Malformed, "the server has not asked for this answer", ""))
+        let mut pending = lock(&self.questions);
+        let index = pending.iter().position(|request_id| Some(request_id) == id);
+        index.and_then(|index| pending.remove(index)).map(drop).ok_or_else(|| {
+            Refusal::new(Cause::Malformed, "the response matches no open request of the server", "")
+        })
     }
 
     fn set_listening(&self, listening: bool) {
@@ -305,7 +311,7 @@ impl Conversation {
 }
 
 impl Listener {
-    /// Nothing once the conversation has ended.
+    /// Returns `None` once the conversation has ended.
     pub async fn next(&mut self) -> Option<Message> {
         loop {
             let message = tokio::select! {
@@ -317,7 +323,7 @@ impl Listener {
             match self.conversation.release(&message) {
                 Ok(Some(_)) => return Some(message),
                 Ok(None) => {}
-                Err(why) => self.conversation.router.warn_dropped("limit", &why.message),
+                Err(refusal) => self.conversation.router.warn_dropped("limit", &refusal.message),
             }
         }
     }

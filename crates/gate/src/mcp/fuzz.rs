@@ -1,4 +1,4 @@
-//! What the fuzz targets run.
+//! The fuzz target for MCP messages.
 
 use super::{
     headers::Routing,
@@ -6,36 +6,39 @@ use super::{
     subject::{Subject, sql_texts},
 };
 
-/// A caller's message: what the server gets is one line, and is judged as what came was.
+/// Checks that a caller's message is forwarded as a single line, and that policies see the same request in the
+/// forwarded message as in the original.
 ///
 /// # Panics
 ///
-/// When that is not so.
+/// If either property does not hold.
 pub fn mcp_message(data: &[u8]) {
-    let Ok(came) = message::read(data) else { return };
-    let sent = message::write(&came);
+    let Ok(original) = message::read(data) else { return };
+    let sent = message::write(&original);
     assert!(!sent.contains(['\n', '\r']));
-    let got = message::read(sent.as_bytes()).expect("what is written can be read");
-    assert_eq!(message::write(&got), sent);
-    let (Message::Request(came), Message::Request(got)) = (came, got) else { return };
-    let judged = |request| {
+    let forwarded = message::read(sent.as_bytes()).expect("what is written can be read");
+    assert_eq!(message::write(&forwarded), sent);
+    let (Message::Request(original), Message::Request(forwarded)) = (original, forwarded) else { return };
+    let policy_view = |request| {
         let subjects = Subject::of(request).into_iter();
         subjects.map(|one| (one.method, one.name, one.arguments, one.ambiguity)).collect::<Vec<_>>()
     };
-    assert_eq!(judged(&came.request), judged(&got.request));
-    assert_eq!(sql_texts(&came.request, "sql"), sql_texts(&got.request, "sql"));
+    assert_eq!(policy_view(&original.request), policy_view(&forwarded.request));
+    assert_eq!(sql_texts(&original.request, "sql"), sql_texts(&forwarded.request, "sql"));
     let routing = Routing::default();
-    routing.learn(came.request.param("tool").map(std::slice::from_ref).unwrap_or_default());
-    let headers = routing.headers(&came.request);
+    routing.learn(original.request.param("tool").map(std::slice::from_ref).unwrap_or_default());
+    let headers = routing.headers(&original.request);
     assert!(
-        routing.mismatch(&came.request, &headers).is_none_or(|name| headers.get_all(name).iter().count() > 1)
+        routing
+            .mismatch(&original.request, &headers)
+            .is_none_or(|name| headers.get_all(name).iter().count() > 1)
     );
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_message_is_judged_as_another() {
+    fn the_forwarded_message_is_the_one_that_was_authorized() {
         let seeds = [
             r#"{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"t","arguments":{"sql":["a"],"a.b":{"c":1e2}},
                 "tool":{"name":"t","inputSchema":{"properties":{"sql":{"x-mcp-header":"Sql"}}}}}}"#,

@@ -1,5 +1,5 @@
-//! The headers that repeat parts of a message for routers, in the versions without sessions. The server gets those that the
-//! gate makes from the judged message, never the caller's.
+//! The routing headers that mirror parts of a message in the protocol versions without sessions. The gate builds them
+//! from the authorized message, and never forwards the caller's own.
 
 use std::{
     collections::BTreeMap,
@@ -22,23 +22,23 @@ const NAME: HeaderName = HeaderName::from_static("mcp-name");
 const MAX_TOOLS: usize = 4096;
 const MAX_HEADERS_OF_A_TOOL: usize = 32;
 
-/// The keys that lead to an argument, and its header.
+/// The path of an argument, and the header that mirrors it.
 type Mirrored = (Vec<String>, HeaderName);
 
-/// Knows, from the lists that have passed, which arguments of which tools go into headers.
+/// Tracks which tool arguments are mirrored in headers, based on the tool lists that the gate has forwarded.
 #[derive(Default)]
 pub struct Routing(Mutex<BTreeMap<String, Vec<Mirrored>>>);
 
 impl Routing {
     pub fn learn(&self, tools: &[Value]) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_tool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for tool in tools {
             let Some(name) = tool["name"].as_str() else { continue };
             let mut mirrored = Vec::new();
             collect(&tool["inputSchema"], &[], &mut mirrored);
-            known.remove(name);
-            if !mirrored.is_empty() && known.len() < MAX_TOOLS {
-                known.insert(name.to_owned(), mirrored);
+            by_tool.remove(name);
+            if !mirrored.is_empty() && by_tool.len() < MAX_TOOLS {
+                by_tool.insert(name.to_owned(), mirrored);
             }
         }
     }
@@ -47,7 +47,7 @@ impl Routing {
         self.values(message).into_iter().map(|(name, text)| (name, encode(&text))).collect()
     }
 
-    /// The first header that is missing, or says something else than the message.
+    /// Returns the first header that is missing or does not match the message.
     pub fn mismatch(&self, message: &Invocation, given: &HeaderMap) -> Option<HeaderName> {
         let differs = |(name, text): &(HeaderName, String)| {
             given.get_all(name).iter().count() != 1 || given.get(name).and_then(decode).as_ref() != Some(text)
@@ -70,8 +70,8 @@ impl Routing {
         else {
             return values;
         };
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for (keys, header) in known.get(tool).into_iter().flatten() {
+        let by_tool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for (keys, header) in by_tool.get(tool).into_iter().flatten() {
             match keys.iter().try_fold(arguments, |at, key| at.get(key)) {
                 Some(Value::String(text)) => values.push((header.clone(), text.clone())),
                 Some(other @ (Value::Bool(_) | Value::Number(_))) => {
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_say_what_the_message_says() {
+    fn headers_mirror_the_message() {
         let routing = Routing::default();
         let region = json!({"properties": {"region": {"x-mcp-header": "Region"}}});
         routing.learn(&[json!({"name": "deploy", "inputSchema": {"properties": {"place": region}}})]);

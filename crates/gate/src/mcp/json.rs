@@ -1,5 +1,5 @@
-//! JSON that keeps its spelling. The gate decides on a [`Value`], and writes whatever it has not changed as it came, because
-//! `serde_json` would round large numbers, respell strings, and refuse half of a surrogate pair.
+//! JSON that preserves its original text. The gate makes decisions on a [`Value`], but writes unmodified parts exactly
+//! as they arrived, because `serde_json` would round large numbers, re-escape strings, and reject lone surrogates.
 
 use std::{borrow::Cow, collections::HashMap, fmt::Write as _, sync::Arc};
 
@@ -12,12 +12,12 @@ const MAX_DEPTH: usize = 128;
 pub enum JsonError {
     #[error("this is not JSON, at column {0}")]
     Syntax(usize),
-    #[error("a message has up to {MAX_DEPTH} levels of nesting")]
+    #[error("a message may have at most {MAX_DEPTH} levels of nesting")]
     TooDeep,
 }
 
-/// A value as it was written, except for whitespace. Of keys that are repeated only the last is kept, so that the receiver
-/// cannot read another value than the gate has.
+/// A value as it was written, except for whitespace. Only the last of duplicate keys is kept, so that the receiver
+/// cannot see a different value than the gate did.
 pub enum WrittenJson<'a> {
     Scalar(Cow<'a, str>),
     Array(Vec<Self>),
@@ -58,7 +58,7 @@ impl<'a> WrittenJson<'a> {
         Some(members.remove(members.iter().position(|(key, _)| unquote(key) == name)?).1)
     }
 
-    /// Replaces each string and key for which `replacement` returns another.
+    /// Replaces each string and key for which `replacement` returns `Some`.
     pub fn replace_strings(&mut self, replacement: &impl Fn(&str) -> Option<String>) {
         let replace = |token: &mut Cow<'a, str>| {
             if token.starts_with('"')
@@ -79,7 +79,7 @@ impl<'a> WrittenJson<'a> {
         }
     }
 
-    /// Indented JSON with sorted keys, in which every number and string keeps its spelling.
+    /// Formats the value with indentation and sorted keys. Numbers and strings keep their original text.
     pub fn indented(&self) -> String {
         let mut text = String::new();
         self.write_indented(&mut text, "\n");
@@ -164,7 +164,7 @@ impl OriginalJson {
     }
 }
 
-/// The first token of a member of the outermost object. The text need not be valid.
+/// Returns the first token of a member of the outermost object. The text need not be valid JSON.
 pub fn find_member<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let (mut depth, mut key) = (0_usize, None);
     for token in tokens(text) {
@@ -201,7 +201,7 @@ fn write_value(out: &mut String, value: &Value, written: Option<&WrittenJson<'_>
             });
         }
         (_, Some(WrittenJson::Scalar(token))) if scalar(token) == *value => out.push_str(token),
-        _ => write!(out, "{value}").expect("a string takes any text"),
+        _ => write!(out, "{value}").expect("writing to a string cannot fail"),
     }
 }
 
@@ -235,7 +235,7 @@ fn write_list<T>(
     out.push(close);
 }
 
-/// Brackets, strings with their quotes, and other scalars.
+/// Splits JSON text into brackets, strings with their quotes, and other scalars.
 fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
     let is_between = |letter: char| letter.is_ascii_whitespace() || matches!(letter, ',' | ':');
     let is_bracket = |letter: char| matches!(letter, '[' | ']' | '{' | '}');
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_strings_keep_their_spelling() {
+    fn numbers_and_strings_keep_their_original_text() {
         let scalars =
             r#"25000000000000000001 -0 1.10 1E2 1e999 0.12345678901234567890123 "\ud83d" "\u00e9\/é\\" """#;
         for scalar in scalars.split(' ') {

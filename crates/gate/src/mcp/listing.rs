@@ -1,4 +1,4 @@
-//! What a caller is told of the server: lists without what it may not use, and word when they change.
+//! Filters the server's lists down to what the caller may use, and notifies the caller when they change.
 
 use std::{future::pending, sync::Arc};
 
@@ -18,7 +18,7 @@ use crate::{judge::Rules, session::Session};
 /// The lists that depend on the rules, as capabilities and notifications name them.
 const LISTS: [&str; 3] = ["tools", "prompts", "resources"];
 
-/// Follows the rules that concern one caller.
+/// Watches for changes to the policies or to one caller's identity.
 pub struct Changes {
     rules: watch::Receiver<Arc<Rules>>,
     seen: Arc<Rules>,
@@ -50,7 +50,7 @@ pub fn changed(list: &str, subscription: Option<&Value>) -> Invocation {
     Invocation::new(&format!("notifications/{list}/list_changed"), params)
 }
 
-/// The lists whose changes a request to listen asks for.
+/// Returns the lists whose changes a `subscriptions/listen` request subscribes to.
 pub fn wanted(listen: &Invocation) -> impl Iterator<Item = &'static str> {
     let filter = listen.param("notifications");
     LISTS
@@ -58,14 +58,14 @@ pub fn wanted(listen: &Invocation) -> impl Iterator<Item = &'static str> {
         .filter(move |list| filter.is_some_and(|filter| filter[format!("{list}ListChanged")] == true))
 }
 
-/// The gate tells of changes, also where the server would not.
+/// Adds the requested lists to an acknowledgement, because the gate reports changes even if the server does not.
 pub fn acknowledge(listen: &Invocation, acknowledgement: &mut Invocation) {
     if let Some(Value::Object(filter)) = acknowledgement.param_mut("notifications") {
         filter.extend(wanted(listen).map(|list| (format!("{list}ListChanged"), true.into())));
     }
 }
 
-/// For a server without tools, beside which the gate's own is still listed.
+/// Returns an empty tool list for a server without tools, so that the gate's built-in tool can still be listed.
 pub fn no_tools(request: &Invocation) -> Value {
     match request.stateless_version() {
         Some(_) => json!({"tools": [], "resultType": "complete", "ttlMs": 0, "cacheScope": "private"}),
@@ -97,14 +97,14 @@ pub fn adapt(conversation: &Conversation, request: &Invocation, result: &mut Val
         LIST_RESOURCES => filter(session, result, "resources", "uri", READ_RESOURCE),
         _ => {}
     }
-    // What the server says for everybody is here for one caller, and for as long as the rules stay.
+    // A result that the server considers public is specific to this caller, and valid only until the rules change.
     if result.get("cacheScope").is_some() {
         result["cacheScope"] = "private".into();
         result["ttlMs"] = 0.into();
     }
 }
 
-/// Returns the lists that the caller now expects word of.
+/// Sets `listChanged` in the server's capabilities, and returns the lists for which it is set.
 fn promise_changes(result: &mut Value) -> Vec<&'static str> {
     let Some(Value::Object(capabilities)) = result.get_mut("capabilities") else { return Vec::new() };
     capabilities.entry("tools").or_insert_with(|| json!({}));

@@ -1,4 +1,4 @@
-//! Messages of JSON-RPC. Their parameters and results stay JSON, because the types of `rmcp` drop fields that they do not know.
+//! JSON-RPC messages. Parameters and results are kept as JSON, because the `rmcp` types drop unknown fields.
 
 use rmcp::model::{self, ConstString as _, ContentBlock, ErrorCode, ErrorData, JsonObject};
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ pub struct Response {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ErrorResponse {
-    /// Absent if the request could not be read.
+    /// `None` if the request could not be parsed.
     pub id: Option<RequestId>,
     pub code: ErrorCode,
     error: Value,
@@ -71,7 +71,7 @@ pub struct RequestId {
     spelling: OriginalJson,
 }
 
-/// What requests and notifications have in common.
+/// The method and parameters of a request or notification.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Invocation {
     pub method: String,
@@ -79,7 +79,7 @@ pub struct Invocation {
     pub spelling: OriginalJson,
 }
 
-/// What is known of bytes that are no message.
+/// The error for input that is not a valid message, with the parts that could be recovered from it.
 #[derive(Debug)]
 pub struct UnreadableMessage {
     pub error: ErrorData,
@@ -107,7 +107,7 @@ impl Message {
 }
 
 impl RequestId {
-    /// One of the gate's own ids, which some servers return as a string.
+    /// Parses the id as one that the gate assigned. Some servers return those as strings.
     pub fn number(&self) -> Option<i64> {
         self.value.as_i64().or_else(|| self.value.as_str()?.parse().ok())
     }
@@ -131,7 +131,7 @@ impl PartialEq for RequestId {
 }
 
 impl UnreadableMessage {
-    /// The response for the caller that has sent it.
+    /// Builds the error response for the sender.
     pub fn response(self) -> Message {
         Message::error(&self.error, self.id.filter(|_| self.has_method))
     }
@@ -155,7 +155,7 @@ impl Invocation {
         self.param(key)?.as_str()
     }
 
-    /// By keys with dots between them.
+    /// Looks up an argument by its dotted path.
     pub fn argument(&self, path: &str) -> Option<&Value> {
         path.split('.').try_fold(self.param("arguments")?, |at, key| at.get(key))
     }
@@ -168,17 +168,17 @@ impl Invocation {
         self.param_mut("_meta")?.get_mut(key)
     }
 
-    /// The version of the protocol, in those that have no sessions.
+    /// Returns the protocol version if the request uses a version without sessions.
     pub fn stateless_version(&self) -> Option<&str> {
         self.meta(VERSION)?.as_str().filter(|_| self.method != INITIALIZE)
     }
 
-    /// Such a notification has none of the server's data.
+    /// Whether this announces a list change or acknowledges a subscription. Neither carries any of the server's data.
     pub fn is_about_lists(&self) -> bool {
         self.method == ACKNOWLEDGED || self.method.ends_with("/list_changed")
     }
 
-    /// The result of this request that is `text`.
+    /// Builds a tool result for this request, with `text` as its content.
     pub fn tool_result(&self, text: String, is_error: bool) -> Value {
         let mut result = json!({"content": [ContentBlock::text(text)], "isError": is_error});
         if self.stateless_version().is_some() {
@@ -187,12 +187,12 @@ impl Invocation {
         result
     }
 
-    /// The answer that refuses this request. For a tool it is a result, because the model gets to read those.
+    /// Builds the response that refuses this request. A tool call gets an error result, because the model sees results.
     pub fn refused(&self, id: RequestId, refusal: &Refusal) -> Message {
         if self.method == CALL_TOOL {
             return Message::response(self.tool_result(refusal.line(), true), id);
         }
-        // The codes of JSON-RPC's own range all have other meanings.
+        // All codes in JSON-RPC's reserved range have other meanings.
         let code = match refusal.cause {
             Cause::Malformed => ErrorCode::INVALID_PARAMS,
             Cause::Unproven | Cause::Forbidden | Cause::NeedsApproval | Cause::Ended => ErrorCode(403),
@@ -203,21 +203,21 @@ impl Invocation {
     }
 }
 
-/// The receiver gets [`write()`] of the message, in which no key is repeated.
+/// Parses a message. The gate forwards the output of [`write()`] instead of the input, so no key is ever repeated.
 pub fn read(bytes: &[u8]) -> Result<Message, Box<UnreadableMessage>> {
     read_masked(bytes, |_| {})
 }
 
-/// Applies `mask` to the parameters, the result or the error.
+/// Parses a message, and applies `mask` to its parameters, result or error.
 pub fn read_masked(
     bytes: &[u8],
     mask: impl Fn(&mut WrittenJson<'_>),
 ) -> Result<Message, Box<UnreadableMessage>> {
     let invalid = |text: &'static str| ErrorData::invalid_request(text, None);
     let message = match WrittenJson::parse(bytes) {
-        Ok(WrittenJson::Array(_)) => Err(invalid("the gate takes no batches: send each message alone")),
+        Ok(WrittenJson::Array(_)) => Err(invalid("batches are not supported: send each message separately")),
         Ok(envelope) => from_envelope(envelope, mask)
-            .ok_or_else(|| invalid("this is not a message of JSON-RPC 2.0 with named parameters")),
+            .ok_or_else(|| invalid("this is not a JSON-RPC 2.0 message with named parameters")),
         Err(error) => Err(ErrorData::parse_error(error.to_string(), None)),
     };
     message.map_err(|error| {
@@ -264,7 +264,7 @@ fn from_envelope(mut envelope: WrittenJson<'_>, mask: impl Fn(&mut WrittenJson<'
     }
 }
 
-/// On one line.
+/// Serializes a message as a single line.
 pub fn write(message: &Message) -> String {
     let mut out = r#"{"jsonrpc":"2.0""#.to_owned();
     let id = match message {
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_parameters_pass_and_what_could_be_read_twice_does_not() {
+    fn unknown_parameters_pass_and_ambiguous_messages_do_not() {
         let sent = br#"{"jsonrpc":"2.0","id":1,"method":"m","Method":"n","params":{"name":"a","new":[1],"name":"b"}}"#;
         let passed: Value = serde_json::from_str(&write(&read(sent).unwrap())).unwrap();
         assert_eq!(

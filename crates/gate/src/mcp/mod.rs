@@ -1,5 +1,8 @@
-//! Tools of agents (MCP). A caller comes `over_http` or `over_stdio` and has a `conversation` with a server, which is a `process`
-//! or `remote`. The gate passes messages on and does not translate between versions: the two ends agree on one.
+//! The MCP gate, which proxies an agent's tool calls.
+//!
+//! A caller connects over HTTP or stdio and has a conversation with an MCP server, which is either a child process or a
+//! remote HTTP server. The gate forwards messages without translating between protocol versions: the two ends negotiate
+//! one themselves.
 
 mod approved;
 mod call;
@@ -34,7 +37,7 @@ use http::{HeaderMap, header::CONTENT_TYPE};
 use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::task::TaskTracker;
 
-pub use settings::Settings;
+pub use settings::{McpSettingsError, Settings};
 
 use crate::{
     Cause, Refusal,
@@ -46,17 +49,17 @@ use crate::{
 const MAX_CALLER_MESSAGE_BYTES: usize = 4 << 20;
 const MAX_SERVER_MESSAGE_BYTES: usize = 16 << 20;
 
-/// Returns after `stopping`, once its connections and processes have finished.
+/// Serves an MCP listener. Returns when the gate is stopping and all connections and processes have finished.
 pub async fn serve(entrance: Entrance, settings: Settings, socket: TcpListener) {
     let front = settings.callers.clone();
     let server = Server::new(entrance.clone(), settings);
     let registry = Arc::new(registry::Registry::new(Arc::clone(&server)));
-    let answer = move |session, request| over_http::answer(Arc::clone(&registry), session, request);
-    serve_callers(entrance, front, socket, answer).await;
+    let handle = move |session, request| over_http::answer(Arc::clone(&registry), session, request);
+    serve_callers(entrance, front, socket, handle).await;
     server.finish().await;
 }
 
-/// Serves one caller on the standard streams. Fails if the caller is cut, or the server ends.
+/// Serves one caller on stdin and stdout. Fails if the caller loses access or the server exits.
 pub async fn serve_stdio(entrance: Entrance, settings: Settings, session: Session) -> Result<(), Refusal> {
     let server = Server::new(entrance, settings);
     let outcome = over_stdio::serve(&server, session).await;
@@ -64,13 +67,13 @@ pub async fn serve_stdio(entrance: Entrance, settings: Settings, session: Sessio
     outcome
 }
 
-/// What the conversations of a listener share.
+/// The state that all conversations of a listener share.
 struct Server {
     entrance: Entrance,
     settings: Settings,
     sql: sql::Reader,
     catalogs: crate::postgres::CatalogConnections,
-    /// Why no tool is called, while the server lacks one that `sql` names.
+    /// The refusal that all tool calls get while the `sql` setting names a tool that the server does not list.
     misnamed: Mutex<Option<Refusal>>,
     routing: headers::Routing,
     processes: Arc<Semaphore>,
@@ -111,17 +114,17 @@ async fn login_superseded(login: Option<&Login>) {
     }
 }
 
-fn has_media_type(headers: &HeaderMap, wanted: &str) -> bool {
+fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
     let given = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
-    given.is_some_and(|given| given.trim().eq_ignore_ascii_case(wanted))
+    given.is_some_and(|given| given.trim().eq_ignore_ascii_case(expected))
 }
 
 fn unavailable(message: impl Into<String>) -> Refusal {
-    Refusal::new(Cause::Unavailable, message, "connect again later; the log of the gate may say more")
+    Refusal::new(Cause::Unavailable, message, "connect again later; the gate's log may have details")
 }
 
 fn too_large() -> Refusal {
     let message =
         format!("the server has sent a message of more than {} MiB", MAX_SERVER_MESSAGE_BYTES >> 20);
-    Refusal::new(Cause::Limit, message, "ask for less at a time")
+    Refusal::new(Cause::Limit, message, "request less data at a time")
 }

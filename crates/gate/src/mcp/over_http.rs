@@ -1,4 +1,4 @@
-//! Callers that come by streamable HTTP, with sessions or without.
+//! The streamable HTTP transport for callers, with or without sessions.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,17 +28,17 @@ use crate::{
 };
 
 const BODY_WITHIN: Duration = Duration::from_secs(30);
-/// How often a silent stream shows that it is alive.
+/// How often an idle stream sends a keep-alive comment.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
-/// The error is an answer too.
+/// The error is a response too, so that handlers can return early with `?`.
 type Answer = Result<Response<Body>, Box<Response<Body>>>;
 
 pub async fn answer(registry: Arc<Registry>, session: Session, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let sender = Sender { session, names_task: Arrival::of(&head).names_task };
     let has_session = head.headers.contains_key(headers::SESSION);
-    let answer = match head.method {
+    let result = match head.method {
         Method::POST => post(&registry, &sender, &head.headers, body).await,
         Method::GET if has_session => {
             find(&registry, &sender, &head.headers).and_then(|found| listen(&found, &sender))
@@ -56,17 +56,17 @@ pub async fn answer(registry: Arc<Registry>, session: Session, request: Request<
             Ok(response)
         }
     };
-    answer.unwrap_or_else(|refusal| *refusal)
+    result.unwrap_or_else(|refusal| *refusal)
 }
 
 async fn post(registry: &Arc<Registry>, sender: &Sender, headers: &HeaderMap, body: Incoming) -> Answer {
     let message = read(headers, body).await?;
     let version = headers.get(headers::VERSION).and_then(|version| version.to_str().ok());
     let says_stateless = version.is_some_and(|version| version >= ProtocolVersion::NO_INITIALIZE.as_str());
-    let start = |id: &str| registry.find_or_start(sender, id).map_err(|why| Box::new(refused(&why)));
+    let start = |id: &str| registry.find_or_start(sender, id).map_err(|refusal| Box::new(refused(&refusal)));
     let Message::Request(request) = message else {
         let conversation = if says_stateless { start("")? } else { find(registry, sender, headers)? };
-        conversation.tell(message).await.map_err(|why| Box::new(refused(&why)))?;
+        conversation.tell(message).await.map_err(|refusal| Box::new(refused(&refusal)))?;
         return Ok(empty(StatusCode::ACCEPTED));
     };
     let (id, request) = (request.id, request.request);
@@ -87,12 +87,15 @@ async fn post(registry: &Arc<Registry>, sender: &Sender, headers: &HeaderMap, bo
         Box::new(json(StatusCode::BAD_REQUEST, &message::error(Some(id.clone()), code, text)))
     };
     if request.stateless_version().is_none() {
-        return Err(rejected(ErrorCode::INVALID_PARAMS, format!("`_meta` lacks `{}`", message::VERSION)));
+        return Err(rejected(
+            ErrorCode::INVALID_PARAMS,
+            format!("`_meta` is missing `{}`", message::VERSION),
+        ));
     }
     if let Some(name) = registry.server.routing.mismatch(&request, headers) {
         return Err(rejected(
             ErrorCode::HEADER_MISMATCH,
-            format!("header `{name}` does not say what the message says"),
+            format!("header `{name}` does not match the message"),
         ));
     }
     stateless(&start("")?, sender, id, request).await
@@ -105,11 +108,11 @@ async fn read(headers: &HeaderMap, body: Incoming) -> Result<Message, Box<Respon
     let body = match timeout(BODY_WITHIN, Limited::new(body, MAX_CALLER_MESSAGE_BYTES).collect()).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            let text = format!("a message has up to {} MiB", MAX_CALLER_MESSAGE_BYTES >> 20);
+            let text = format!("a message may be at most {} MiB", MAX_CALLER_MESSAGE_BYTES >> 20);
             return Err(invalid(StatusCode::PAYLOAD_TOO_LARGE, &text));
         }
         Ok(Err(_)) | Err(_) => {
-            return Err(invalid(StatusCode::REQUEST_TIMEOUT, "the message has not all come"));
+            return Err(invalid(StatusCode::REQUEST_TIMEOUT, "the request body is incomplete"));
         }
     };
     message::read(&body).map_err(|unreadable| Box::new(json(StatusCode::BAD_REQUEST, &unreadable.response())))
@@ -125,8 +128,8 @@ fn find(
         invalid(StatusCode::BAD_REQUEST, "`Mcp-Session-Id` is missing: send `initialize` first")
     })?;
     let found = registry.find(sender, id);
-    let found = found
-        .ok_or_else(|| invalid(StatusCode::NOT_FOUND, "you have no such session: send `initialize` again"))?;
+    let found =
+        found.ok_or_else(|| invalid(StatusCode::NOT_FOUND, "session not found: send `initialize` again"))?;
     let is_known = |version: &HeaderValue| {
         let known = ProtocolVersion::KNOWN_VERSIONS.iter().filter(|known| known.has_initialize());
         known
@@ -135,12 +138,12 @@ fn find(
             .any(|known| version == known)
     };
     if !headers.get(headers::VERSION).is_none_or(is_known) {
-        return Err(invalid(StatusCode::BAD_REQUEST, "`MCP-Protocol-Version` is not that of the session"));
+        return Err(invalid(StatusCode::BAD_REQUEST, "`MCP-Protocol-Version` does not match the session"));
     }
     Ok(found)
 }
 
-/// The caller gets an id only for a session that the server has agreed to.
+/// Forwards `initialize`. The caller gets a session id only if the server accepts the request.
 async fn initialize(
     conversation: Arc<Conversation>,
     sender: &Sender,
@@ -161,33 +164,34 @@ async fn initialize(
         if matches!(message, Message::Response(_)) {
             response.headers_mut().insert(headers::SESSION, headers::encode(session_id));
         } else {
-            conversation.end("the session has not begun");
+            conversation.end("the session failed to initialize");
         }
         return response;
     }
     empty(StatusCode::BAD_GATEWAY)
 }
 
-/// An answer that comes first and soon is sent alone, because some errors have a status of their own.
+/// Handles a request without a session. If the first message is the response and arrives promptly, it is sent as plain
+/// JSON instead of a stream, because some errors have their own HTTP status.
 async fn stateless(
     conversation: &Arc<Conversation>,
     sender: &Sender,
     id: RequestId,
     request: Invocation,
 ) -> Answer {
-    let (discovers, is_complete) =
+    let (is_discover, has_capabilities) =
         (request.method == DISCOVER, request.meta(message::CAPABILITIES).is_some());
     let mut messages = call(conversation, sender, id, request)?;
     let first = timeout(KEEP_ALIVE, messages.recv()).await.ok().flatten();
     match first {
         Some(Message::Error(error)) => {
-            // The client of an older server goes on with a session, and this process would only wait.
-            if discovers && conversation.open_calls() <= 1 && !conversation.upstream.has_served() {
-                conversation.end("the server wants a session");
+            // With an older server the client falls back to a session, which would leave this process idle.
+            if is_discover && conversation.open_calls() <= 1 && !conversation.upstream.has_served() {
+                conversation.end("the server requires a session");
             }
             let status = match error.code {
                 ErrorCode::METHOD_NOT_FOUND => StatusCode::NOT_FOUND,
-                ErrorCode::INVALID_PARAMS if !is_complete => StatusCode::BAD_REQUEST,
+                ErrorCode::INVALID_PARAMS if !has_capabilities => StatusCode::BAD_REQUEST,
                 ErrorCode::UNSUPPORTED_PROTOCOL_VERSION
                 | ErrorCode::MISSING_REQUIRED_CLIENT_CAPABILITY
                 | ErrorCode::HEADER_MISMATCH => StatusCode::BAD_REQUEST,
@@ -195,7 +199,7 @@ async fn stateless(
             };
             Ok(json(status, &Message::Error(error)))
         }
-        Some(answer @ Message::Response(_)) => Ok(json(StatusCode::OK, &answer)),
+        Some(response @ Message::Response(_)) => Ok(json(StatusCode::OK, &response)),
         first => Ok(events(stream::iter(first).chain(ReceiverStream::new(messages)))),
     }
 }
@@ -209,7 +213,7 @@ fn call(
     let (caller, messages) = mpsc::channel(1);
     conversation
         .request(sender.session.clone(), id, request, caller)
-        .map_err(|answer| Box::new(json(StatusCode::OK, &answer)))?;
+        .map_err(|response| Box::new(json(StatusCode::OK, &response)))?;
     Ok(messages)
 }
 

@@ -1,4 +1,4 @@
-//! The one caller that has started the gate as its server.
+//! The stdio transport, for a single caller that has started the gate as its MCP server.
 
 use std::{
     io::{self, BufRead as _, Read as _},
@@ -16,16 +16,16 @@ use super::{
 };
 use crate::{Refusal, session::Session};
 
-/// For the caller to read why its open calls have ended.
+/// How long the caller has to read the errors that explain why its open calls ended.
 const LAST_WORDS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Nothing for a line that is too long.
+/// `None` stands for a line that is too long.
 type Line = Option<Vec<u8>>;
 
 pub async fn serve(server: &Arc<Server>, session: Session) -> Result<(), Refusal> {
     let conversation = Conversation::start(server, session);
     let mut listener =
-        conversation.listen(conversation.session.clone()).expect("nobody listens to a new conversation");
+        conversation.listen(conversation.session.clone()).expect("a new conversation has no listener");
     let (caller, messages) = mpsc::channel(1);
     let writing = tokio::spawn(write(messages));
     let announce = async {
@@ -36,7 +36,7 @@ pub async fn serve(server: &Arc<Server>, session: Session) -> Result<(), Refusal
     };
     let outcome = tokio::select! {
         biased;
-        why = conversation.router.ended() => if server.entrance.stopping().is_cancelled() { Ok(()) } else { Err(why) },
+        refusal = conversation.router.ended() => if server.entrance.stopping().is_cancelled() { Ok(()) } else { Err(refusal) },
         () = take_messages(&conversation, &caller) => Ok(()),
         () = caller.closed() => Ok(()),
         () = announce => Ok(()),
@@ -44,25 +44,25 @@ pub async fn serve(server: &Arc<Server>, session: Session) -> Result<(), Refusal
     conversation.end("the caller has left");
     drop(caller);
     if !matches!(timeout(LAST_WORDS_WITHIN, writing).await, Ok(Ok(Ok(())))) {
-        tracing::debug!("the caller has not read all answers");
+        tracing::debug!("the caller has not read all responses");
     }
     outcome
 }
 
-/// Until the input ends, and the calls that are open then have finished.
+/// Handles the caller's messages until stdin is closed and the open calls have finished.
 async fn take_messages(conversation: &Arc<Conversation>, caller: &mpsc::Sender<Message>) {
     let mut lines = read_lines();
     while let Some(line) = lines.recv().await {
-        let answer = match line.as_deref().map(message::read) {
+        let response = match line.as_deref().map(message::read) {
             Some(Ok(message)) => take(conversation, message, caller).await,
             Some(Err(unreadable)) => Some(unreadable.response()),
             None => {
-                let text = format!("a message has up to {} MiB", MAX_CALLER_MESSAGE_BYTES >> 20);
+                let text = format!("a message may be at most {} MiB", MAX_CALLER_MESSAGE_BYTES >> 20);
                 Some(message::error(None, ErrorCode::INVALID_REQUEST, text))
             }
         };
-        if let Some(answer) = answer
-            && caller.send(answer).await.is_err()
+        if let Some(response) = response
+            && caller.send(response).await.is_err()
         {
             return;
         }
@@ -70,29 +70,29 @@ async fn take_messages(conversation: &Arc<Conversation>, caller: &mpsc::Sender<M
     conversation.finish("the caller has left").await;
 }
 
-/// Returns the answer, if there is one at once.
+/// Handles one message, and returns the response if there is an immediate one.
 async fn take(
     conversation: &Arc<Conversation>,
     message: Message,
     caller: &mpsc::Sender<Message>,
 ) -> Option<Message> {
     let Message::Request(request) = message else {
-        if let Err(why) = conversation.tell(message).await {
-            tracing::warn!("a notification or answer of the caller is not passed on: {why}");
+        if let Err(refusal) = conversation.tell(message).await {
+            tracing::warn!("a notification or response from the caller is not passed on: {refusal}");
         }
         return None;
     };
-    // A script sends what follows without waiting, and that must not overtake it.
-    let comes_first = request.request.method == INITIALIZE;
+    // A script may send further requests without waiting, and they must not overtake `initialize`.
+    let is_initialize = request.request.method == INITIALIZE;
     match conversation.request(conversation.session.clone(), request.id, request.request, caller.clone()) {
-        Ok(call) if comes_first => drop(call.await),
+        Ok(call) if is_initialize => drop(call.await),
         Ok(_) => {}
-        Err(answer) => return Some(*answer),
+        Err(response) => return Some(*response),
     }
     None
 }
 
-/// By a thread of its own: the runtime would wait at its end for a read that it has begun.
+/// Reads stdin on a dedicated thread, because a pending read would block the runtime's shutdown.
 fn read_lines() -> mpsc::Receiver<Line> {
     let (sender, lines) = mpsc::channel(1);
     std::thread::spawn(move || {
@@ -111,7 +111,7 @@ fn read_lines() -> mpsc::Receiver<Line> {
             match line.map(|line| sender.blocking_send(line).is_ok()) {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(error) => return tracing::warn!(%error, "the standard input cannot be read"),
+                Err(error) => return tracing::warn!(%error, "failed to read standard input"),
             }
         }
     });

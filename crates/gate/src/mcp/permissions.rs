@@ -1,4 +1,4 @@
-//! The gate's own tool, which answers "what may I do, and how do I ask for more?".
+//! The gate's built-in tool, which tells an agent what it may do and how to get more access.
 
 use std::sync::Arc;
 
@@ -51,24 +51,24 @@ pub async fn tell(conversation: &Conversation, request: &Invocation) -> Result<V
     for name in names {
         let (group, mut entry) = match session.judge(&Subject::named(CALL_TOOL, &name).request()) {
             Ok(()) => ("allowed", json!({"tool": name})),
-            Err(why) => {
-                let group = match (why.cause, rules.may_list(caller, CALL_TOOL, &name, now_ms)) {
+            Err(refusal) => {
+                let group = match (refusal.cause, rules.may_list(caller, CALL_TOOL, &name, now_ms)) {
                     (Cause::NeedsApproval, _) => "needsApproval",
                     (_, true) => "dependsOnArguments",
                     (_, false) => "refused",
                 };
-                (group, json!({"tool": name, "why": why.message, "remedy": why.remedy}))
+                (group, json!({"tool": name, "why": refusal.message, "remedy": refusal.remedy}))
             }
         };
         if conversation.server.settings.sql.contains_key(&name) && group != "refused" {
-            entry["note"] = "the tables, columns and kind of each statement are judged too".into();
+            entry["note"] = "the tables, columns and kind of each statement are checked too".into();
         }
         summary[group].as_array_mut().expect("each group is a list").push(entry);
     }
     Ok(summary)
 }
 
-/// All that the server has.
+/// Returns the names of all of the server's tools, unfiltered.
 async fn tools(conversation: &Conversation, request: &Invocation) -> Result<Vec<String>, Refusal> {
     let (mut params, mut names) = (json!({}), Vec::new());
     if let Some(Value::Object(mut meta)) = request.param("_meta").cloned() {
@@ -76,8 +76,8 @@ async fn tools(conversation: &Conversation, request: &Invocation) -> Result<Vec<
         params["_meta"] = meta.into();
     }
     for _ in 0..MAX_PAGES {
-        let answer = conversation.upstream.ask(Invocation::new(LIST_TOOLS, params.clone())).await?;
-        let Message::Response(page) = answer else { break };
+        let response = conversation.upstream.ask(Invocation::new(LIST_TOOLS, params.clone())).await?;
+        let Message::Response(page) = response else { break };
         sql_tools::note_list(conversation, params.get("cursor"), &page.result);
         let tools = page.result["tools"].as_array().into_iter().flatten();
         names.extend(

@@ -1,4 +1,4 @@
-//! A server that is a child process and speaks on its standard streams.
+//! An MCP server that runs as a child process and communicates over stdin and stdout.
 
 use std::{io, process::Stdio, sync::Arc, time::Duration};
 
@@ -26,15 +26,16 @@ use super::{
 };
 use crate::{Cause, Refusal, http::Mask, session::Login};
 
-/// Long enough for the process that is replaced to end.
+/// How long to wait for a free process slot. Long enough for a replaced process to exit.
 const WAIT_FOR_A_PLACE: Duration = Duration::from_secs(3);
-/// Between SIGTERM and SIGKILL.
+/// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_millis(500);
 const INPUT_QUEUE: usize = 4;
 const MAX_LOG_LINE_BYTES: usize = 4096;
 const LOG_LINES_A_MINUTE: u32 = 200;
 
-/// It runs until its conversation or its login ends, or until a newer login is ready and no call is open.
+/// A handle to a server process. The process runs until its conversation or its login ends, or until a newer login is
+/// available and no call is open.
 #[derive(Clone)]
 pub struct Process {
     input: mpsc::Sender<String>,
@@ -50,7 +51,7 @@ struct State {
 /// Keeps the process from being replaced.
 pub struct InUse(watch::Sender<State>);
 
-/// Kills the whole group, also when the runtime goes away.
+/// Kills the whole process group when dropped, including when the runtime shuts down.
 struct Group(Pid);
 
 impl Process {
@@ -59,10 +60,10 @@ impl Process {
         router: &Arc<Router>,
         login: Option<Login>,
     ) -> Result<(Self, InUse), Refusal> {
-        let Ok(Ok(place)) = timeout(WAIT_FOR_A_PLACE, Arc::clone(&server.processes).acquire_owned()).await
+        let Ok(Ok(permit)) = timeout(WAIT_FOR_A_PLACE, Arc::clone(&server.processes).acquire_owned()).await
         else {
             let message =
-                format!("the gate runs {} processes of this server already", server.settings.max_processes);
+                format!("the gate already runs {} processes of this server", server.settings.max_processes);
             return Err(Refusal::new(
                 Cause::Unavailable,
                 message,
@@ -78,8 +79,8 @@ impl Process {
                 .spawn()
                 .map_err(|error| unavailable(format!("the gate cannot start `{program}`: {error}")))
         };
-        let child = command(server, login.as_ref()).and_then(spawn).inspect_err(|why| {
-            tracing::error!(listener = server.entrance.listener().name, "{why}");
+        let child = command(server, login.as_ref()).and_then(spawn).inspect_err(|refusal| {
+            tracing::error!(listener = server.entrance.listener().name, "{refusal}");
         })?;
         let (input, lines) = mpsc::channel(INPUT_QUEUE);
         let state = watch::Sender::new(State { open_calls: 1, end: None });
@@ -88,13 +89,13 @@ impl Process {
             router: Arc::clone(router),
             state: state.clone(),
             login,
-            _place: place,
+            _place: permit,
         };
         server.tasks.spawn(running.run(child, lines));
         Ok((Self { input, state: state.clone() }, InUse(state)))
     }
 
-    /// Nothing once it has ended.
+    /// Marks the process as in use. Returns `None` if it has ended.
     pub fn enter(&self) -> Option<InUse> {
         let entered = self.state.send_if_modified(|state| {
             state.open_calls += usize::from(state.end.is_none());
@@ -103,7 +104,7 @@ impl Process {
         entered.then(|| InUse(self.state.clone()))
     }
 
-    /// A process that has ended takes nothing, which [`Self::ended`] tells.
+    /// Discards the message if the process has ended. [`Self::ended`] reports that.
     pub async fn send(&self, message: &Message) {
         drop(self.input.send(message::write(message) + "\n").await);
     }
@@ -130,8 +131,11 @@ fn command(server: &Server, login: Option<&Login>) -> Result<Command, Refusal> {
     for (name, template) in &settings.env {
         match login {
             Some(login) => {
-                let named = |why: Refusal| Refusal { message: format!("`mcp.env`: `{name}`: {why}"), ..why };
-                command.env(name, login.fill(template).map_err(named)?.expose_secret())
+                let with_variable_name = |refusal: Refusal| Refusal {
+                    message: format!("`mcp.env`: `{name}`: {refusal}"),
+                    ..refusal
+                };
+                command.env(name, login.fill(template).map_err(with_variable_name)?.expose_secret())
             }
             None => command.env(name, template),
         };
@@ -154,18 +158,18 @@ impl Running {
         let (Some(group), Some(stdin), Some(stdout), Some(stderr)) =
             (group, child.stdin.take(), child.stdout.take(), child.stderr.take())
         else {
-            unreachable!("a new child has an id, and the pipes that were asked for");
+            unreachable!("a new child has an id, and the pipes that were configured");
         };
         let (listener, router) = (self.listener.clone(), Arc::clone(&self.router));
         let mut logging = tokio::spawn(async move { log(&listener, &router, stderr).await });
         let end = tokio::select! {
-            why = self.router.ended() => Interruption::Failed(why),
-            why = login_ended(self.login.as_ref()) => Interruption::Failed(why),
+            refusal = self.router.ended() => Interruption::Failed(refusal),
+            refusal = login_ended(self.login.as_ref()) => Interruption::Failed(refusal),
             () = self.replaceable() => Interruption::Replaced,
-            why = self.exchange(stdin, stdout, lines) => {
-                tracing::warn!(listener = %self.listener, "{why}");
-                self.router.end(why.clone());
-                Interruption::Failed(why)
+            refusal = self.exchange(stdin, stdout, lines) => {
+                tracing::warn!(listener = %self.listener, "{refusal}");
+                self.router.end(refusal.clone());
+                Interruption::Failed(refusal)
             }
         };
         self.state.send_modify(|state| state.end = Some(end));
@@ -173,14 +177,14 @@ impl Running {
         let ended_in_time = timeout(GRACE, child.wait()).await.is_ok();
         drop(group);
         let status = child.wait().await;
-        tracing::debug!(listener = %self.listener, ended_in_time, ?status, "the process of the server is over");
+        tracing::debug!(listener = %self.listener, ended_in_time, ?status, "the server process exited");
         // A process that has left the group may still hold the pipe.
         if timeout(GRACE, &mut logging).await.is_err() {
             logging.abort();
         }
     }
 
-    /// Returns once it takes no more calls.
+    /// Waits for a newer login and for the open calls to finish, then stops accepting calls.
     async fn replaceable(&self) {
         login_superseded(self.login.as_ref()).await;
         let mut changes = self.state.subscribe();
@@ -196,8 +200,8 @@ impl Running {
         lines: mpsc::Receiver<String>,
     ) -> Refusal {
         tokio::select! {
-            why = self.read(stdout) => why,
-            Err(error) = write(stdin, lines) => unavailable(format!("the server takes no more input: {error}")),
+            refusal = self.read(stdout) => refusal,
+            Err(error) = write(stdin, lines) => unavailable(format!("failed to write to the server: {error}")),
         }
     }
 
@@ -208,9 +212,9 @@ impl Running {
                 Some(Ok(line)) => drop(self.router.receive(line.as_bytes(), Source::Stdio).await),
                 Some(Err(LinesCodecError::MaxLineLengthExceeded)) => return super::too_large(),
                 Some(Err(LinesCodecError::Io(error))) => {
-                    return unavailable(format!("the output of the server cannot be read: {error}"));
+                    return unavailable(format!("failed to read the server's output: {error}"));
                 }
-                None => return unavailable("the process of the server has ended"),
+                None => return unavailable("the server process has exited"),
             }
         }
     }
@@ -223,7 +227,8 @@ async fn write(mut stdin: ChildStdin, mut lines: mpsc::Receiver<String>) -> io::
     Ok(())
 }
 
-/// A line that is too long is left out as a whole: cut short, it could end in a part of a secret.
+/// Logs the server's stderr. An overlong line is omitted entirely, because a truncated one could end in part of a
+/// secret.
 async fn log(listener: &str, router: &Router, stderr: ChildStderr) {
     let (mut stderr, mut bytes) = (BufReader::new(stderr), Vec::new());
     let (mut since, mut logged, mut is_too_long) = (Instant::now(), 0, false);
@@ -254,7 +259,7 @@ impl Group {
         match killpg(self.0, signal) {
             Ok(()) | Err(Errno::ESRCH) => {}
             Err(error) => {
-                tracing::warn!(group = %self.0, %error, "the processes of a server cannot be ended")
+                tracing::warn!(group = %self.0, %error, "failed to signal the server's process group")
             }
         }
     }

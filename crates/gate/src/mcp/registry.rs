@@ -1,4 +1,4 @@
-//! The conversations of the callers that come by HTTP.
+//! Tracks the conversations of HTTP callers.
 
 use std::{
     sync::{Arc, Mutex},
@@ -13,7 +13,7 @@ use crate::{Caller, Cause, Refusal, session::Session};
 
 const MAX_OF_A_CALLER: usize = 16;
 const MAX_OF_A_LISTENER: usize = 4096;
-/// Many clients never say that they have left.
+/// Idle conversations are closed, because many clients never close their sessions.
 const IDLE: Duration = Duration::from_secs(300);
 
 pub struct Registry {
@@ -21,15 +21,15 @@ pub struct Registry {
     entries: Mutex<Vec<Entry>>,
 }
 
-/// Who has sent a request.
+/// The sender of an HTTP request.
 pub struct Sender {
     pub session: Session,
-    /// Otherwise the task's name is derived from the token, and changes with it.
+    /// Whether the request names its task. If not, the task's name is derived from the token and changes with it.
     pub names_task: bool,
 }
 
 struct Entry {
-    /// That of the MCP session. It is empty in the versions without sessions.
+    /// The MCP session id. Empty in the protocol versions without sessions.
     id: String,
     names_task: bool,
     conversation: Arc<Conversation>,
@@ -60,15 +60,15 @@ impl Registry {
     async fn keep(self: Arc<Self>, conversation: Arc<Conversation>) {
         tokio::select! {
             _ = conversation.router.ended() => {}
-            () = conversation.idle_for(IDLE) => conversation.end("the session was not used"),
+            () = conversation.idle_for(IDLE) => conversation.end("the session was idle for too long"),
         }
         lock(&self.entries).retain(|entry| !Arc::ptr_eq(&entry.conversation, &conversation));
     }
 }
 
 impl Entry {
-    /// A conversation is not bound to one token, but policies must see no difference between its callers. Two callers that
-    /// name no task are the same only if they know the same session id.
+    /// A conversation is not bound to one token, but its callers must look identical to the policies. Two callers that
+    /// name no task count as the same only if they know the same session id.
     fn belongs_to(&self, sender: &Sender) -> bool {
         let (owner, caller) = (self.conversation.session.caller(), sender.session.caller());
         let ignores_task = !self.id.is_empty() && !self.names_task && !sender.names_task;
@@ -79,12 +79,12 @@ impl Entry {
 }
 
 fn find(entries: &[Entry], sender: &Sender, id: &str) -> Option<Arc<Conversation>> {
-    let is_it =
+    let is_match =
         |entry: &&Entry| entry.id == id && entry.belongs_to(sender) && !entry.conversation.router.has_ended();
-    entries.iter().find(is_it).map(|entry| Arc::clone(&entry.conversation))
+    entries.iter().find(is_match).map(|entry| Arc::clone(&entry.conversation))
 }
 
-/// A caller with too many gives up the one that has been idle longest.
+/// At the limit, closes the caller's conversation that has been idle longest. Fails if none is idle.
 fn make_room(entries: &[Entry], session: &Session) -> Result<(), Refusal> {
     let all = entries.iter().map(|entry| &entry.conversation);
     let own: Vec<_> = all.filter(|it| it.session.id() == session.id() && !it.router.has_ended()).collect();
@@ -94,8 +94,9 @@ fn make_room(entries: &[Entry], session: &Session) -> Result<(), Refusal> {
     let oldest =
         own.into_iter().filter_map(|own| Some((own.idle_since()?, own))).min_by_key(|(since, _)| *since);
     let Some((_, oldest)) = oldest else {
-        let message =
-            format!("a caller has up to {MAX_OF_A_CALLER} sessions, and a listener {MAX_OF_A_LISTENER}");
+        let message = format!(
+            "too many sessions: the limit is {MAX_OF_A_CALLER} per caller and {MAX_OF_A_LISTENER} per listener"
+        );
         return Err(Refusal::new(Cause::Limit, message, "close one"));
     };
     oldest.end("the caller has opened too many other sessions");

@@ -1,4 +1,4 @@
-//! A server that is reached by streamable HTTP.
+//! A remote MCP server that uses the streamable HTTP transport.
 
 use std::{
     io,
@@ -36,7 +36,7 @@ use crate::{
 };
 
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Before a stream is opened again, unless the server says how long; and the bounds of what it may say.
+/// The delay before a stream is reopened. A server may set its own delay, within the bounds below.
 const RETRY: Duration = Duration::from_secs(1);
 const MIN_RETRY: Duration = Duration::from_millis(100);
 const MAX_RETRY: Duration = Duration::from_secs(30);
@@ -45,13 +45,14 @@ pub struct Remote {
     server: Arc<Server>,
     session: Session,
     router: Arc<Router>,
-    /// The server's own, which the caller never sees.
+    /// The server's session id, which the caller never sees.
     session_id: OnceLock<HeaderValue>,
-    /// The configured headers as they were last sent: after a cut there is no login to say farewell with.
+    /// The configured headers as last sent. Once access is lost, there is no login left to cancel calls or close the
+    /// session with.
     last_headers: Mutex<HeaderMap>,
 }
 
-/// How far a stream of events has come.
+/// The state needed to resume an event stream.
 #[derive(Default)]
 struct Position {
     event_id: Option<String>,
@@ -63,11 +64,12 @@ impl Remote {
         Self { server, session, router, session_id: OnceLock::new(), last_headers: Mutex::default() }
     }
 
-    /// Sends a request and delivers what comes back, until nothing more can come. One that `listens` makes way for a newer login.
+    /// Sends a request and routes the server's messages until no more can arrive. If the request `listens`, it is also
+    /// interrupted when a newer login is available.
     pub async fn call(&self, id: i64, request: Message, listens: bool) -> Interruption {
         let (response, login) = match self.send(Method::POST, Some(&request), None).await {
             Ok(sent) => sent,
-            Err(why) => return Interruption::Failed(why),
+            Err(refusal) => return Interruption::Failed(refusal),
         };
         if matches!(&request, Message::Request(sent) if sent.request.method == INITIALIZE)
             && let Some(session_id) = response.headers().get(headers::SESSION)
@@ -76,19 +78,19 @@ impl Remote {
         }
         drop(request);
         tokio::select! {
-            why = self.follow(id, response) => Interruption::Failed(why),
-            why = login_ended(login.as_ref()) => Interruption::Failed(why),
+            refusal = self.follow(id, response) => Interruption::Failed(refusal),
+            refusal = login_ended(login.as_ref()) => Interruption::Failed(refusal),
             () = login_superseded(login.as_ref()), if listens => Interruption::Replaced,
         }
     }
 
-    /// For a message that gets no answer.
+    /// Sends a message that has no response.
     pub async fn tell(&self, message: &Message) -> Result<(), Refusal> {
         let status = self.send(Method::POST, Some(message), None).await?.0.status();
         if status.is_success() { Ok(()) } else { Err(answered_with(status)) }
     }
 
-    /// Cancels a call, or without a message ends the session.
+    /// Sends `cancellation` to cancel a call. With `None`, closes the session.
     pub async fn farewell(&self, cancellation: Option<&Message>) {
         if cancellation.is_none() && self.session_id.get().is_none() {
             return;
@@ -97,11 +99,11 @@ impl Remote {
         let headers = self.last_headers.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let sent = timeout(FAREWELL_TIMEOUT, self.request(method, cancellation, headers).send()).await;
         if !matches!(sent, Ok(Ok(_))) {
-            tracing::debug!("the server was not told that a call or session is over");
+            tracing::debug!("failed to notify the server of a cancelled call or closed session");
         }
     }
 
-    /// Keeps the stream open on which the server sends what belongs to no call; returns if it has none.
+    /// Keeps the stream of unsolicited server messages open. Returns if the server does not offer one.
     pub async fn listen(&self) {
         let (mut position, mut pause) = (Position::default(), RETRY);
         loop {
@@ -125,17 +127,17 @@ impl Remote {
         let mut position = Position::default();
         while has_events(&response) {
             let read = self.read_events(response, Source::Call(id), &mut position).await;
-            // A server may close the stream of a long call, and expect to be asked for the rest.
+            // A server may close the stream of a long call and expect the client to resume it.
             match (read, &position.event_id) {
-                (Err(why), _) => return why,
+                (Err(refusal), _) => return refusal,
                 (Ok(false), Some(event_id)) if self.router.version.get().is_some() => {
                     sleep(position.retry.unwrap_or(RETRY)).await;
                     match self.send(Method::GET, None, Some(event_id.as_str())).await {
                         Ok((resumed, _)) => response = resumed,
-                        Err(why) => return why,
+                        Err(refusal) => return refusal,
                     }
                 }
-                (Ok(_), _) => return unavailable("the server has closed the stream without an answer"),
+                (Ok(_), _) => return unavailable("the server has closed the stream without a response"),
             }
         }
         let status = response.status();
@@ -143,18 +145,18 @@ impl Remote {
         let body = match body.collect().await {
             Ok(body) => body.to_bytes(),
             Err(error) if error.is::<http_body_util::LengthLimitError>() => return too_large(),
-            Err(_) => return unavailable("the answer of the server broke off"),
+            Err(_) => return unavailable("the server's response was interrupted"),
         };
         self.router.receive(&body, Source::Call(id)).await;
         answered_with(status)
     }
 
-    /// Reads until the stream ends or breaks, and says whether an answer was in it.
+    /// Reads events until the stream ends or fails, and returns whether one of them was a response.
     async fn read_events(
         &self,
         response: Response,
         source: Source,
-        at: &mut Position,
+        position: &mut Position,
     ) -> Result<bool, Refusal> {
         let unread = &AtomicUsize::new(0);
         let chunks = reqwest::Body::from(response).into_data_stream().map(|chunk| {
@@ -165,22 +167,24 @@ impl Remote {
             Ok(chunk)
         });
         let mut events = Box::pin(SseStream::from_bytes_stream(chunks.boxed()));
-        let mut answered = false;
+        let mut has_response = false;
         while let Some(Ok(event)) = events.next().await {
             unread.store(0, Ordering::Relaxed);
-            at.event_id = event.id.or(at.event_id.take());
-            at.retry =
-                event.retry.map(|ms| Duration::from_millis(ms).clamp(MIN_RETRY, MAX_RETRY)).or(at.retry);
-            answered |= self.router.receive(event.data.unwrap_or_default().as_bytes(), source).await;
+            position.event_id = event.id.or(position.event_id.take());
+            position.retry = event
+                .retry
+                .map(|ms| Duration::from_millis(ms).clamp(MIN_RETRY, MAX_RETRY))
+                .or(position.retry);
+            has_response |= self.router.receive(event.data.unwrap_or_default().as_bytes(), source).await;
         }
         if unread.load(Ordering::Relaxed) > MAX_SERVER_MESSAGE_BYTES {
             Err(too_large())
         } else {
-            Ok(answered)
+            Ok(has_response)
         }
     }
 
-    /// With the current login; and once more with a newer one, if the server refuses that.
+    /// Sends a request with the current login. After a 401, retries once with a newer login.
     async fn send(
         &self,
         method: Method,
@@ -195,9 +199,9 @@ impl Remote {
             }
             let response = tokio::select! {
                 response = request.send() => response.map_err(|error| self.unreachable(error))?,
-                why = login_ended(login.as_ref()) => return Err(why),
+                refusal = login_ended(login.as_ref()) => return Err(refusal),
             };
-            let refused = || unavailable("the server refuses the login of the gate");
+            let refused = || unavailable("the server rejected the gate's login");
             match (response.status(), &login) {
                 (StatusCode::UNAUTHORIZED, Some(old)) if !is_retry => {
                     login = Some(self.session.login_after(old).await.map_err(|_| refused())?);
@@ -205,9 +209,9 @@ impl Remote {
                 }
                 (StatusCode::UNAUTHORIZED, _) => return Err(refused()),
                 (StatusCode::NOT_FOUND, _) if method == Method::POST && self.session_id.get().is_some() => {
-                    let why = unavailable("the server has ended the session");
-                    self.router.end(why.clone());
-                    return Err(why);
+                    let refusal = unavailable("the server has ended the session");
+                    self.router.end(refusal.clone());
+                    return Err(refusal);
                 }
                 _ => return Ok((response, login)),
             }
@@ -267,5 +271,5 @@ fn has_events(response: &Response) -> bool {
 }
 
 fn answered_with(status: StatusCode) -> Refusal {
-    unavailable(format!("the server gave no answer of MCP, but the status {status}"))
+    unavailable(format!("the server returned the status {status} without an MCP response"))
 }

@@ -1,4 +1,4 @@
-//! Takes the secrets out of each message of the server, and hands it to the call that it belongs to.
+//! Masks the secrets in each server message, and routes the message to the call that it belongs to.
 
 use std::{
     collections::BTreeMap,
@@ -23,15 +23,15 @@ use crate::Refusal;
 
 const QUEUE_OF_A_CALL: usize = 2;
 const UNSOLICITED_QUEUE: usize = 16;
-/// How long a caller that reads slowly may hold up the server with a message that belongs to no call.
+/// How long a slow caller may block the server on a message that belongs to no call.
 const UNSOLICITED_WAIT: Duration = Duration::from_secs(5);
 
-/// One for each conversation.
+/// Routes the server messages of one conversation.
 pub struct Router {
     pub secrets: Secrets,
-    /// What `initialize` has agreed on.
+    /// The protocol version that `initialize` negotiated.
     pub version: OnceLock<String>,
-    /// The lists of which `initialize` has said that they may change.
+    /// The lists for which the `initialize` result promised change notifications.
     pub lists: OnceLock<Vec<&'static str>>,
     /// Whether the caller reads the messages that belong to no call.
     pub listening: AtomicBool,
@@ -46,20 +46,21 @@ pub struct Router {
 struct Route {
     sender: mpsc::Sender<Message>,
     progress_token: Option<Value>,
-    /// Whether it takes what a server on stdio sends without saying for which call.
+    /// Whether this call receives the messages of a stdio server that do not identify a call.
     takes_strays: bool,
 }
 
-/// The messages of one call, until it is dropped.
+/// Receives the messages of one call. Dropping it removes the route.
 pub struct Mailbox {
-    /// The server sees only these ids, so callers cannot get at another call's answer by using an id twice.
+    /// The request id that the server sees. The gate assigns it, so a caller cannot obtain another call's response by
+    /// reusing an id.
     pub id: i64,
     pub messages: mpsc::Receiver<Message>,
     router: Arc<Router>,
 }
 
 impl Router {
-    /// With the messages that belong to no call.
+    /// Returns the router and the receiver of the messages that belong to no call.
     pub fn new(listener: &str) -> (Arc<Self>, mpsc::Receiver<Message>) {
         let (unsolicited, receiver) = mpsc::channel(UNSOLICITED_QUEUE);
         let router = Self {
@@ -77,10 +78,10 @@ impl Router {
         (Arc::new(router), receiver)
     }
 
-    /// Makes the message that the server gets.
+    /// Registers a call, and returns its mailbox and the request to send to the server.
     pub fn open(self: &Arc<Self>, mut request: Invocation, takes_strays: bool) -> (Mailbox, Message) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        // Without sessions several clients share a conversation, and each counts its tokens from one.
+        // Without sessions, several clients share a conversation, and their progress tokens would collide.
         if request.stateless_version().is_some()
             && let Some(token) = request.meta_mut(PROGRESS_TOKEN)
         {
@@ -92,15 +93,15 @@ impl Router {
         (Mailbox { id, messages, router: Arc::clone(self) }, Message::request(request, id.into()))
     }
 
-    /// Takes what the server has sent as one message, and returns whether it was a response. A call whose response cannot
-    /// be read gets an error.
+    /// Parses and routes one message from the server, and returns whether it was a response. If a response cannot be
+    /// parsed, its call gets an error.
     pub async fn receive(&self, bytes: &[u8], source: Source) -> bool {
         if bytes.trim_ascii().is_empty() {
             return false;
         }
-        let read =
+        let parsed =
             message::read_masked(bytes, |payload| payload.replace_strings(&|text| self.secrets.hide(text)));
-        let message = match read {
+        let message = match parsed {
             Ok(message) => message,
             Err(unreadable) => {
                 let problem =
@@ -110,21 +111,21 @@ impl Router {
                 message::error(Some(id), ErrorCode::INTERNAL_ERROR, problem)
             }
         };
-        let is_answer = message::is_answer(&message);
+        let is_response = message::is_answer(&message);
         self.deliver(message, source).await;
-        is_answer
+        is_response
     }
 
-    /// Repeats of one `kind` are logged only now and then.
+    /// Logs a dropped message. The log is throttled separately for each `kind`.
     pub fn warn_dropped(&self, kind: &'static str, reason: &str) {
         if self.logged.is_news(None, kind) {
-            tracing::warn!(listener = self.listener, reason, "a message of the server is not passed on");
+            tracing::warn!(listener = self.listener, reason, "a message from the server is not passed on");
         }
     }
 
     async fn deliver(&self, message: Message, source: Source) {
         let call = match (&message, source) {
-            // A server that refuses a request unread does not know its id.
+            // A server that rejects a request without parsing it does not know the request's id.
             (Message::Error(_), Source::Call(id)) => self.answered(&id.into()),
             (Message::Error(error), _) => match &error.id {
                 Some(id) => self.answered(id),
@@ -141,7 +142,7 @@ impl Router {
             (Message::Notification(notification), _) => self.concerned(notification, source),
         };
         match call {
-            // A call that has ended meanwhile wants no more.
+            // The call may have ended in the meantime.
             Some(call) => drop(call.send(message).await),
             None if message::is_answer(&message) => {
                 self.warn_dropped("not open", "it responds to a call that was cancelled, or never sent");
@@ -150,7 +151,7 @@ impl Router {
         }
     }
 
-    /// For a message that belongs to no call. A few wait for a caller that does not listen yet.
+    /// Queues a message that belongs to no call. A few are buffered for a caller that is not listening yet.
     pub async fn announce(&self, message: Message) {
         let wait = if self.listening.load(Ordering::Relaxed) { UNSOLICITED_WAIT } else { Duration::ZERO };
         if self.unsolicited.send_timeout(message, wait).await.is_err() {
@@ -158,9 +159,9 @@ impl Router {
         }
     }
 
-    /// Ends the conversation. The first reason counts.
-    pub fn end(&self, why: Refusal) {
-        self.end.send_if_modified(|end| end.is_none() && end.replace(why).is_none());
+    /// Ends the conversation. Only the first reason is kept.
+    pub fn end(&self, reason: Refusal) {
+        self.end.send_if_modified(|end| end.is_none() && end.replace(reason).is_none());
     }
 
     pub fn has_ended(&self) -> bool {
@@ -169,8 +170,8 @@ impl Router {
 
     pub async fn ended(&self) -> Refusal {
         let mut end = self.end.subscribe();
-        let why = end.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
-        why.expect("the sender lives as long as the router")
+        let reason = end.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
+        reason.expect("the sender lives as long as the router")
     }
 
     fn answered(&self, id: &RequestId) -> Option<mpsc::Sender<Message>> {
@@ -198,7 +199,7 @@ impl Router {
     }
 }
 
-/// The stream on which a message of the server came.
+/// The stream on which a server message arrived.
 #[derive(Clone, Copy)]
 pub enum Source {
     Stdio,
@@ -220,18 +221,18 @@ mod tests {
     use crate::mcp::message::{CALL_TOOL, VERSION};
 
     #[tokio::test]
-    async fn calls_with_the_same_token_each_get_their_own_progress_and_answer() {
+    async fn calls_with_the_same_token_each_get_their_own_progress_and_response() {
         let (router, mut unsolicited) = Router::new("tools");
         let call = Invocation::new(CALL_TOOL, json!({"_meta": {VERSION: "2026-07-28", PROGRESS_TOKEN: 1}}));
         let (mut first, mut second) = (router.open(call.clone(), true).0, router.open(call, true).0);
         let progress = Message::Notification(Invocation::new(PROGRESS, json!({PROGRESS_TOKEN: first.id})));
-        let answer = Message::response(json!({}), second.id.into());
+        let response = Message::response(json!({}), second.id.into());
         let changed = Message::Notification(Invocation::new("notifications/tools/list_changed", Value::Null));
-        for message in [&progress, &answer, &answer, &changed] {
+        for message in [&progress, &response, &response, &changed] {
             router.deliver(message.clone(), Source::Stdio).await;
         }
         assert_eq!(first.messages.try_recv().unwrap(), progress);
-        assert_eq!(second.messages.try_recv().unwrap(), answer);
+        assert_eq!(second.messages.try_recv().unwrap(), response);
         assert_eq!(unsolicited.try_recv().unwrap(), changed);
         assert!(first.messages.is_empty() && second.messages.is_empty() && unsolicited.is_empty());
     }

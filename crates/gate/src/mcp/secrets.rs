@@ -1,4 +1,4 @@
-//! Hides the logins that a server was given in what it sends back.
+//! Masks the logins that an MCP server has been given in the server's output.
 
 use std::{
     collections::VecDeque,
@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use super::conversation::lock;
 use crate::{Refusal, http::Mask, session::Login};
 
-/// A server may still mention a login that has been replaced.
+/// How many logins are masked, because a server may still mention one that has been replaced.
 const LOGINS: usize = 4;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ struct KnownLogin {
 }
 
 impl Secrets {
-    /// Before the server gets the login.
+    /// Adds a login to mask. Call this before the server receives the login.
     pub fn learn(
         &self,
         login: Option<&Login>,

@@ -1,4 +1,4 @@
-//! The setting `mcp` of a listener.
+//! The `mcp` section of a listener.
 
 use std::{
     collections::BTreeMap,
@@ -13,14 +13,17 @@ use reqwest::{Client, Url, redirect};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{
-    config::{Listener, LoginSource},
-    http::{Front, Headers, check_template, check_url},
+    config::{BoxError, Listener, LoginSource},
+    http::{
+        CallerSettingsError, Front, HeaderSettingsError, Headers, LoginTemplateError, UpstreamUrlError,
+        check_template, check_url,
+    },
     postgres,
-    session::upstream_tls,
+    session::{TlsConfigError, upstream_tls},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Shorter than common servers keep an idle connection, so that a call seldom meets one that is closing.
+/// Shorter than the idle timeout of common servers, so that a call rarely picks a connection that is closing.
 const KEEP_IDLE: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Deserialize)]
@@ -32,127 +35,162 @@ pub struct Settings {
     url: Option<String>,
     pub(super) headers: Headers,
     cacert: Option<PathBuf>,
-    /// Allows a `url` without TLS that is not on this machine.
+    /// Allows a `url` on another host without TLS.
     insecure_plaintext: bool,
     /// For each tool that takes SQL, the path of that argument.
     pub(super) sql: BTreeMap<String, String>,
-    /// How the gate reaches the database, whose catalog it needs for reading SQL.
+    /// How the gate connects to the database, whose catalog it needs to analyze SQL.
     pub(super) postgres: postgres::Settings,
-    /// Of one call.
+    /// The time limit of one call.
     #[serde(deserialize_with = "duration")]
     pub(super) timeout: Duration,
     pub(super) callers: Front,
-    /// Where the command runs.
+    /// The working directory of the command.
     #[serde(skip)]
     pub(super) folder: PathBuf,
     #[serde(skip)]
     pub(super) endpoint: Option<(Client, Url)>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum McpSettingsError {
+    #[error("`mcp`: {0}")]
+    WorkingDirectory(std::io::Error),
+    #[error("`mcp` needs either `command` or `url`")]
+    NotOneServer,
+    #[error("`mcp.timeout` and `mcp.maxProcesses` cannot be 0")]
+    ZeroLimit,
+    #[error("`mcp.sql` needs `credential` or `lease`, for reading the catalog of the database")]
+    SqlWithoutLogin,
+    #[error("`mcp`: {0}")]
+    Postgres(postgres::PostgresSettingsError),
+    #[error("`mcp.callers`: {0}")]
+    InvalidCallers(CallerSettingsError),
+    #[error("`mcp.command`: `{0}` is missing or not executable")]
+    NotExecutable(String),
+    #[error("`mcp.command`: `{0}` is not on the `PATH`; install it, or write its path")]
+    NotOnPath(String),
+    #[error("`mcp.headers` and `mcp.cacert` go with `url`; a command gets its secrets from `env`")]
+    HeadersWithCommand,
+    #[error("`mcp.command` has a placeholder, but every user can read arguments; use `env`")]
+    PlaceholderInCommand,
+    #[error("`mcp.env` has a name that is empty or has `=` in it")]
+    InvalidEnvName,
+    #[error("`mcp.env`: `{name}` {error}")]
+    InvalidEnvTemplate { name: String, error: LoginTemplateError },
+    #[error("`mcp.env` goes with `command`; a server at a `url` gets its secrets from `headers`")]
+    EnvWithUrl,
+    #[error("`mcp.url` has a placeholder, but URLs get into logs; use `headers`")]
+    PlaceholderInUrl,
+    #[error("`mcp.url` {0}")]
+    InvalidUrl(UpstreamUrlError),
+    #[error("`mcp.url` is the listener itself; name the server")]
+    UrlIsListener,
+    #[error("`mcp.url`: {0}")]
+    HttpClient(BoxError),
+    #[error("`mcp.headers`: {0}")]
+    InvalidHeaders(HeaderSettingsError),
+    #[error("`mcp.cacert`: {0}")]
+    InvalidCacert(TlsConfigError),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+}
+
 impl Settings {
-    pub fn check(&mut self, listener: &Listener, folder: &Path) -> Result<(), String> {
-        self.folder = std::path::absolute(folder.join(".")).map_err(|error| format!("`mcp`: {error}"))?;
+    pub fn check(&mut self, listener: &Listener, directory: &Path) -> Result<(), McpSettingsError> {
+        self.folder = std::path::absolute(directory.join(".")).map_err(McpSettingsError::WorkingDirectory)?;
         match (self.command.is_empty(), self.url.clone()) {
             (false, None) => self.check_command(listener)?,
             (true, Some(url)) => self.check_url(&url, listener)?,
-            _ => return Err("`mcp` needs either `command` or `url`".into()),
+            _ => return Err(McpSettingsError::NotOneServer),
         }
         if self.timeout.is_zero() || self.max_processes == 0 {
-            return Err("`mcp.timeout` and `mcp.maxProcesses` cannot be 0".into());
+            return Err(McpSettingsError::ZeroLimit);
         }
         if !self.sql.is_empty() {
             if listener.login == LoginSource::None {
-                return Err(
-                    "`mcp.sql` needs `credential` or `lease`, for reading the catalog of the database".into(),
-                );
+                return Err(McpSettingsError::SqlWithoutLogin);
             }
-            self.postgres.check(listener, folder).map_err(|problem| format!("`mcp`: {problem}"))?;
+            self.postgres.check(listener, directory).map_err(McpSettingsError::Postgres)?;
         }
-        self.callers.check(listener).map_err(|problem| format!("`mcp.callers`: {problem}"))
+        self.callers.check(listener).map_err(McpSettingsError::InvalidCallers)
     }
 
-    /// Whether this machine has the program of `command`.
-    pub fn find_program(&self) -> Result<(), String> {
+    /// Checks that the executable of `command` exists on this host.
+    pub fn find_program(&self) -> Result<(), McpSettingsError> {
         let Some(program) = self.command.first() else { return Ok(()) };
-        let runs = |file: &Path| {
+        let is_executable = |file: &Path| {
             file.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
         };
         if program.contains('/') {
-            let problem = || format!("`mcp.command`: `{program}` is missing or not executable");
-            return runs(Path::new(program)).then_some(()).ok_or_else(problem);
+            let error = || McpSettingsError::NotExecutable(program.clone());
+            return is_executable(Path::new(program)).then_some(()).ok_or_else(error);
         }
         let path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
         let path = match self.env.get("PATH") {
-            Some(own) if own.contains("{{") => return Ok(()),
-            Some(own) => own.into(),
+            Some(configured) if configured.contains("{{") => return Ok(()),
+            Some(configured) => configured.into(),
             None => path,
         };
-        let is_found =
-            std::env::split_paths(&path).any(|folder| runs(&self.folder.join(folder).join(program)));
-        let problem =
-            || format!("`mcp.command`: `{program}` is not on the `PATH`; install it, or write its path");
-        is_found.then_some(()).ok_or_else(problem)
+        let is_found = std::env::split_paths(&path)
+            .any(|directory| is_executable(&self.folder.join(directory).join(program)));
+        is_found.then_some(()).ok_or_else(|| McpSettingsError::NotOnPath(program.clone()))
     }
 
-    fn check_command(&mut self, listener: &Listener) -> Result<(), String> {
+    fn check_command(&mut self, listener: &Listener) -> Result<(), McpSettingsError> {
         if !self.headers.is_empty() || self.cacert.is_some() {
-            return Err(
-                "`mcp.headers` and `mcp.cacert` go with `url`; a command gets its secrets by `env`".into()
-            );
+            return Err(McpSettingsError::HeadersWithCommand);
         }
         if self.command.iter().any(|word| word.contains("{{")) {
-            return Err(
-                "`mcp.command` has a placeholder, but every user can read arguments; use `env`".into()
-            );
+            return Err(McpSettingsError::PlaceholderInCommand);
         }
         if self.command[0].contains('/') {
             self.command[0] = self.folder.join(&self.command[0]).to_string_lossy().into_owned();
         }
         self.env.iter().try_for_each(|(name, template)| {
             if name.is_empty() || name.contains(['=', '\0']) {
-                return Err("`mcp.env` has a name that is empty or has `=` in it".to_owned());
+                return Err(McpSettingsError::InvalidEnvName);
             }
-            check_template(template, listener).map_err(|problem| format!("`mcp.env`: `{name}` {problem}"))
+            check_template(template, listener)
+                .map_err(|error| McpSettingsError::InvalidEnvTemplate { name: name.clone(), error })
         })
     }
 
-    fn check_url(&mut self, url: &str, listener: &Listener) -> Result<(), String> {
+    fn check_url(&mut self, url: &str, listener: &Listener) -> Result<(), McpSettingsError> {
         if !self.env.is_empty() {
-            return Err(
-                "`mcp.env` goes with `command`; a server at a `url` gets its secrets by `headers`".into()
-            );
+            return Err(McpSettingsError::EnvWithUrl);
         }
         if url.contains("{{") {
-            return Err("`mcp.url` has a placeholder, but URLs get into logs; use `headers`".into());
+            return Err(McpSettingsError::PlaceholderInUrl);
         }
-        let checked =
-            check_url(url, self.insecure_plaintext).map_err(|problem| format!("`mcp.url` {problem}"))?;
-        let url = Url::parse(&checked.to_string()).map_err(|error| format!("`mcp.url`: {error}"))?;
+        let checked = check_url(url, self.insecure_plaintext).map_err(McpSettingsError::InvalidUrl)?;
+        let url =
+            Url::parse(&checked.to_string()).map_err(|error| McpSettingsError::HttpClient(error.into()))?;
         if listener.is_at(url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
         {
-            return Err("`mcp.url` is the listener itself; name the server".into());
+            return Err(McpSettingsError::UrlIsListener);
         }
-        self.headers.check(listener).map_err(|problem| format!("`mcp.headers`: {problem}"))?;
+        self.headers.check(listener).map_err(McpSettingsError::InvalidHeaders)?;
         let client = Client::builder()
             .tls_backend_preconfigured(self.tls(&url)?)
             .redirect(redirect::Policy::none())
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_idle_timeout(KEEP_IDLE);
-        self.endpoint = Some((client.build().map_err(|error| format!("`mcp.url`: {error}"))?, url));
+        self.endpoint =
+            Some((client.build().map_err(|error| McpSettingsError::HttpClient(error.into()))?, url));
         Ok(())
     }
 
-    fn tls(&self, url: &Url) -> Result<rustls::ClientConfig, String> {
+    fn tls(&self, url: &Url) -> Result<rustls::ClientConfig, McpSettingsError> {
         if url.scheme() == "https" {
             let cacert = self.cacert.as_ref().map(|file| self.folder.join(file));
-            return upstream_tls(cacert.as_deref()).map_err(|problem| format!("`mcp.cacert`: {problem}"));
+            return upstream_tls(cacert.as_deref()).map_err(McpSettingsError::InvalidCacert);
         }
-        // The client wants one in any case, and a machine may have no authorities.
+        // The client needs a TLS configuration even for plain HTTP, and the host may have no root certificates.
         let provider = rustls::crypto::aws_lc_rs::default_provider().into();
         let builder =
-            rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| error.to_string())?;
+            rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         Ok(builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth())
     }
 }
@@ -177,15 +215,15 @@ impl Default for Settings {
     }
 }
 
-/// Somebody may have written a secret into a value.
+/// Omits the other fields, which may contain a literal secret.
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Settings").field("program", &self.command.first()).finish_non_exhaustive()
     }
 }
 
-fn duration<'de, D: Deserializer<'de>>(written: D) -> Result<Duration, D::Error> {
-    let span: Span = String::deserialize(written)?.parse().map_err(D::Error::custom)?;
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let span: Span = String::deserialize(deserializer)?.parse().map_err(D::Error::custom)?;
     Ok(Duration::from_millis(span.0))
 }
 
@@ -197,8 +235,13 @@ mod tests {
     use crate::config::Callers;
 
     #[test]
-    fn a_program_is_looked_for_where_it_would_be_started() {
-        let find = |written: Value| serde_json::from_value::<Settings>(written).unwrap().find_program();
+    fn the_executable_is_looked_up_on_the_path_of_the_command() {
+        let find = |written: Value| {
+            serde_json::from_value::<Settings>(written)
+                .unwrap()
+                .find_program()
+                .map_err(|error| error.to_string())
+        };
         find(json!({"command": ["sh"]})).unwrap();
         find(json!({"command": ["/bin/sh"]})).unwrap();
         assert!(find(json!({"command": ["sh"], "env": {"PATH": "/nowhere"}})).unwrap_err().contains("`sh`"));
@@ -206,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_would_show_a_secret_or_leave_sql_unread_are_refused() {
+    fn settings_that_would_expose_a_secret_or_leave_sql_unchecked_are_refused() {
         let check = |login, written: Value| {
             let listener = Listener::new("tools", login, Callers::Proven { identities: Vec::new() });
             serde_json::from_value::<Settings>(written).unwrap().check(&listener, Path::new(""))
@@ -225,7 +268,7 @@ mod tests {
             (LoginSource::None, json!({"command": ["serve"], "env": {"KEY": "{{password}}"}}), "placeholder"),
             (LoginSource::None, json!({"command": ["serve"], "sql": {"query": "sql"}}), "catalog"),
         ] {
-            let refused = check(login, written).unwrap_err();
+            let refused = check(login, written).unwrap_err().to_string();
             assert!(refused.contains(problem), "{refused}");
         }
     }

@@ -1,4 +1,5 @@
-//! Keeps a wrong name in the setting `sql` from letting SQL pass unjudged.
+//! Analyzes the SQL in tool arguments, and keeps a wrong tool name in the `sql` setting from letting SQL pass
+//! unchecked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,65 +15,66 @@ use super::{
 };
 use crate::{Cause, Refusal, Statement, postgres::database_of, session::Session};
 
-/// Follows one caller through the pages of the list of tools.
+/// Tracks one caller's progress through the pages of `tools/list`.
 #[derive(Default)]
 pub struct Pages {
-    /// The cursor of the next page, and the tools of `sql` that no page has had so far.
+    /// The cursor of the next page, and the tools in `sql` that have not been listed so far.
     next: Option<(Value, BTreeSet<String>)>,
 }
 
 impl Pages {
-    /// At the end of a whole list, the tools of `sql` that it lacks.
+    /// Processes one page. Returns the tools in `sql` that are missing from the list, once that is known.
     fn turn(
         &mut self,
         sql: &BTreeMap<String, String>,
         cursor: Option<&Value>,
         page: &Value,
     ) -> Option<BTreeSet<String>> {
-        let mut lacking = match cursor.filter(|cursor| !cursor.is_null()) {
+        let mut missing = match cursor.filter(|cursor| !cursor.is_null()) {
             None => sql.keys().cloned().collect(),
             Some(cursor) => self.next.take_if(|(expected, _)| expected == cursor)?.1,
         };
         for name in page["tools"].as_array()?.iter().filter_map(|tool| tool["name"].as_str()) {
-            lacking.remove(name);
+            missing.remove(name);
         }
-        if page["nextCursor"].is_string() && !lacking.is_empty() {
-            self.next = Some((page["nextCursor"].clone(), lacking));
+        if page["nextCursor"].is_string() && !missing.is_empty() {
+            self.next = Some((page["nextCursor"].clone(), missing));
             return None;
         }
-        Some(lacking)
+        Some(missing)
     }
 }
 
-/// Takes a page as the server has sent it.
+/// Checks a page of `tools/list` against the `sql` setting. The page must not have been filtered yet.
 pub fn note_list(conversation: &Conversation, cursor: Option<&Value>, page: &Value) {
     let server = &conversation.server;
-    let Some(lacking) = lock(&conversation.pages).turn(&server.settings.sql, cursor, page) else { return };
-    let refusal = lacking.first().map(|tool| {
+    let Some(missing) = lock(&conversation.pages).turn(&server.settings.sql, cursor, page) else { return };
+    let refusal = missing.first().map(|tool| {
         let message =
             format!("the gate's setting `mcp.sql` names the tool `{tool}`, which the server does not list");
         Refusal::new(
             Cause::Unavailable,
             message,
-            "an admin has to mend that name; until then no tool is called",
+            "an admin has to fix that name; until then all tool calls are refused",
         )
     });
-    let (mut known, listener) = (lock(&server.misnamed), &server.entrance.listener().name);
-    if *known != refusal {
+    let (mut current, listener) = (lock(&server.misnamed), &server.entrance.listener().name);
+    if *current != refusal {
         match &refusal {
-            Some(why) => tracing::error!(listener, "{}", why.line()),
+            Some(refusal) => tracing::error!(listener, "{}", refusal.line()),
             None => tracing::info!(listener, "the server lists all tools of `mcp.sql` again"),
         }
-        *known = refusal;
+        *current = refusal;
     }
 }
 
-/// Refuses while the last whole list has lacked a tool of `sql`.
+/// Fails if the last complete tool list lacked a tool that `sql` names.
 pub fn check(server: &Server) -> Result<(), Refusal> {
     lock(&server.misnamed).clone().map_or(Ok(()), Err)
 }
 
-/// For a tool that `sql` does not name: its texts at the paths of other tools, each with its path.
+/// For a tool that `sql` does not name, returns its string arguments at the paths where other tools take SQL, each with
+/// its path.
 pub fn suspects<'a>(sql: &'a BTreeMap<String, String>, request: &'a Invocation) -> Vec<(&'a str, &'a str)> {
     let mut found = Vec::new();
     for path in sql.values().map(String::as_str).collect::<BTreeSet<_>>() {
@@ -85,7 +87,8 @@ pub fn suspects<'a>(sql: &'a BTreeMap<String, String>, request: &'a Invocation) 
     found
 }
 
-/// What a text does, and the database in which it runs. A catalog is loaded only if a policy on `query` applies to the caller.
+/// Analyzes an SQL text, and returns it with its database. Loads the catalog only if a `query` policy applies to the
+/// caller.
 pub async fn read(
     server: &Server,
     session: &Session,
@@ -94,9 +97,9 @@ pub async fn read(
     let database: Arc<str> =
         database_of(&session.login().await?.expect("`sql` is refused without a login")).into();
     let (reader, needs_catalog) = (&server.sql, session.needs_sql_catalog());
-    let known = if needs_catalog { reader.known(text) } else { reader.known_parsed(text) };
+    let cached = if needs_catalog { reader.known(text) } else { reader.known_parsed(text) };
     let load = |query| server.catalogs.load(&server.settings.postgres, session, &database, query);
-    let statement = match known {
+    let statement = match cached {
         Some(statement) => statement,
         None if needs_catalog => reader.read(text, load).await?,
         None => reader.parse(text).await?,
@@ -104,7 +107,7 @@ pub async fn read(
     Ok((statement, database))
 }
 
-/// Tools that search take plain words at paths such as `query`.
+/// Whether an argument is ordinary text rather than SQL. Search tools take such text at paths like `query`.
 pub fn is_prose(path: &str, statement: &Statement) -> bool {
     !path.to_ascii_lowercase().contains("sql") && statement.kinds.is_empty() && statement.tables.is_empty()
 }
@@ -117,24 +120,24 @@ mod tests {
     use crate::sql::Reader;
 
     #[test]
-    fn only_a_whole_list_shows_that_a_tool_is_lacking() {
+    fn only_a_complete_list_shows_that_a_tool_is_missing() {
         let (sql, mut pages) = (BTreeMap::from([("query".to_owned(), "sql".to_owned())]), Pages::default());
-        let mut lacking = |cursor: Value, tool: &str, next: Value| {
+        let mut missing = |cursor: Value, tool: &str, next: Value| {
             let page = json!({"tools": [{"name": tool}], "nextCursor": next});
             pages.turn(&sql, Some(&cursor), &page).map(|tools| tools.len())
         };
-        assert_eq!(lacking(Value::Null, "other", Value::Null), Some(1));
-        assert_eq!(lacking(Value::Null, "query", json!("2")), Some(0));
-        assert_eq!(lacking(json!("2"), "other", Value::Null), None);
+        assert_eq!(missing(Value::Null, "other", Value::Null), Some(1));
+        assert_eq!(missing(Value::Null, "query", json!("2")), Some(0));
+        assert_eq!(missing(json!("2"), "other", Value::Null), None);
         for (last, expected) in [("query", 0), ("other", 1)] {
-            assert_eq!(lacking(Value::Null, "other", json!("2")), None);
-            assert_eq!(lacking(json!("9"), "other", Value::Null), None);
-            assert_eq!(lacking(json!("2"), last, Value::Null), Some(expected));
+            assert_eq!(missing(Value::Null, "other", json!("2")), None);
+            assert_eq!(missing(json!("9"), "other", Value::Null), None);
+            assert_eq!(missing(json!("2"), last, Value::Null), Some(expected));
         }
     }
 
     #[tokio::test]
-    async fn words_to_search_for_are_not_taken_for_sql() {
+    async fn search_terms_are_not_mistaken_for_sql() {
         for (path, text, expected) in [
             ("query", "red shoes", true),
             ("query", "what's new?", true),

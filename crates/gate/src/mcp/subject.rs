@@ -1,4 +1,5 @@
-//! What a request asks for, as policies see it. A request that a server might read differently is marked as ambiguous.
+//! Converts an MCP request into the subjects that policies evaluate. A request that a server might interpret
+//! differently is marked as ambiguous.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +19,7 @@ const MAX_NAME_BYTES: usize = 2048;
 const MAX_PATH_BYTES: usize = 512;
 const MAX_ARGUMENTS: usize = 10_000;
 pub const MAX_SUBSCRIPTIONS: usize = 256;
-/// The parameters on which verdicts depend.
+/// The parameters on which authorization depends.
 const JUDGED_KEYS: [&str; 9] = [
     "name",
     "uri",
@@ -37,7 +38,7 @@ pub struct Subject {
     pub name: String,
     pub arguments: BTreeMap<String, String>,
     pub sql: Vec<Arc<Statement>>,
-    /// Where `sql` runs.
+    /// The database in which `sql` runs.
     pub database: Arc<str>,
     pub ambiguity: Option<Ambiguity>,
 }
@@ -60,7 +61,8 @@ impl Subject {
         Self { method: method.to_owned(), name: name.to_owned(), ..Self::default() }
     }
 
-    /// All that policies have to allow for it; nothing for the handshake and for lists, which are filtered instead.
+    /// Returns the subjects that the policies must allow. The handshake has none, nor do lists, which are filtered
+    /// instead.
     pub fn of(request: &Invocation) -> Vec<Self> {
         Self::read(request).unwrap_or_else(|refusal| {
             let key = if [CALL_TOOL, GET_PROMPT].contains(&request.method.as_str()) { "name" } else { "uri" };
@@ -73,7 +75,7 @@ impl Subject {
         let none = JsonObject::new();
         let (method, params) = (request.method.as_str(), request.params.as_ref().unwrap_or(&none));
         if method.len() > MAX_PATH_BYTES || !method.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(malformed("the method is too long, or has characters that no method has"));
+            return Err(malformed("the method is too long, or contains invalid characters"));
         }
         check_params(params)?;
         let subject = match method {
@@ -118,7 +120,7 @@ impl Subject {
     fn add_fields(&mut self, prefix: &str, fields: &JsonObject, in_array: bool) -> Result<(), Refusal> {
         check_keys(fields)?;
         fields.iter().try_for_each(|(key, value)| {
-            // So no key can pose as a path.
+            // Escape separators, so that a key cannot be mistaken for a path.
             let key = key.replace('\\', "\\\\").replace('.', "\\.").replace('[', "\\[");
             self.add(format!("{prefix}{key}"), value, in_array)
         })
@@ -127,7 +129,7 @@ impl Subject {
     fn add(&mut self, path: String, value: &Value, in_array: bool) -> Result<(), Refusal> {
         if path.len() > MAX_PATH_BYTES || self.arguments.len() >= MAX_ARGUMENTS {
             return Err(malformed(format!(
-                "the gate judges up to {MAX_ARGUMENTS} values, with paths of up to {MAX_PATH_BYTES} bytes"
+                "the gate can check at most {MAX_ARGUMENTS} values, with paths of up to {MAX_PATH_BYTES} bytes"
             )));
         }
         let text = match value {
@@ -138,14 +140,14 @@ impl Subject {
                 for (index, item) in items.iter().enumerate() {
                     self.add(format!("{path}[{index}]"), item, true)?;
                 }
-                // Policies cannot go through the items, so they also get the whole of an outermost array.
+                // Policies cannot iterate over items, so they also get an outermost array as a single value.
                 if in_array && !items.is_empty() {
                     return Ok(());
                 }
                 value.to_string()
             }
             Value::String(text) => text.clone(),
-            // 100.0 and 1e2 are 100 to a server, and -0.0 is 0.
+            // A server treats 100.0 and 1e2 as 100, and -0.0 as 0.
             Value::Number(number) if number.is_f64() => {
                 (number.as_f64().unwrap_or_default() + 0.0).to_string()
             }
@@ -156,14 +158,14 @@ impl Subject {
     }
 }
 
-/// The texts of the argument at `path`, which has to be a text or a list of texts.
+/// Returns the SQL in the argument at `path`, which must be a string or an array of strings.
 pub fn sql_texts<'a>(request: &'a Invocation, path: &str) -> Result<Vec<&'a str>, Refusal> {
     let texts = match request.argument(path) {
         Some(Value::String(text)) => Some(vec![text.as_str()]),
         Some(Value::Array(items)) if !items.is_empty() => items.iter().map(Value::as_str).collect(),
         _ => None,
     };
-    texts.ok_or_else(|| malformed(format!("the argument `{path}` has to be a text of SQL")))
+    texts.ok_or_else(|| malformed(format!("the argument `{path}` must be a string of SQL")))
 }
 
 fn subscriptions(params: &JsonObject) -> Result<Vec<Subject>, Refusal> {
@@ -174,20 +176,20 @@ fn subscriptions(params: &JsonObject) -> Result<Vec<Subject>, Refusal> {
         Some(Value::Array(uris)) if uris.len() <= MAX_SUBSCRIPTIONS => {
             uris.iter().map(|one| Ok(Subject::named(SUBSCRIBE, uri(Some(one))?))).collect()
         }
-        Some(_) => {
-            Err(malformed(format!("`resourceSubscriptions` is a list of up to {MAX_SUBSCRIPTIONS} URIs")))
-        }
+        Some(_) => Err(malformed(format!(
+            "`resourceSubscriptions` must be a list of at most {MAX_SUBSCRIPTIONS} URIs"
+        ))),
     }
 }
 
-/// The prompt or the template whose argument is to be completed.
+/// Returns the prompt or resource template whose argument is to be completed.
 fn completed(params: &JsonObject) -> Result<&str, Refusal> {
     let reference = object(params, "ref")?.ok_or_else(|| malformed("`ref` is missing"))?;
     check_params(reference)?;
     match (reference.get("name"), reference.get("uri")) {
         (found, None) => name(found),
         (None, found) => uri(found),
-        (Some(_), Some(_)) => Err(malformed("`ref` has either a `name` or a `uri`")),
+        (Some(_), Some(_)) => Err(malformed("`ref` must have either a `name` or a `uri`")),
     }
 }
 
@@ -195,7 +197,7 @@ fn object<'a>(params: &'a JsonObject, key: &str) -> Result<Option<&'a JsonObject
     match params.get(key) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::Object(fields)) => Ok(Some(fields)),
-        Some(_) => Err(malformed(format!("`{key}` has to be an object"))),
+        Some(_) => Err(malformed(format!("`{key}` must be an object"))),
     }
 }
 
@@ -205,12 +207,12 @@ fn name(value: Option<&Value>) -> Result<&str, Refusal> {
     };
     value.and_then(Value::as_str).filter(plain).ok_or_else(|| {
         malformed(format!(
-            "a name or URI is a text of up to {MAX_NAME_BYTES} bytes, without control characters or spaces around it"
+            "a name or URI must be a string of at most {MAX_NAME_BYTES} bytes, without control characters or surrounding spaces"
         ))
     })
 }
 
-/// Refuses the spellings by which a URI names something else than it seems to.
+/// Refuses a URI whose dot segments or needless escapes could disguise the resource that it names.
 fn uri(value: Option<&Value>) -> Result<&str, Refusal> {
     let uri = name(value)?;
     let path = uri.split(['?', '#']).next().unwrap_or_default();
@@ -218,10 +220,11 @@ fn uri(value: Option<&Value>) -> Result<&str, Refusal> {
         let byte = rest.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
         byte.is_some_and(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
     });
-    // Servers that take a URI as a path know of no query.
+    // Check the query too, because a server that treats the URI as a path does not split it off.
     let unescaped = uri.to_ascii_lowercase().replace("%2f", "/").replace("%5c", "/").replace("%2e", ".");
-    let climbs = unescaped.split(['/', '\\', '?', '#']).any(|segment| segment == "." || segment == "..");
-    if needlessly_escaped || climbs {
+    let has_dot_segment =
+        unescaped.split(['/', '\\', '?', '#']).any(|segment| segment == "." || segment == "..");
+    if needlessly_escaped || has_dot_segment {
         return Err(malformed(
             "the URI has `.` or `..` as a segment, or escapes a character that needs none",
         ));
@@ -229,7 +232,7 @@ fn uri(value: Option<&Value>) -> Result<&str, Refusal> {
     Ok(uri)
 }
 
-/// Some servers, such as those in Go, take `Name` for `name`.
+/// Refuses keys that differ only in case, because some servers, such as those written in Go, treat `Name` as `name`.
 fn check_params(params: &JsonObject) -> Result<(), Refusal> {
     check_keys(params)?;
     for key in params.keys() {
@@ -255,8 +258,8 @@ fn fold(key: &str) -> String {
     key.to_uppercase().to_lowercase()
 }
 
-fn malformed(why: impl Into<String>) -> Refusal {
-    Refusal::new(Cause::Malformed, why, "correct the request and send it again")
+fn malformed(message: impl Into<String>) -> Refusal {
+    Refusal::new(Cause::Malformed, message, "correct the request and send it again")
 }
 
 #[cfg(test)]
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn all_is_judged_but_the_handshake_and_lists() {
+    fn everything_but_the_handshake_and_lists_is_authorized() {
         let named = |method, params| -> Vec<String> {
             of(method, params).iter().map(|one| format!("{} {}", one.method, one.name)).collect()
         };
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_might_read_differently_is_ambiguous() {
+    fn a_request_that_a_server_might_interpret_differently_is_ambiguous() {
         let many = vec![0; MAX_ARGUMENTS + 1];
         for (method, params) in [
             (CALL_TOOL, json!({"name": "read", "NAME": "drop"})),
@@ -325,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tool_with_sql_is_not_called_without_it() {
+    fn an_sql_tool_requires_its_sql_argument() {
         let call =
             |arguments: Value| Invocation::new(CALL_TOOL, json!({"name": "t", "arguments": arguments}));
         assert_eq!(sql_texts(&call(json!({"in": {"sql": ["a", "b"]}})), "in.sql").unwrap(), ["a", "b"]);

@@ -1,4 +1,4 @@
-//! Calls that the server runs as tasks. A request about such a task is authorized as the call that has started it.
+//! Calls that the server runs as tasks. A request about such a task is authorized as the call that started it.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -7,11 +7,11 @@ use serde_json::Value;
 use super::{message::Invocation, subject::Subject};
 
 const MAX_TASKS: usize = 1024;
-/// Of the calls that are kept for their arguments.
+/// Bounds the total size of the calls, which are kept for their arguments.
 const MAX_BYTES: usize = 8 << 20;
 const METHODS: [&str; 4] = ["tasks/get", "tasks/result", "tasks/update", "tasks/cancel"];
 
-/// What a call has asked for, and whether a person has approved it.
+/// The subjects of an authorized call, and whether a person has approved it.
 #[derive(Clone)]
 pub struct AuthorizedCall {
     pub subjects: Arc<[Subject]>,
@@ -29,9 +29,9 @@ struct ServerTask {
 }
 
 impl ServerTasks {
-    /// Notes the task, if `result` says that the server has started one.
+    /// Stores the task if `result` says that the server has started one.
     pub fn note_result(&mut self, request: &Invocation, call: &AuthorizedCall, result: &Value) {
-        // The protocol's versions have two forms.
+        // The format depends on the protocol version.
         let task = if result["resultType"] == "task" { result } else { &result["task"] };
         let Some(id) = task["taskId"].as_str() else { return };
         if call.subjects.is_empty() || request.method.starts_with("tasks/") {
@@ -45,7 +45,7 @@ impl ServerTasks {
         }
     }
 
-    /// The call whose task the request is about.
+    /// Returns the call that started the task to which `request` refers.
     pub fn call_of(&self, request: &Invocation) -> Option<AuthorizedCall> {
         let id = request.text("taskId").filter(|_| METHODS.contains(&request.method.as_str()))?;
         self.0.iter().find(|task| task.id == id).map(|task| task.call.clone())
@@ -59,7 +59,7 @@ mod tests {
     use super::{super::message::CALL_TOOL, *};
 
     #[test]
-    fn only_a_task_that_a_call_has_started_stands_for_that_call() {
+    fn a_task_maps_to_the_call_that_started_it() {
         let request = Invocation::new(CALL_TOOL, json!({"name": "research"}));
         let call = AuthorizedCall { subjects: Subject::of(&request).into(), is_approved: false };
         let mut tasks = ServerTasks::default();

@@ -1,4 +1,4 @@
-//! The server's side of one conversation, whichever way the server is reached.
+//! The server side of one conversation, over either transport.
 
 use std::{
     collections::BTreeMap,
@@ -25,11 +25,12 @@ use super::{
 };
 use crate::{Refusal, session::Session};
 
-/// For a message that gets no answer, and for a new process to take up a session.
+/// The time limit for sending a message that has no response, and for restoring a session in a new process.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// For a stream to end after its answer, which saves its connection; and for a cancellation to be taken.
+/// How long to wait for a stream to end after its response, so that its connection can be reused. Also the time limit
+/// for sending a cancellation.
 const LINGER: Duration = Duration::from_secs(2);
-/// After a login was revoked, or there was none.
+/// The delay before restarting the process when its login was revoked or none was available.
 const RESTART_PAUSE: Duration = Duration::from_secs(2);
 
 pub struct Upstream {
@@ -42,7 +43,7 @@ pub struct Upstream {
     initialized: Notify,
 }
 
-/// What a new process has to be told to go on with a session.
+/// The requests that must be replayed to restore the session in a new process.
 #[derive(Clone, Default)]
 struct Setup {
     has_served: bool,
@@ -51,20 +52,20 @@ struct Setup {
     subscriptions: BTreeMap<String, Invocation>,
 }
 
-/// Why no answer will come.
+/// Why no response will arrive.
 #[derive(Clone)]
 pub enum Interruption {
-    /// A newer login is in use. Only calls that listen get this.
+    /// A newer login is in use. Only `subscriptions/listen` requests get this.
     Replaced,
     Failed(Refusal),
 }
 
-/// A request that the server has, or is about to get. Dropped before the answer, it is cancelled.
+/// A request that is in flight to the server. Dropping it before the response arrives cancels it.
 pub struct Exchange {
-    /// What the caller has said when it cancelled.
+    /// The reason that the caller gave for cancelling.
     pub reason: Option<Value>,
     mailbox: Mailbox,
-    /// Sends the request, and ends when nothing more can come.
+    /// Sends the request, and resolves when no more messages can arrive.
     transfer: Result<BoxFuture<'static, Interruption>, Interruption>,
     cancel: Cancel,
     is_answered: bool,
@@ -96,12 +97,12 @@ impl Upstream {
         self.exchange(request, takes_strays).await
     }
 
-    /// A request of the gate's own.
+    /// Sends a request on the gate's own behalf, and waits for the response.
     pub async fn ask(&self, request: Invocation) -> Result<Message, Refusal> {
         self.exchange(request, false).await?.answer().await
     }
 
-    /// For a message that gets no answer.
+    /// Sends a message that has no response.
     pub async fn tell(&self, message: &Message) -> Result<(), Refusal> {
         let send = async {
             if let Some(remote) = &self.remote {
@@ -111,14 +112,16 @@ impl Upstream {
             process.send(message).await;
             Ok(())
         };
-        timeout(TIMEOUT, send).await.unwrap_or_else(|_| Err(unavailable("the server takes no messages")))?;
+        timeout(TIMEOUT, send)
+            .await
+            .unwrap_or_else(|_| Err(unavailable("timed out sending a message to the server")))?;
         if matches!(message, Message::Notification(sent) if sent.method == INITIALIZED) {
             self.initialized.notify_one();
         }
         Ok(())
     }
 
-    /// Notes what a request that has succeeded means for the session.
+    /// Updates the session state after a request has succeeded.
     pub fn remember(&self, request: &Invocation) {
         let mut setup = self.setup();
         setup.has_served = true;
@@ -144,7 +147,7 @@ impl Upstream {
         self.setup().subscriptions.len() < MAX_SUBSCRIPTIONS
     }
 
-    /// Sees to it that a session goes on hearing from the server between calls. It never returns.
+    /// Keeps a stream or process open, so that the session receives server messages between calls. Never returns.
     pub async fn keep_listening(&self) {
         self.initialized.notified().await;
         if let Some(remote) = &self.remote {
@@ -152,7 +155,7 @@ impl Upstream {
             return pending().await;
         }
         loop {
-            // It lets go of the process at once, so that the process can be replaced.
+            // Drop the in-use guard immediately, so that the process can be replaced.
             let process = self.process().await.map(|(process, _)| process);
             let is_replaced = match process {
                 Ok(process) => matches!(process.ended().await, Interruption::Replaced),
@@ -164,7 +167,7 @@ impl Upstream {
         }
     }
 
-    /// A process ends by itself with the conversation.
+    /// Closes a remote session. A process needs no closing, because it stops when the conversation ends.
     pub async fn close(&self) {
         if let Some(remote) = &self.remote {
             remote.farewell(None).await;
@@ -189,10 +192,10 @@ impl Upstream {
         &self,
         process: Process,
         request: Invocation,
-        strays: bool,
+        takes_strays: bool,
         in_use: Option<InUse>,
     ) -> Exchange {
-        let (mailbox, request) = self.router.open(request, strays);
+        let (mailbox, request) = self.router.open(request, takes_strays);
         let cancel = Cancel::Process(process.clone());
         let transfer = async move {
             let _in_use = in_use;
@@ -203,7 +206,7 @@ impl Upstream {
         Exchange::new(&self.server, mailbox, transfer.boxed(), cancel)
     }
 
-    /// The one that runs, or a new one with the current login.
+    /// Returns the running process, or starts a new one with the current login.
     async fn process(&self) -> Result<(Process, InUse), Refusal> {
         let mut current = self.process.lock().await;
         if let Some(process) = current.as_ref()
@@ -216,11 +219,11 @@ impl Upstream {
         }
         let (process, in_use) =
             Process::start(&self.server, &self.router, self.session.login().await?).await?;
-        // Also when the call that waits for it is cancelled: a process that has half of the session is of no use.
-        let failure = EndUnlessDone(Some(&self.router));
-        let taken_up = timeout(TIMEOUT, self.take_up(&process)).await;
-        taken_up.unwrap_or_else(|_| Err(unavailable("the new process of the server does not answer")))?;
-        failure.done();
+        // A partly restored session is unusable, so end the conversation on failure and also if this future is dropped.
+        let guard = EndUnlessDone(Some(&self.router));
+        let restored = timeout(TIMEOUT, self.take_up(&process)).await;
+        restored.unwrap_or_else(|_| Err(unavailable("the new server process does not respond")))?;
+        guard.done();
         *current = Some(process.clone());
         Ok((process, in_use))
     }
@@ -231,7 +234,7 @@ impl Upstream {
         if let Message::Error(_) =
             self.exchange_with(process.clone(), initialize, false, None).answer().await?
         {
-            return Err(unavailable("the new process of the server refuses the session"));
+            return Err(unavailable("the new server process rejected the session"));
         }
         process.send(&Message::Notification(Invocation::new(INITIALIZED, Value::Null))).await;
         for request in level.into_iter().chain(subscriptions.into_values()) {
@@ -257,7 +260,7 @@ impl Drop for EndUnlessDone<'_> {
     fn drop(&mut self) {
         if let Some(router) = self.0 {
             router.end(unavailable(
-                "the server was started with a new login, and has not taken up the session",
+                "failed to restore the session after restarting the server with a new login",
             ));
         }
     }
@@ -280,7 +283,7 @@ impl Exchange {
         }
     }
 
-    /// The last one is the answer.
+    /// Returns the next message of the call. The last one is the response.
     pub async fn next(&mut self) -> Result<Message, Interruption> {
         let message = loop {
             let end = match &mut self.transfer {
@@ -302,7 +305,7 @@ impl Exchange {
             match self.next().await {
                 Ok(message) if self.is_answered => return Ok(message),
                 Ok(_) => {}
-                Err(Interruption::Failed(why)) => return Err(why),
+                Err(Interruption::Failed(refusal)) => return Err(refusal),
                 Err(Interruption::Replaced) => return Err(unavailable("the server has been replaced")),
             }
         }

@@ -1,4 +1,5 @@
-//! What the record of a request says. No part that a caller makes long pushes another out.
+//! Builds the text that describes a request in its record. Each part is truncated separately, so that a caller cannot
+//! hide one part by making another long.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,30 +13,30 @@ use super::{
 use crate::Statement;
 
 pub const MAX_BYTES: usize = 4096;
-/// Beside SQL: for the tool, for the names of its arguments, and for the tables.
+/// In a record with SQL, the limit for each of the tool name, the argument names and the table lists.
 const PART_BYTES: usize = 48;
-/// What is left of a statement among very many.
+/// The minimum that is kept of each statement when there are very many.
 const STATEMENT_BYTES: usize = 24;
 
 pub fn what(request: &Invocation, sql: &[Arc<Statement>]) -> String {
     let part = |text: &str| clipped(text, if sql.is_empty() { MAX_BYTES } else { PART_BYTES });
-    let mut what = format!("{} {}", request.method, part(&names(request))).trim_end().to_owned();
+    let mut summary = format!("{} {}", request.method, part(&names(request))).trim_end().to_owned();
     if let Some(Value::Object(arguments)) = request.param("arguments") {
-        what = format!("{what}({})", part(&listed(arguments.keys().map(String::as_str))));
+        summary = format!("{summary}({})", part(&listed(arguments.keys().map(String::as_str))));
     }
     if sql.is_empty() {
-        return clipped(&what, MAX_BYTES);
+        return clipped(&summary, MAX_BYTES);
     }
     let texts = sql.iter().map(|statement| &*statement.text).collect::<Vec<_>>().join("; ");
-    if what.len() + 2 + texts.len() <= TEXT_BYTES {
-        return format!("{what}: {texts}");
+    if summary.len() + 2 + texts.len() <= TEXT_BYTES {
+        return format!("{summary}: {texts}");
     }
-    let head = format!("{what}: [{}] ", effects(sql));
+    let head = format!("{summary}: [{}] ", effects(sql));
     let texts = evenly_clipped(&texts, MAX_BYTES.saturating_sub(head.len()));
     clipped(&(head + &texts), MAX_BYTES)
 }
 
-/// Those that policies see. A URI loses its query, which may hold values.
+/// Lists the names that the policies see. The query of a URI is removed, because it may contain values.
 fn names(request: &Invocation) -> String {
     let subjects = Subject::of(request);
     let mut names: Vec<&str> = subjects.iter().map(|subject| subject.name.as_str()).collect();
@@ -50,7 +51,7 @@ fn names(request: &Invocation) -> String {
     )
 }
 
-/// Of all statements, for a summary that keeps only the beginning.
+/// Lists the kinds and tables of all statements. This goes first, because a summary keeps only the start of the text.
 fn effects(sql: &[Arc<Statement>]) -> String {
     let mut kinds: BTreeSet<&str> = sql.iter().flat_map(|it| it.kinds.iter().copied()).collect();
     kinds.extend(sql.iter().any(|it| it.opaque.is_some()).then_some("opaque"));
@@ -67,7 +68,7 @@ fn effects(sql: &[Arc<Statement>]) -> String {
     effects
 }
 
-/// Short statements stay whole, and the long ones share the rest.
+/// Truncates statements to fit into `room` bytes. Short statements stay whole, and long ones share the remaining space.
 fn evenly_clipped(texts: &str, mut room: usize) -> String {
     let statements: Vec<&str> = texts.split(';').take(room).collect();
     let mut lengths: Vec<usize> = statements.iter().map(|text| text.len() + 1).collect();
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_names_what_was_judged() {
+    fn the_record_names_the_authorized_subject() {
         let both = json!({"name": "menu", "uri": "db://ledger?key=1"});
         for (method, params, expected) in [
             ("resources/read", both.clone(), "db://ledger"),
