@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context as _;
 use futures::future::select_all;
 use nix::{sys::signal::Signal, unistd::Pid};
 use secrecy::{ExposeSecret as _, SecretString};
@@ -24,13 +23,13 @@ use crate::exit::CommandError;
 
 /// Default of [`Program::kill_after`].
 const KILL_AFTER: Duration = Duration::from_secs(30);
-/// How long killed processes are waited for. One that its parent never reaps would be waited for forever.
+/// How long to wait for killed processes. Without a limit, a zombie that is never reaped would block forever.
 const KILLED_WITHIN: Duration = Duration::from_secs(5);
-/// A program that outlives Ctrl-C by this long has handled it, as `psql` does, and is restarted at rotations again.
+/// A program that survives Ctrl-C this long has handled it, as `psql` does, so rotations restart it again.
 const INTERRUPT_HANDLED_AFTER: Duration = Duration::from_secs(30);
-/// Nothing reports the exit of a process that is not our child.
+/// Polling is needed because only our own children notify us when they exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A program that cannot use a value mostly ends at once; one that runs this long has started.
+/// A program that cannot use a value usually exits immediately, so one that runs this long counts as started.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
 /// Signals forwarded to the child.
 const HANDED_ON: [Signal; 7] = [
@@ -45,18 +44,26 @@ const HANDED_ON: [Signal; 7] = [
 /// Signals after which the child is not restarted.
 const LAST: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
 
+#[derive(Debug, thiserror::Error)]
+pub enum SupervisorError {
+    #[error("failed to install signal handlers: {0}")]
+    Signals(io::Error),
+    #[error("failed to wait for the program: {0}")]
+    Wait(io::Error),
+}
+
 pub struct Program {
     /// The program and its arguments.
     pub words: Vec<OsString>,
-    /// How long its processes may take to exit after SIGTERM. If it is not set, the caller of `exec` decides how long a shutdown
-    /// may take, and only the stops that `exec` begins are limited.
+    /// How long its processes may take to exit after SIGTERM. If unset, only stops that `exec` initiates have a
+    /// timeout, and the caller of `exec` decides how long a shutdown may take.
     pub kill_after: Option<Duration>,
 }
 
 pub struct ProgramExit {
     /// A shell-style exit code.
     pub code: u8,
-    /// What happened, unless the program has succeeded or was asked to shut down.
+    /// Describes the failure. `None` if the program succeeded or was asked to shut down.
     pub failure: Option<String>,
 }
 
@@ -93,7 +100,7 @@ pub struct Supervisor<'a> {
     program: &'a Program,
     signals: Signals,
     child: Option<Child>,
-    /// The program's processes, while any is left.
+    /// `None` once all of the program's processes have exited.
     group: Option<ProcessGroup>,
     has_started: bool,
     /// The shutdown signal, once received.
@@ -102,20 +109,21 @@ pub struct Supervisor<'a> {
     shutdown_deadline: Option<Instant>,
 }
 
-/// Runs the program until it exits or this process gets a shutdown signal, and stops what it leaves behind. Returns its exit code.
+/// Runs the program until it exits or this process gets a shutdown signal, then stops its remaining processes.
+/// Returns its exit code.
 pub async fn supervise(
     program: &Program,
-    mut orders: mpsc::Receiver<ChildRequest>,
+    mut requests: mpsc::Receiver<ChildRequest>,
 ) -> Result<u8, CommandError> {
     let mut supervisor = Supervisor::new(program)?;
-    let exit = supervisor.run(&mut orders).await;
+    let exit = supervisor.run(&mut requests).await;
     supervisor.stop().await?;
     Ok(exit?.code)
 }
 
 impl<'a> Supervisor<'a> {
-    pub fn new(program: &'a Program) -> anyhow::Result<Self> {
-        let signals = Signals::new().context("cannot wait for signals")?;
+    pub fn new(program: &'a Program) -> Result<Self, SupervisorError> {
+        let signals = Signals::new().map_err(SupervisorError::Signals)?;
         process_group::adopt_orphans();
         Ok(Self {
             program,
@@ -132,11 +140,11 @@ impl<'a> Supervisor<'a> {
         self.has_started
     }
 
-    /// Carries out orders until the program exits or this process gets a shutdown signal. After a failure it returns at once, so
-    /// that the caller can report it, and must then call [`Self::stop`].
+    /// Handles requests until the program exits or this process gets a shutdown signal. Returns immediately after a
+    /// failure, so that the caller can report it. The caller must then call [`Self::stop`].
     pub async fn run(
         &mut self,
-        orders: &mut mpsc::Receiver<ChildRequest>,
+        requests: &mut mpsc::Receiver<ChildRequest>,
     ) -> Result<ProgramExit, CommandError> {
         let mut starting: Option<(Instant, oneshot::Sender<()>)> = None;
         loop {
@@ -151,9 +159,9 @@ impl<'a> Supervisor<'a> {
                         let _ = done.send(());
                     }
                 }
-                Some((order, done)) = orders.recv() => {
+                Some((action, done)) = requests.recv() => {
                     starting = None;
-                    match order {
+                    match action {
                         Order::Start(variables) => {
                             self.stop().await?;
                             if self.last.is_none() {
@@ -163,7 +171,7 @@ impl<'a> Supervisor<'a> {
                         }
                         Order::Signal(signal) => {
                             self.send(signal);
-                            // A program that has no handler for the signal dies at once.
+                            // A program without a handler for the signal exits immediately.
                             starting = Some((Instant::now() + STARTED_AFTER, done));
                         }
                         Order::Stop => {
@@ -181,8 +189,8 @@ impl<'a> Supervisor<'a> {
 
     /// Sends SIGTERM to the program's whole process group and waits for it. A start script usually exits at once,
     /// while its server still finishes requests and holds its port.
-    pub async fn stop(&mut self) -> anyhow::Result<()> {
-        // Many servers take a second signal as an order to drop their requests.
+    pub async fn stop(&mut self) -> Result<(), SupervisorError> {
+        // Many servers treat a second signal as a request to drop in-flight work.
         if self.last != Some(Signal::SIGTERM) {
             self.send(Signal::SIGTERM);
         }
@@ -190,9 +198,9 @@ impl<'a> Supervisor<'a> {
         if self.wait_for_exit(kill_after, None).await? {
             return Ok(());
         }
-        tracing::warn!("the program did not exit within {kill_after:?} and is killed");
+        tracing::warn!("the program did not exit within {kill_after:?}; killing it");
         if !self.wait_for_exit(KILLED_WITHIN, Some(Signal::SIGKILL)).await? {
-            tracing::warn!("some processes of the program are still there after SIGKILL");
+            tracing::warn!("some processes of the program still exist after SIGKILL");
             (self.child, self.group) = (None, None);
         }
         Ok(())
@@ -200,7 +208,7 @@ impl<'a> Supervisor<'a> {
 
     fn start(&mut self, variables: &[(String, SecretString)]) -> Result<(), CommandError> {
         let [program, arguments @ ..] = self.program.words.as_slice() else {
-            return Err(CommandError::usage("no program is named", "put it after `--`"));
+            return Err(CommandError::usage("no program was specified", "put it after `--`"));
         };
         let mut command = Command::new(program);
         // The child gets its values, but not the token that could read others.
@@ -211,16 +219,16 @@ impl<'a> Supervisor<'a> {
         if shared_group.is_none() {
             command.process_group(0);
         }
-        let started = command.spawn().map_err(|error| {
-            CommandError::usage(format!("`{}` cannot be started: {error}", program.display()), "")
+        let child = command.spawn().map_err(|error| {
+            CommandError::usage(format!("failed to start `{}`: {error}", program.display()), "")
         })?;
-        self.group = shared_group.or_else(|| pid_of(&started).map(ProcessGroup::Own));
-        (self.child, self.has_started) = (Some(started), true);
+        self.group = shared_group.or_else(|| pid_of(&child).map(ProcessGroup::Own));
+        (self.child, self.has_started) = (Some(child), true);
         Ok(())
     }
 
-    async fn finish(&mut self, status: ExitStatus) -> anyhow::Result<ProgramExit> {
-        // A terminal and systemd signal the program and this process together, and the program may have been quicker.
+    async fn finish(&mut self, status: ExitStatus) -> Result<ProgramExit, SupervisorError> {
+        // Terminals and systemd signal the program and this process together, and the program may have reacted first.
         let deadline = Instant::now() + POLL_INTERVAL;
         while let Ok(signal) = timeout_at(deadline, self.signals.next()).await {
             self.hand_on(signal);
@@ -231,31 +239,35 @@ impl<'a> Supervisor<'a> {
         }
         Ok(ProgramExit {
             code: code(status),
-            failure: has_failed.then(|| format!("the program ended with {status}")),
+            failure: has_failed.then(|| format!("the program failed with {status}")),
         })
     }
 
-    /// The program has outlived a shutdown signal.
+    /// Handles a program that is still running at the shutdown deadline.
     fn end_shutdown(&mut self) {
         self.shutdown_deadline = None;
         if self.last.is_some_and(is_from_terminal) {
             self.last = None;
         } else {
-            tracing::warn!("the program did not exit in time and is killed");
+            tracing::warn!("the program did not exit in time; killing it");
             self.send(Signal::SIGKILL);
         }
     }
 
-    /// Forwards signals until every process has exited, and returns whether that happened `within` this time. The signal
-    /// `repeated` also reaches the processes that appear meanwhile.
-    async fn wait_for_exit(&mut self, within: Duration, repeated: Option<Signal>) -> anyhow::Result<bool> {
-        let deadline = Instant::now() + within;
+    /// Forwards signals until every process has exited. Returns `false` if `limit` elapses first.
+    /// `repeated` is sent at every poll, so that it also reaches newly forked processes.
+    async fn wait_for_exit(
+        &mut self,
+        limit: Duration,
+        repeated: Option<Signal>,
+    ) -> Result<bool, SupervisorError> {
+        let deadline = Instant::now() + limit;
         loop {
             if let Some(signal) = repeated {
                 self.send(signal);
             }
             if let Some(child) = &mut self.child
-                && child.try_wait().context("failed to wait for the program")?.is_some()
+                && child.try_wait().map_err(SupervisorError::Wait)?.is_some()
             {
                 self.child = None;
             }
@@ -296,7 +308,7 @@ impl<'a> Supervisor<'a> {
     }
 }
 
-/// Whether the terminal has sent this signal, and so has sent it to the program as well.
+/// Whether the signal came from the terminal, in which case the program has received it too.
 fn is_from_terminal(signal: Signal) -> bool {
     matches!(signal, Signal::SIGINT | Signal::SIGQUIT | Signal::SIGWINCH) && io::stdin().is_terminal()
 }
@@ -312,9 +324,9 @@ async fn sleep_until_some(deadline: Option<Instant>) {
     }
 }
 
-async fn ended(child: &mut Option<Child>) -> anyhow::Result<ExitStatus> {
+async fn ended(child: &mut Option<Child>) -> Result<ExitStatus, SupervisorError> {
     match child {
-        Some(child) => child.wait().await.context("the program cannot be waited for"),
+        Some(child) => child.wait().await.map_err(SupervisorError::Wait),
         None => std::future::pending().await,
     }
 }

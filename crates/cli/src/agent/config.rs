@@ -32,11 +32,21 @@ pub const CHECK_WITHIN: Duration = Duration::from_secs(30);
 pub const GRACE: Duration = Duration::from_secs(10);
 const MODE: u32 = 0o600;
 
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidSettingError {
+    #[error("`{field}` is empty")]
+    Empty { field: &'static str },
+    #[error("`signal` needs either `pidFile` or `process`")]
+    SignalRecipient,
+    #[error("`{name}` is not a signal name, such as `HUP`")]
+    UnknownSignal { name: String },
+}
+
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The name under which this copy of the consumer acknowledges.
+    /// The name under which this consumer instance acknowledges.
     pub instance: String,
-    /// The folder that holds the feed cursor.
+    /// The directory that holds the feed cursor.
     pub state: PathBuf,
     pub credentials: Vec<Credential>,
 }
@@ -76,7 +86,7 @@ pub enum Tell {
 #[derive(Clone, Debug)]
 pub enum Receiver {
     PidFile(PathBuf),
-    /// The name of a program that runs.
+    /// The name of a running process.
     Process(String),
 }
 
@@ -110,8 +120,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Fills in what `flags` lack. Paths are relative to `folder`.
-    pub fn fill(self, flags: &mut Flags, folder: &Path) {
+    /// Fills in the settings that are missing from `flags`. Paths are relative to `dir`.
+    pub fn fill(self, flags: &mut Flags, dir: &Path) {
         if flags.addr.is_empty() {
             flags.addr = self.addr;
         }
@@ -121,8 +131,8 @@ impl Cluster {
             (&mut flags.client_cert, self.client_cert),
             (&mut flags.client_key, self.client_key),
         ];
-        for (flag, named) in paths {
-            *flag = flag.take().or_else(|| named.map(|path| folder.join(path)));
+        for (flag, configured) in paths {
+            *flag = flag.take().or_else(|| configured.map(|path| dir.join(path)));
         }
     }
 }
@@ -171,17 +181,17 @@ pub struct WrittenUnit {
 
 /// Reads the file and fills in the connection settings that `flags` lack. Paths are relative to the file.
 pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
-    let called = path.display().to_string();
+    let file_name = path.display().to_string();
     let text = text::read(path)
-        .map_err(|error| CommandError::usage(format!("`{called}` cannot be read: {error}"), ""))?;
-    let written: ConfigFile = parse_one(&text, &called, &Words { page: PAGE, variant: "word" })?;
-    refuse_blank_fields(&text, &called)?;
-    let folder = path.parent().unwrap_or(Path::new("."));
-    let ConfigFile { cluster, instance, state, credentials } = written;
-    cluster.fill(flags, folder);
-    check(instance, state, credentials, folder).map_err(|error| match error {
+        .map_err(|error| CommandError::usage(format!("failed to read `{file_name}`: {error}"), ""))?;
+    let raw: ConfigFile = parse_one(&text, &file_name, &Words { page: PAGE, variant: "word" })?;
+    refuse_blank_fields(&text, &file_name)?;
+    let dir = path.parent().unwrap_or(Path::new("."));
+    let ConfigFile { cluster, instance, state, credentials } = raw;
+    cluster.fill(flags, dir);
+    check(instance, state, credentials, dir).map_err(|error| match error {
         CommandError::Said { exit, message, next } => {
-            CommandError::Said { exit, message: format!("{called}: {message}"), next }
+            CommandError::Said { exit, message: format!("{file_name}: {message}"), next }
         }
         other @ (CommandError::Client(_) | CommandError::Output(_) | CommandError::Other(_)) => other,
     })
@@ -192,22 +202,22 @@ pub fn check(
     instance: Option<String>,
     state: PathBuf,
     credentials: Vec<WrittenCredential>,
-    folder: &Path,
+    dir: &Path,
 ) -> Result<Config, CommandError> {
-    let texts = [("instance", instance.as_deref().is_some_and(is_blank)), ("state", is_empty(&state))];
-    refuse_empty(texts).map_err(|message| CommandError::usage(message, PAGE))?;
+    let fields = [("instance", instance.as_deref().is_some_and(is_blank)), ("state", is_empty(&state))];
+    refuse_empty(fields).map_err(|error| CommandError::usage(error.to_string(), PAGE))?;
     if credentials.is_empty() {
-        return Err(CommandError::usage("no credential is named", PAGE));
+        return Err(CommandError::usage("no credential is configured", PAGE));
     }
     let credentials: Vec<Credential> = credentials
         .into_iter()
-        .map(|credential| read_credential(credential, folder))
+        .map(|credential| read_credential(credential, dir))
         .collect::<Result<_, _>>()?;
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
     for credential in &credentials {
         if !names.insert(&credential.name) {
             return Err(CommandError::usage(
-                format!("credential `{}` is named twice", credential.name),
+                format!("credential `{}` is configured twice", credential.name),
                 PAGE,
             ));
         }
@@ -216,21 +226,21 @@ pub fn check(
         }
     }
     let instance = instance.map_or_else(host_name, Ok)?;
-    Ok(Config { instance, state: folder.join(state), credentials })
+    Ok(Config { instance, state: dir.join(state), credentials })
 }
 
-/// The name of this machine, which is that of the pod in Kubernetes.
+/// Returns the hostname, which is the pod name in Kubernetes.
 pub fn host_name() -> Result<String, CommandError> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     match name.trim() {
-        "" => Err(CommandError::usage("this machine has no name", "give one in `instance`")),
+        "" => Err(CommandError::usage("failed to determine the hostname", "set `instance`")),
         name => Ok(name.to_owned()),
     }
 }
 
-fn read_credential(written: WrittenCredential, folder: &Path) -> Result<Credential, CommandError> {
-    let WrittenCredential { name, files, signal, exec, systemd, check, check_within, grace } = written;
-    let wrong = |message: String| CommandError::usage(format!("credential `{name}`: {message}"), PAGE);
+fn read_credential(raw: WrittenCredential, dir: &Path) -> Result<Credential, CommandError> {
+    let WrittenCredential { name, files, signal, exec, systemd, check, check_within, grace } = raw;
+    let invalid = |message: String| CommandError::usage(format!("credential `{name}`: {message}"), PAGE);
     refuse_empty([
         ("name", is_blank(&name)),
         ("path", files.iter().any(|file| is_empty(&file.path))),
@@ -238,28 +248,26 @@ fn read_credential(written: WrittenCredential, folder: &Path) -> Result<Credenti
         ("check", check.first().is_some_and(|program| is_blank(program))),
         ("unit", systemd.as_ref().is_some_and(|it| is_blank(&it.unit))),
     ])
-    .map_err(wrong)?;
+    .map_err(|error| invalid(error.to_string()))?;
     if check_within == Some(Span(0)) {
-        return Err(wrong(
-            "no check can succeed within `checkWithin: 0s`: leave it out, or allow more time".into(),
-        ));
+        return Err(invalid("no check can succeed within `checkWithin: 0s`: omit it, or increase it".into()));
     }
     let files: Vec<Target> =
-        files.into_iter().map(|file| read_target(file, folder)).collect::<Result<_, _>>()?;
+        files.into_iter().map(|file| read_target(file, dir)).collect::<Result<_, _>>()?;
     let tell = match (signal, exec, systemd) {
         (None, None, None) => Tell::Nobody,
-        (Some(signal), None, None) => read_signal(signal, folder).map_err(wrong)?,
-        (None, Some(words), None) if !words.is_empty() => Tell::Program(words),
-        (None, Some(_), None) => return Err(wrong("`exec` names no program".into())),
+        (Some(signal), None, None) => read_signal(signal, dir).map_err(|error| invalid(error.to_string()))?,
+        (None, Some(argv), None) if !argv.is_empty() => Tell::Program(argv),
+        (None, Some(_), None) => return Err(invalid("`exec` is empty".into())),
         (None, None, Some(WrittenUnit { unit, action })) => Tell::Systemd { unit, action },
-        (_, _, _) => return Err(wrong("keep one of `signal`, `exec` and `systemd`".into())),
+        (_, _, _) => return Err(invalid("set only one of `signal`, `exec` and `systemd`".into())),
     };
     if files.is_empty() && matches!(tell, Tell::Nobody) {
-        return Err(wrong("add `files`, `signal`, `exec` or `systemd`".into()));
+        return Err(invalid("add `files`, `signal`, `exec` or `systemd`".into()));
     }
     if grace.is_some() && !check.is_empty() {
-        return Err(wrong(
-            "keep one of `check` and `grace`: after a successful check nothing is waited for".into(),
+        return Err(invalid(
+            "set only one of `check` and `grace`: there is no grace period after a successful check".into(),
         ));
     }
     let check_within = check_within.map_or(CHECK_WITHIN, |span| Duration::from_millis(span.0));
@@ -267,10 +275,10 @@ fn read_credential(written: WrittenCredential, folder: &Path) -> Result<Credenti
     Ok(Credential { name, files, tell, check, check_within, grace })
 }
 
-/// Takes each field with whether it is empty.
-fn refuse_empty(fields: impl IntoIterator<Item = (&'static str, bool)>) -> Result<(), String> {
+/// Takes pairs of a field name and whether that field is empty. Fails on the first empty one.
+fn refuse_empty(fields: impl IntoIterator<Item = (&'static str, bool)>) -> Result<(), InvalidSettingError> {
     let empty = fields.into_iter().find(|(_, is_empty)| *is_empty);
-    empty.map_or(Ok(()), |(field, _)| Err(format!("`{field}` is empty")))
+    empty.map_or(Ok(()), |(field, _)| Err(InvalidSettingError::Empty { field }))
 }
 
 fn is_blank(text: &str) -> bool {
@@ -282,66 +290,68 @@ fn is_empty(path: &Path) -> bool {
     path.as_os_str().is_empty()
 }
 
-fn read_signal(written: WrittenSignal, folder: &Path) -> Result<Tell, String> {
+fn read_signal(raw: WrittenSignal, dir: &Path) -> Result<Tell, InvalidSettingError> {
     refuse_empty([
-        ("pidFile", written.pid_file.as_deref().is_some_and(is_empty)),
-        ("process", written.process.as_deref().is_some_and(is_blank)),
+        ("pidFile", raw.pid_file.as_deref().is_some_and(is_empty)),
+        ("process", raw.process.as_deref().is_some_and(is_blank)),
     ])?;
-    let to = match (written.pid_file, written.process) {
-        (Some(path), None) => Receiver::PidFile(folder.join(path)),
+    let to = match (raw.pid_file, raw.process) {
+        (Some(path), None) => Receiver::PidFile(dir.join(path)),
         (None, Some(name)) => Receiver::Process(name),
-        (_, _) => return Err("`signal` needs either `pidFile` or `process`".to_owned()),
+        (_, _) => return Err(InvalidSettingError::SignalRecipient),
     };
-    Ok(Tell::Signal { to, signal: signal(&written.signal)? })
+    Ok(Tell::Signal { to, signal: signal(&raw.signal)? })
 }
 
 /// Accepts both `HUP` and `SIGHUP`.
-pub fn signal(text: &str) -> Result<Signal, String> {
+pub fn signal(text: &str) -> Result<Signal, InvalidSettingError> {
     let name = text.trim().to_ascii_uppercase();
     let full = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
-    full.parse().map_err(|_| format!("`{text}` is not a signal name, such as `HUP`"))
+    full.parse().map_err(|_| InvalidSettingError::UnknownSignal { name: text.to_owned() })
 }
 
-fn read_target(written: WrittenFile, folder: &Path) -> Result<Target, CommandError> {
-    let WrittenFile { path, format, template, template_file, owner, group, mode } = written;
-    let path = folder.join(path);
-    let wrong = |message: &str| CommandError::usage(format!("`{}`: {message}", path.display()), PAGE);
+fn read_target(raw: WrittenFile, dir: &Path) -> Result<Target, CommandError> {
+    let WrittenFile { path, format, template, template_file, owner, group, mode } = raw;
+    let path = dir.join(path);
+    let invalid = |message: &str| CommandError::usage(format!("`{}`: {message}", path.display()), PAGE);
     let template = match (format, template, template_file) {
         (Format::Template, Some(text), None) => text,
         (Format::Template, None, Some(file)) => {
-            let read = text::read(&folder.join(&file));
-            read.map_err(|error| wrong(&format!("`{}` cannot be read: {error}", file.display())))?
+            let read = text::read(&dir.join(&file));
+            read.map_err(|error| invalid(&format!("failed to read `{}`: {error}", file.display())))?
         }
-        (Format::Template, _, _) => return Err(wrong("name either `template` or `templateFile`")),
+        (Format::Template, _, _) => return Err(invalid("set either `template` or `templateFile`")),
         (_, None, None) => String::new(),
-        (_, _, _) => return Err(wrong("a template needs `format: template`")),
+        (_, _, _) => return Err(invalid("a template needs `format: template`")),
     };
-    placeholder::fill(&template, |_| Ok(String::new())).map_err(|error| wrong(&error))?;
+    placeholder::check_syntax(&template).map_err(|error| invalid(&error.to_string()))?;
     let mode = mode.map_or(Some(MODE), |mode| u32::from_str_radix(&mode, 8).ok());
-    let mode = mode.filter(|mode| mode & !0o777 == 0).ok_or_else(|| wrong("`mode` is written like 0640"))?;
+    let mode = mode
+        .filter(|mode| mode & !0o777 == 0)
+        .ok_or_else(|| invalid("`mode` must be octal, such as 0640"))?;
     if mode & 0o007 != 0 {
-        return Err(wrong("everyone on this machine could read it: let the last digit of `mode` be 0"));
+        return Err(invalid("the file would be accessible to all users: the last digit of `mode` must be 0"));
     }
     if format == Format::Pgpass && mode & 0o077 != 0 {
-        return Err(wrong("PostgreSQL ignores a password file that a group may read: leave `mode` out"));
+        return Err(invalid("PostgreSQL ignores a group-readable password file: omit `mode`"));
     }
-    let user = |name: &String| match name.parse() {
+    let user_id = |name: &String| match name.parse() {
         Ok(number) => Ok(number),
         Err(_) => match User::from_name(name) {
             Ok(Some(user)) => Ok(user.uid.as_raw()),
-            Ok(None) | Err(_) => Err(wrong(&format!("there is no user `{name}`"))),
+            Ok(None) | Err(_) => Err(invalid(&format!("there is no user `{name}`"))),
         },
     };
     let group_id = |name: &String| match name.parse() {
         Ok(number) => Ok(number),
         Err(_) => match Group::from_name(name) {
             Ok(Some(group)) => Ok(group.gid.as_raw()),
-            Ok(None) | Err(_) => Err(wrong(&format!("there is no group `{name}`"))),
+            Ok(None) | Err(_) => Err(invalid(&format!("there is no group `{name}`"))),
         },
     };
-    let owner = owner.as_ref().map(user).transpose()?;
+    let owner = owner.as_ref().map(user_id).transpose()?;
     let group = group.as_ref().map(group_id).transpose()?;
-    // Editors on Windows end lines in two characters.
+    // Normalize Windows line endings.
     let template = template.replace("\r\n", "\n");
     Ok(Target { path, format, template, access: Access { mode, owner, group } })
 }
@@ -372,29 +382,29 @@ credentials:
 ";
 
     fn load_text(text: &str) -> Result<(Config, Flags), CommandError> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("agent.yaml");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("agent.yaml");
         fs::write(&path, text).unwrap();
         let mut flags = Flags::default();
         let config = load(&path, &mut flags)?;
         Ok((config, flags))
     }
 
-    fn fault(text: &str) -> String {
+    fn error_text(text: &str) -> String {
         let CommandError::Said { message, next, .. } = load_text(text).unwrap_err() else {
-            panic!("not said")
+            panic!("unexpected error variant")
         };
         let (_, message) = message.split_once("agent.yaml").unwrap();
         format!("{message} | {next}")
     }
 
     #[test]
-    fn a_file_means_the_same_however_it_was_saved() {
+    fn accepts_bom_and_crlf() {
         for text in [TEXT.to_owned(), format!("\u{feff}{}", TEXT.replace('\n', "\r\n"))] {
             let (config, flags) = load_text(&text).unwrap();
             assert_eq!(flags.addr, ["https://node-1:7800"]);
             assert!(flags.token_file.unwrap().ends_with("orders.token"));
-            assert!(config.state.is_absolute(), "it starts at the folder of the file");
+            assert!(config.state.is_absolute(), "the path is relative to the configuration file");
             let [credential] = config.credentials.as_slice() else { panic!("{config:?}") };
             assert_eq!(credential.files[0].access.mode, 0o640);
             assert_eq!(credential.files[1].template, "user={{username}}\n");
@@ -404,10 +414,10 @@ credentials:
     }
 
     #[test]
-    fn the_examples_are_understood() {
+    fn examples_parse() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        for way in ["systemd", "compose", "kubernetes"] {
-            let path = root.join("deploy/agent").join(way).join("agent.yaml");
+        for platform in ["systemd", "compose", "kubernetes"] {
+            let path = root.join("deploy/agent").join(platform).join("agent.yaml");
             assert_eq!(load(&path, &mut Flags::default()).unwrap().credentials[0].name, "orders-db");
         }
         let page = fs::read_to_string(root.join("docs/guides/applications.md")).unwrap();
@@ -417,31 +427,31 @@ credentials:
     }
 
     #[test]
-    fn a_slip_is_named_with_its_line_and_the_right_word() {
+    fn typo_is_reported_with_line_and_suggestion() {
         assert_eq!(
-            fault(&TEXT.replace("check:", "chek:")),
+            error_text(&TEXT.replace("check:", "chek:")),
             ":15:5: unknown field `chek` | did you mean `check`?"
         );
         assert_eq!(
-            fault(&TEXT.replace("format: env", "format: .env")),
+            error_text(&TEXT.replace("format: env", "format: .env")),
             ":9:44: unknown word `.env` | did you mean `env`?"
         );
-        let tabs = fault(&TEXT.replace("    files:", "\tfiles:"));
+        let tabs = error_text(&TEXT.replace("    files:", "\tfiles:"));
         assert!(tabs.starts_with(":8: the line is indented with a tab"), "{tabs}");
-        assert!(fault(&TEXT.replace("state: state\n", "")).contains("`state` is missing"));
+        assert!(error_text(&TEXT.replace("state: state\n", "")).contains("`state` is missing"));
     }
 
     #[test]
-    fn what_would_do_harm_or_nothing_is_refused() {
-        for (from, to, said) in [
-            ("0640", "0644", "everyone on this machine could read it"),
-            ("0640", "rw", "`mode` is written like 0640"),
-            ("format: env", "format: pgpass", "PostgreSQL ignores a password file that a group may read"),
+    fn rejects_unsafe_or_ineffective_settings() {
+        for (from, to, expected) in [
+            ("0640", "0644", "accessible to all users"),
+            ("0640", "rw", "`mode` must be octal"),
+            ("format: env", "format: pgpass", "PostgreSQL ignores a group-readable password file"),
             ("mode: 0640", "owner: nobody-of-that-name", "there is no user `nobody-of-that-name`"),
             ("{{username}}", "{{username|hex}}", "line 1 of the template: `hex` is not known"),
             ("signal: hup", "signal: hop", "`hop` is not a signal"),
             ("process: orders, ", "", "`signal` needs either `pidFile` or `process`"),
-            ("    check: ", "    exec: [x]\n    check: ", "keep one of `signal`, `exec` and `systemd`"),
+            ("    check: ", "    exec: [x]\n    check: ", "set only one of `signal`, `exec` and `systemd`"),
             ("checkWithin: 5s", "checkWithin: 0s", "no check can succeed"),
             ("checkWithin: 5s", "checkWithin:", "`checkWithin` has no value"),
             ("/usr/bin/orders", "''", "`check` is empty"),
@@ -449,11 +459,11 @@ credentials:
             ("state: state", "state: ''", "`state` is empty"),
             ("process: orders", "process: ''", "`process` is empty"),
             ("path: db.conf", "path: ''", "`path` is empty"),
-            ("checkWithin: 5s", "grace: 5s", "keep one of `check` and `grace`"),
+            ("checkWithin: 5s", "grace: 5s", "set only one of `check` and `grace`"),
             ("path: db.conf", "path: /run/orders/db.env", "`/run/orders/db.env` is written twice"),
         ] {
-            let fault = fault(&TEXT.replace(from, to));
-            assert!(fault.contains(said), "{fault}");
+            let message = error_text(&TEXT.replace(from, to));
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

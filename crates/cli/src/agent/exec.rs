@@ -1,4 +1,4 @@
-//! `revolve exec`: a program with the values of credentials in its environment or in files, started again at each rotation.
+//! `revolve exec`: runs a program with credentials in its environment or in files, and restarts it at each rotation.
 
 mod files;
 mod instance;
@@ -6,7 +6,6 @@ mod sink;
 
 use std::{convert::Infallible, ffi::OsString, path::PathBuf, process::ExitCode, time::Duration};
 
-use anyhow::Result;
 use api::document::Span;
 use clap::builder::NonEmptyStringValueParser;
 use model::time::Time;
@@ -25,7 +24,7 @@ use super::{
     mapping::EnvMapping,
     program::is_executable,
     proof::Door,
-    value_sink::ValueSink as _,
+    value_sink::{SinkError, ValueSink as _},
     warn_unnotified,
 };
 use crate::{
@@ -46,7 +45,7 @@ pub struct Args {
     /// The credential, whose fields become variables such as ORDERS_DB_PASSWORD; may be repeated
     #[arg(long, value_name = "NAME", required_unless_present_any = ["lease", "task"], value_parser = NonEmptyStringValueParser::new())]
     credential: Vec<String>,
-    /// Use a temporary login that ends with the program; sets LEASE_USERNAME, LEASE_PASSWORD …
+    /// Use a temporary login that is revoked when the program exits; sets LEASE_USERNAME, LEASE_PASSWORD …
     #[arg(long, value_name = "TARGET/ROLE", requires = "task", value_parser = leased,
         conflicts_with_all = ["credential", "consumer", "files"])]
     lease: Option<(String, String)>,
@@ -58,8 +57,8 @@ pub struct Args {
     #[arg(long, value_name = "FILE", requires = "task")]
     proof: Option<PathBuf>,
     #[command(flatten)]
-    wanted: LeaseOptions,
-    /// Run it once as a job with this name: rotations wait for it; it counts as dead after --ttl of silence [default: 1m]
+    lease_options: LeaseOptions,
+    /// Run once as a job with this name; rotations wait for it until it exits or sends no heartbeat for --ttl [default: 1m]
     #[arg(long, value_name = "NAME", value_parser = job::name,
         conflicts_with_all = ["lease", "consumer", "on_rotation", "identity", "step"])]
     job: Option<String>,
@@ -78,7 +77,7 @@ pub struct Args {
     /// Without a check: how long the program takes to be ready after a restart or signal [default: 10s]
     #[arg(long, value_name = "SPAN", requires = "consumer", conflicts_with = "check")]
     grace: Option<Span>,
-    /// Write the fields to temporary files in this folder; ORDERS_DB_PASSWORD_FILE and so on hold the paths
+    /// Write the fields to temporary files in this directory; ORDERS_DB_PASSWORD_FILE and so on hold the paths
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
     /// Another variable for a field or a template, such as DATABASE_URL=url or 'AUTH={{username}}:{{password}}'; with several
@@ -99,7 +98,7 @@ pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
         let message = format!("the check `{check}` is not an executable program");
         return Err(CommandError::usage(
             message,
-            "give `--check` the path of one program, without arguments",
+            "set `--check` to the path of a program, without arguments",
         ));
     }
     let settings = Settings::gather(flags)?;
@@ -107,8 +106,8 @@ pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
     let duration = |span: Span| Duration::from_millis(span.0);
     let program = Program { words: args.program, kill_after: args.kill_after.map(duration) };
     if let Some(task) = args.task {
-        let door = Door::new(&app, args.proof, args.wanted.identity.clone());
-        return lease::run(&door, task, args.lease, args.wanted, &args.env, &program).await;
+        let clients = Door::new(&app, args.proof, args.lease_options.identity.clone());
+        return lease::run(&clients, task, args.lease, args.lease_options, &args.env, &program).await;
     }
     if on_rotation == OnRotation::Nothing
         && args.consumer.is_some()
@@ -117,25 +116,25 @@ pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
     {
         warn_unnotified(&args.credential.join(", "), "use `--on-rotation signal NAME` or `--check`");
     }
-    // A credential that is named twice would be waited for twice.
+    // Duplicates would make the sink wait for more values than will arrive.
     let mut credentials = args.credential;
     credentials.sort();
     credentials.dedup();
-    let (orders, ordered) = mpsc::channel(1);
+    let (sender, requests) = mpsc::channel(1);
     let delivery = ValueDelivery {
-        files: args.files.as_deref().map(|folder| FieldFiles::make(folder, &credentials)).transpose()?,
+        files: args.files.as_deref().map(|dir| FieldFiles::make(dir, &credentials)).transpose()?,
         credentials: credentials.clone(),
         on_rotation,
         mappings: args.env,
         check: args.check.into_iter().collect(),
         grace: args.grace.map_or(GRACE, duration),
     };
-    let sink = ProgramSink::new(delivery, orders);
+    let sink = ProgramSink::new(delivery, sender);
     if let Some(name) = &args.job {
-        let mut run = job::Run::new(&app, name, args.wanted.ttl);
-        let ended = run_job(&mut run, sink, supervise(&program, ordered)).await;
+        let mut run = job::Run::new(&app, name, args.lease_options.ttl);
+        let result = run_job(&mut run, sink, supervise(&program, requests)).await;
         run.end().await;
-        return ended;
+        return result;
     }
     let instance = match (args.instance, &args.consumer) {
         (None, Some(consumer)) => InstanceName::reserve(&(&app.settings.addresses, consumer, &credentials))?,
@@ -147,25 +146,25 @@ pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
         consumer: args.consumer,
         patience: Some(PATIENCE),
     };
-    run_service(&app, Follower::new(sink, identity, 0, Time::default()), &program, ordered).await
+    run_service(&app, Follower::new(sink, identity, 0, Time::default()), &program, requests).await
 }
 
-/// Runs the program through rotations, and reports to the cluster how it has ended.
+/// Runs the program across rotations, and reports its exit to the cluster.
 async fn run_service(
     app: &App,
     mut follower: Follower<ProgramSink>,
     program: &Program,
-    mut orders: mpsc::Receiver<ChildRequest>,
+    mut requests: mpsc::Receiver<ChildRequest>,
 ) -> Result<ExitCode, CommandError> {
     let connect = || app.client();
     let mut supervisor = Supervisor::new(program)?;
     let outcome = tokio::select! {
-        exit = supervisor.run(&mut orders) => exit,
+        exit = supervisor.run(&mut requests) => exit,
         Err(error) = follower.run(connect) => Err(error),
     };
     let failure = match &outcome {
         Ok(exit) => exit.failure.clone(),
-        // A wrong command line says nothing about the version.
+        // An invalid command line is not the fault of the credential version.
         Err(error) => supervisor.has_started().then(|| error.chain()),
     };
     match failure {
@@ -176,7 +175,7 @@ async fn run_service(
     Ok(ExitCode::from(outcome?.code))
 }
 
-/// Runs the program once with the values of the moment. Only a revocation stops it.
+/// Runs the program once with the current values. Only a revocation stops it.
 async fn run_job(
     run: &mut job::Run<'_>,
     mut sink: ProgramSink,
@@ -184,12 +183,12 @@ async fn run_job(
 ) -> Result<ExitCode, CommandError> {
     let values = run.start(&sink.credentials()).await?;
     sink.stage(&values.iter().collect::<Vec<_>>()).await?;
-    let attend = async {
+    let start_and_watch = async {
         let start = async {
             for value in &values {
                 sink.give(value).await?;
             }
-            std::future::pending::<Result<Infallible>>().await
+            std::future::pending::<Result<Infallible, SinkError>>().await
         };
         let revoked = tokio::select! {
             Err(error) = start => return Err(error),
@@ -200,41 +199,45 @@ async fn run_job(
     tokio::select! {
         biased;
         code = program => Ok(ExitCode::from(code?)),
-        revoked = attend => Err(revoked?),
+        revoked = start_and_watch => Err(revoked?),
     }
 }
 
 impl Args {
     fn on_rotation(&self) -> Result<OnRotation, CommandError> {
-        let wrong = |message: String, next: &str| Err(CommandError::usage(message, next));
+        let invalid = |message: String, next: &str| Err(CommandError::usage(message, next));
         let words = self.on_rotation.join(" ");
         let words: Vec<&str> = words.split([' ', ':']).collect();
         let action = match words.as_slice() {
             ["restart"] => return Ok(OnRotation::Restart),
             ["signal", name] => match signal(name) {
                 Ok(signal) => OnRotation::Signal(signal),
-                Err(message) => return wrong(message, "write `--on-rotation signal HUP`"),
+                Err(error) => return invalid(error.to_string(), "use `--on-rotation signal HUP`"),
             },
             ["nothing"] => OnRotation::Nothing,
             _ => {
                 let message = format!("`{}` is not an action", words.join(" "));
-                return wrong(message, "use `restart`, `signal HUP` or `nothing`");
+                return invalid(message, "use `restart`, `signal HUP` or `nothing`");
             }
         };
         // The program would keep the old value, which is about to be retired.
         if self.files.is_none() && (self.consumer.is_some() || action != OnRotation::Nothing) {
             let message = "the environment of a running program cannot be changed";
-            return wrong(message.to_owned(), "use `--on-rotation restart`, or files with `--files DIR`");
+            return invalid(message.to_owned(), "use `--on-rotation restart`, or files with `--files DIR`");
         }
         Ok(action)
     }
 }
 
-fn leased(text: &str) -> Result<(String, String), String> {
+#[derive(Debug, thiserror::Error)]
+#[error("expected TARGET/ROLE, such as pg-main/readonly")]
+struct LeaseFlagError;
+
+fn leased(text: &str) -> Result<(String, String), LeaseFlagError> {
     match text.split_once('/') {
         Some((target, role)) if !target.is_empty() && !role.is_empty() => {
             Ok((target.to_owned(), role.to_owned()))
         }
-        _ => Err("write it like pg-main/readonly".to_owned()),
+        _ => Err(LeaseFlagError),
     }
 }

@@ -1,4 +1,4 @@
-//! Asks the cluster for a value, and explains why it gives none.
+//! Fetches a value from the cluster, and explains token errors.
 
 use std::time::Duration;
 
@@ -15,32 +15,32 @@ pub enum FetchResult {
     Away(Error),
 }
 
-/// Adds a next step that only the client knows.
+/// Rewrites token errors with a hint that only the client can give.
 pub fn explain(error: CommandError, consumer: Option<&str>) -> CommandError {
-    // A consumer's token may follow its own feed alone.
+    // A consumer's token may only follow that consumer's feed.
     if let (CommandError::Client(Error::PermissionDenied(refused)), Some(consumer)) = (&error, consumer)
         && refused.message.contains("feed.")
     {
         let message = format!("the token does not belong to consumer `{consumer}`");
-        return CommandError::refused(message, "name the consumer that the token was issued for");
+        return CommandError::refused(message, "specify the consumer that the token was issued for");
     }
     if let CommandError::Client(Error::Refused(refused)) = &error
         && refused.code == "invalid_request"
     {
         return CommandError::usage(
             "the token does not belong to a consumer",
-            "an admin makes one with `revolve token issue NAME --role consumer --consumer NAME`",
+            "an admin can issue one with `revolve token issue NAME --role consumer --consumer NAME`",
         );
     }
     error
 }
 
-pub async fn fetch(client: &Client, credential: &str, within: Duration) -> FetchResult {
+pub async fn fetch(client: &Client, credential: &str, limit: Duration) -> FetchResult {
     let request = GetSecretRequest { credential: credential.to_owned() };
-    match timeout(within, client.get_secret(request)).await {
-        Ok(Ok(answer)) => FetchResult::Value(Value::new(credential, answer)),
+    match timeout(limit, client.get_secret(request)).await {
+        Ok(Ok(response)) => FetchResult::Value(Value::new(credential, response)),
         Ok(Err(Error::Refused(refused))) if refused.code == "no_secret" => FetchResult::None,
         Ok(Err(error)) => FetchResult::Away(error),
-        Err(_) => FetchResult::Away(Error::Unknown { message: format!("no answer within {within:?}") }),
+        Err(_) => FetchResult::Away(Error::Unknown { message: format!("no response within {limit:?}") }),
     }
 }

@@ -11,19 +11,19 @@ use super::config::{
 use super::render::Format;
 use crate::{exit::CommandError, settings::Flags};
 
-/// What the agent does.
+/// The agent's command-line settings.
 #[derive(Debug, Args)]
 pub struct AgentFlags {
     /// Configuration file; reloaded on SIGHUP
     #[arg(long, value_name = "FILE", conflicts_with_all = ["credential", "file", "state", "instance"])]
     config: Option<PathBuf>,
-    /// Without a configuration: the credential
+    /// The credential to deliver, if there is no configuration file
     #[arg(long, value_name = "NAME", required_unless_present = "config", value_parser = NonEmptyStringValueParser::new())]
     credential: Option<String>,
     /// A file to write, such as env=/run/orders/db.env; also json, properties, pgpass, pg-service
     #[arg(long, value_name = "FORMAT=PATH", value_parser = file)]
     file: Vec<(Format, PathBuf)>,
-    /// Folder for the agent's state
+    /// Directory for the agent's state
     #[arg(long, value_name = "DIR", required_unless_present = "config")]
     state: Option<PathBuf>,
     /// Name of this consumer instance [default: the hostname]
@@ -62,7 +62,7 @@ impl AgentFlags {
             return config::load(path, flags);
         }
         let (Some(name), Some(state)) = (&self.credential, &self.state) else {
-            return Err(CommandError::usage("neither a configuration nor a credential is named", PAGE));
+            return Err(CommandError::usage("either --config or --credential is required", PAGE));
         };
         let files = self.file.iter().map(|(format, path)| WrittenFile {
             path: path.clone(),
@@ -94,12 +94,22 @@ impl AgentFlags {
     }
 }
 
-fn file(text: &str) -> Result<(Format, PathBuf), String> {
-    let (word, path) = text.split_once('=').ok_or("write it like env=/run/orders/db.env")?;
-    let known = Format::ALL.into_iter().filter(|format| *format != Format::Template);
-    let format = known.clone().find(|format| format.as_str() == word).ok_or_else(|| {
-        let known: Vec<&str> = known.map(Format::as_str).collect();
-        format!("`{word}` is no format; use {}, or a configuration for a template", known.join(", "))
+#[derive(Debug, thiserror::Error)]
+enum FileFlagError {
+    #[error("expected FORMAT=PATH, such as env=/run/orders/db.env")]
+    Syntax,
+    #[error("unknown format `{name}`; use {}, or a configuration file for a template", .supported.join(", "))]
+    UnknownFormat { name: String, supported: Vec<&'static str> },
+}
+
+fn file(text: &str) -> Result<(Format, PathBuf), FileFlagError> {
+    let (name, path) = text.split_once('=').ok_or(FileFlagError::Syntax)?;
+    let supported = Format::ALL.into_iter().filter(|format| *format != Format::Template);
+    let format = supported.clone().find(|format| format.as_str() == name).ok_or_else(|| {
+        FileFlagError::UnknownFormat {
+            name: name.to_owned(),
+            supported: supported.map(Format::as_str).collect(),
+        }
     })?;
     Ok((format, path.into()))
 }

@@ -1,5 +1,5 @@
-//! Follows the feed for one consumer instance, installs the newest values and acknowledges them. Work is derived from comparing
-//! versions, so a repeated event or a restart does nothing twice.
+//! Follows the feed for one consumer instance, installs the newest values and acknowledges them. Work is derived by
+//! comparing versions, so repeated events and restarts are idempotent.
 
 mod acknowledge;
 mod install;
@@ -25,21 +25,21 @@ use super::{
 };
 use crate::{app, exit::CommandError, output::when};
 
-/// Events that come closer together than this are acted on together.
+/// Events that arrive less than this far apart are handled as one batch.
 const QUIET: Duration = Duration::from_millis(100);
-/// How soon to ask for a turn again while other instances hold it.
+/// How soon to request a turn again while other instances hold it.
 const TURN_AGAIN: Duration = Duration::from_secs(1);
-/// How often to log that the cluster is silent.
+/// How long the cluster may be silent before a warning is logged.
 const SILENCE: Duration = Duration::from_secs(45);
 const SILENCE_TOLD_EVERY: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, Default)]
 pub struct Identity {
-    /// The consumer, if not the one of the token.
+    /// Overrides the consumer that the token belongs to.
     pub consumer: Option<String>,
     pub instance: String,
-    /// Whether it acknowledges; else it only listens, with any token that may read the values.
+    /// If false, the follower only listens, which works with any token that may read the values.
     pub acknowledges: bool,
     /// How long to wait for the first value. `None` waits forever.
     pub patience: Option<Duration>,
@@ -55,11 +55,11 @@ pub struct Follower<H> {
     announcements: BTreeMap<String, Announcement>,
     /// Whether the cluster has seen this instance's watch.
     has_watched: bool,
-    /// Events about nothing that is held here: the ends of break-glass grants.
+    /// Revisions of events that concern no credential, such as the end of a break-glass grant.
     idle: BTreeSet<u64>,
-    /// Events that a snapshot replaced.
+    /// The range of revisions that a snapshot replaced.
     skipped: Option<(u64, u64)>,
-    /// Credentials of the consumer that nobody follows here.
+    /// Credentials that the consumer subscribes to but this instance does not follow.
     foreign: BTreeSet<String>,
     /// A token without a consumer has to read all events.
     reads_all: bool,
@@ -70,12 +70,12 @@ pub struct Follower<H> {
 }
 
 impl<H: ValueSink> Follower<H> {
-    pub fn new(holder: H, identity: Identity, place: u64, confirmed: Time) -> Self {
-        let credentials = holder.credentials().into_iter().map(|name| (name, PendingWork::new())).collect();
+    pub fn new(sink: H, identity: Identity, cursor: u64, confirmed: Time) -> Self {
+        let credentials = sink.credentials().into_iter().map(|name| (name, PendingWork::new())).collect();
         Self {
-            holder,
+            holder: sink,
             identity,
-            place,
+            place: cursor,
             credentials,
             announcements: BTreeMap::new(),
             has_watched: false,
@@ -89,15 +89,15 @@ impl<H: ValueSink> Follower<H> {
         }
     }
 
-    /// Runs until dropped. Calls `connect` again when the token or certificate is rejected, since it may have been replaced. Fails
-    /// if the cluster refuses while no application depends on this process.
+    /// Runs until dropped. Calls `connect` again when the token or certificate is rejected, since it may have been
+    /// replaced. Fails only if the cluster refuses a request before any application depends on this process.
     pub async fn run(
         &mut self,
         connect: impl Fn() -> Result<Client, CommandError>,
     ) -> Result<Infallible, CommandError> {
         let mut failures = 0;
         loop {
-            let begun = Instant::now();
+            let started = Instant::now();
             let error = match self.follow(&connect).await {
                 Err(error) => error,
                 Ok(never) => match never {},
@@ -108,7 +108,7 @@ impl<H: ValueSink> Follower<H> {
             if !self.holder.is_serving() {
                 return Err(explain(error, self.identity.consumer.as_deref()));
             }
-            failures = if begun.elapsed() > RETRY_MAX { 0 } else { failures + 1 };
+            failures = if started.elapsed() > RETRY_MAX { 0 } else { failures + 1 };
             let wait = backoff(failures);
             tracing::error!(%error, "cannot follow the feed; keeping the current values and retrying in {wait:?}");
             sleep(wait).await;
@@ -132,11 +132,11 @@ impl<H: ValueSink> Follower<H> {
         let instance = if self.identity.acknowledges { self.identity.instance.as_str() } else { "" };
         let credentials: Vec<String> = self.credentials.keys().cloned().collect();
         let mut feed = client.subscribe_as(instance, options).with_credentials(&credentials);
-        let (mut has_heard, mut early) = (false, Vec::new());
+        let (mut has_update, mut buffered) = (false, Vec::new());
         loop {
-            let wake_at = self.wake_at(has_heard);
-            if !early.is_empty() {
-                early.drain(..).for_each(|update| self.observe(update));
+            let wake_at = self.wake_at(has_update);
+            if !buffered.is_empty() {
+                buffered.drain(..).for_each(|update| self.observe(update));
                 self.observe_burst(&mut feed).await?;
             } else if let Ok(update) = timeout_at(wake_at, feed.next()).await {
                 let update = update?;
@@ -145,12 +145,12 @@ impl<H: ValueSink> Follower<H> {
                 if !is_last {
                     self.observe_burst(&mut feed).await?;
                 }
-                has_heard = true;
+                has_update = true;
             }
             self.note_silence();
-            if has_heard {
+            if has_update {
                 self.place = feed.progress().position();
-                early = self.settle_until_revoked(&client, &mut feed).await?;
+                buffered = self.settle_until_revoked(&client, &mut feed).await?;
                 self.holder.note_place(self.settled_up_to(), self.confirmed);
             }
         }
@@ -169,38 +169,39 @@ impl<H: ValueSink> Follower<H> {
         Ok(())
     }
 
-    /// Stops settling when a current or pending value is revoked, or a rotation is aborted: neither must wait for a slow check.
-    /// Returns the updates received meanwhile.
+    /// Runs [`Self::settle`], but cancels it when a current or pending value is revoked or a rotation is aborted,
+    /// because neither may wait for a slow check. Returns the updates received in the meantime.
     async fn settle_until_revoked(
         &mut self,
         client: &Client,
         feed: &mut Subscriber,
     ) -> Result<Vec<Update>, CommandError> {
-        let held = |name: &String| (name.clone(), self.holder.held(name).map_or(0, |held| held.version));
-        let held: BTreeMap<String, u32> = self.credentials.keys().map(held).collect();
-        let mut early = Vec::new();
+        let installed_version =
+            |name: &String| (name.clone(), self.holder.held(name).map_or(0, |value| value.version));
+        let installed: BTreeMap<String, u32> = self.credentials.keys().map(installed_version).collect();
+        let mut buffered = Vec::new();
         let settling = self.settle(client);
         tokio::pin!(settling);
         loop {
             let update = tokio::select! {
                 biased;
-                settled = &mut settling => return settled.map(|()| early),
+                settled = &mut settling => return settled.map(|()| buffered),
                 update = feed.next() => update?,
             };
             let is_urgent = match &update {
                 Update::CaughtUp { .. } => false,
                 Update::Snapshot(_) => true,
                 Update::Event(event) if event.kind() == EventKind::CredentialRestored => {
-                    held.contains_key(&event.credential)
+                    installed.contains_key(&event.credential)
                 }
                 Update::Event(event) => {
                     event.kind() == EventKind::CredentialRevoked
-                        && held.get(&event.credential).is_some_and(|held| event.version >= *held)
+                        && installed.get(&event.credential).is_some_and(|version| event.version >= *version)
                 }
             };
-            early.push(update);
+            buffered.push(update);
             if is_urgent {
-                return Ok(early);
+                return Ok(buffered);
             }
         }
     }
@@ -208,7 +209,7 @@ impl<H: ValueSink> Follower<H> {
     fn observe(&mut self, update: Update) {
         self.has_watched = true;
         match update {
-            // A node that is cut off from the others repeats an instant.
+            // A partitioned node keeps repeating the same timestamp, which does not count as a confirmation.
             Update::CaughtUp { at_ms, .. } if at_ms > self.confirmed.0 => {
                 (self.confirmed, self.heard_at) = (Time(at_ms), Instant::now());
             }
@@ -223,10 +224,10 @@ impl<H: ValueSink> Follower<H> {
             self.idle.insert(event.revision);
             return;
         }
-        let Some(due) = self.credentials.get_mut(&event.credential) else {
+        let Some(pending) = self.credentials.get_mut(&event.credential) else {
             return self.note_foreign(&event.credential);
         };
-        due.observe(event);
+        pending.observe(event);
         if matches!(event.kind(), EventKind::CredentialRotated | EventKind::CredentialRestored) {
             let announcement = Announcement::new(event.version, (event.revision, event.revision));
             self.announcements.insert(event.credential.clone(), announcement);
@@ -236,9 +237,13 @@ impl<H: ValueSink> Follower<H> {
     fn observe_snapshot(&mut self, snapshot: &Snapshot) {
         let first = self.skipped.map_or(self.place + 1, |(first, _)| first);
         self.skipped = (first <= snapshot.revision).then_some((first, snapshot.revision));
-        for (name, due) in &mut self.credentials {
-            due.observe_snapshot(name, snapshot, self.holder.held(name).map(|held| held.version));
-            if let Some((version, revisions)) = due.current.zip(self.skipped) {
+        for (name, pending) in &mut self.credentials {
+            pending.observe_snapshot(
+                name,
+                snapshot,
+                self.holder.held(name).map(|installed| installed.version),
+            );
+            if let Some((version, revisions)) = pending.current.zip(self.skipped) {
                 self.announcements.insert(name.clone(), Announcement::new(version, revisions));
             }
         }
@@ -246,7 +251,7 @@ impl<H: ValueSink> Follower<H> {
         let foreign: Vec<String> =
             all.into_iter().filter(|name| !self.credentials.contains_key(*name)).cloned().collect();
         if !foreign.is_empty() {
-            // The range would acknowledge them too.
+            // Acknowledging the range would also acknowledge those credentials.
             self.skipped = None;
             foreign.iter().for_each(|name| self.note_foreign(name));
         }
@@ -257,38 +262,39 @@ impl<H: ValueSink> Follower<H> {
             tracing::warn!(
                 credential,
                 "the consumer subscribes to this credential, but this instance does not acknowledge it, so its rotations \
-                 will wait unless another one does; add the credential here, or give this application a consumer of its own"
+                 will wait unless another instance does; add the credential here, or give this application a consumer of its own"
             );
         }
     }
 
     /// Does the pending work and acknowledges it. Cancel safe.
     async fn settle(&mut self, client: &Client) -> Result<(), CommandError> {
-        let waiting = self
+        let runnable = self
             .credentials
             .iter()
-            .filter(|(_, due)| !due.is_waiting())
-            .map(|(name, due)| (name.clone(), due.clone()));
-        // A revoked value goes first: what takes long must not hold it up.
-        let (revoked, mut others): (Vec<_>, Vec<_>) = waiting.partition(|(name, due)| {
-            let is_revoked = self.holder.held(name).is_some_and(|held| due.gone.contains(&held.version));
+            .filter(|(_, pending)| !pending.is_waiting())
+            .map(|(name, pending)| (name.clone(), pending.clone()));
+        // Handle revoked values first, so that slow work does not delay them.
+        let (revoked, mut others): (Vec<_>, Vec<_>) = runnable.partition(|(name, pending)| {
+            let is_revoked =
+                self.holder.held(name).is_some_and(|installed| pending.gone.contains(&installed.version));
             is_revoked && !self.holder.is_missing(name)
         });
-        for (name, mut due) in revoked {
-            self.settle_one(client, &name, &mut due, None).await?;
-            self.credentials.insert(name, due);
+        for (name, mut pending) in revoked {
+            self.settle_one(client, &name, &mut pending, None).await?;
+            self.credentials.insert(name, pending);
         }
         let mut fetched = self.stage_missing(client, &mut others).await?;
-        for (name, mut due) in others {
-            self.settle_one(client, &name, &mut due, fetched.remove(&name)).await?;
-            self.credentials.insert(name, due);
+        for (name, mut pending) in others {
+            self.settle_one(client, &name, &mut pending, fetched.remove(&name)).await?;
+            self.credentials.insert(name, pending);
         }
         let idle = ranges(&self.idle);
         if self.acknowledge(client, ReceiptStage::Enforced, &idle, "").await? {
             self.idle.clear();
         }
         if let Some(skipped) = self.skipped
-            && self.credentials.values().all(|due| due.failures == 0 && !due.has_grace)
+            && self.credentials.values().all(|pending| pending.failures == 0 && !pending.has_grace)
             && self.acknowledge(client, ReceiptStage::Enforced, &[skipped], "").await?
         {
             self.skipped = None;
@@ -300,70 +306,71 @@ impl<H: ValueSink> Follower<H> {
         &mut self,
         client: &Client,
         name: &str,
-        due: &mut PendingWork,
+        pending: &mut PendingWork,
         fetched: Option<FetchResult>,
     ) -> Result<(), CommandError> {
-        due.is_new = false;
-        let outcome = self.bring_up(client, name, due, fetched).await?;
-        due.has_grace = false;
+        pending.is_new = false;
+        let outcome = self.bring_up(client, name, pending, fetched).await?;
+        pending.has_grace = false;
         let (stage, detail) = match outcome {
             InstallOutcome::Waits => {
-                due.try_later();
+                pending.try_later();
                 return Ok(());
             }
             InstallOutcome::NotItsTurn => {
-                due.retry_at = Some(Instant::now() + TURN_AGAIN);
+                pending.retry_at = Some(Instant::now() + TURN_AGAIN);
                 return Ok(());
             }
             InstallOutcome::InUse => {
-                let grace = self.grace(name, due);
+                let grace = self.grace(name, pending);
                 if !grace.is_zero() {
-                    (due.has_grace, due.retry_at) = (true, Some(Instant::now() + grace));
+                    (pending.has_grace, pending.retry_at) = (true, Some(Instant::now() + grace));
                     return Ok(());
                 }
                 (ReceiptStage::Enforced, String::new())
             }
             InstallOutcome::Failed(detail) => {
                 tracing::error!(credential = name, "the new value is not in use: {detail}");
-                if due.acknowledged_failure.as_ref() == Some(&detail) {
-                    due.try_later();
+                if pending.acknowledged_failure.as_ref() == Some(&detail) {
+                    pending.try_later();
                     return Ok(());
                 }
                 (ReceiptStage::Failed, detail)
             }
         };
-        let is_taken = self.acknowledge(client, stage, &ranges(&due.revisions), &detail).await?;
-        if stage == ReceiptStage::Enforced && is_taken {
-            if !due.revisions.is_empty() && self.identity.acknowledges {
-                let version = self.holder.held(name).map(|held| held.version);
+        let is_accepted = self.acknowledge(client, stage, &ranges(&pending.revisions), &detail).await?;
+        if stage == ReceiptStage::Enforced && is_accepted {
+            if !pending.revisions.is_empty() && self.identity.acknowledges {
+                let version = self.holder.held(name).map(|installed| installed.version);
                 tracing::info!(credential = name, version, "acknowledged");
             }
             if let Some(announcement) = self.announcements.get_mut(name) {
                 announcement.acknowledged_at.get_or_insert_with(Instant::now);
             }
             // A value can appear without an event, so poll for it.
-            let ask_at = self.holder.held(name).is_none().then(|| Instant::now() + RETRY_MAX);
-            *due = PendingWork { retry_at: ask_at, ..PendingWork::default() };
+            let poll_at = self.holder.held(name).is_none().then(|| Instant::now() + RETRY_MAX);
+            *pending = PendingWork { retry_at: poll_at, ..PendingWork::default() };
             return Ok(());
         }
-        if is_taken {
-            due.acknowledged_failure = Some(detail);
+        if is_accepted {
+            pending.acknowledged_failure = Some(detail);
         }
-        due.try_later();
+        pending.try_later();
         Ok(())
     }
 
-    /// The revision up to which nothing is owed.
+    /// Returns the revision up to which every event is acknowledged.
     fn settled_up_to(&self) -> u64 {
-        let owed = self.credentials.values().filter_map(|due| due.revisions.first());
-        let owed = owed.chain(self.idle.first()).chain(self.skipped.as_ref().map(|(first, _)| first));
-        owed.min().map_or(self.place, |first| first - 1)
+        let unacknowledged = self.credentials.values().filter_map(|pending| pending.revisions.first());
+        let unacknowledged =
+            unacknowledged.chain(self.idle.first()).chain(self.skipped.as_ref().map(|(first, _)| first));
+        unacknowledged.min().map_or(self.place, |first| first - 1)
     }
 
-    fn wake_at(&self, has_heard: bool) -> Instant {
-        let look = Instant::now() + LOOK_EVERY;
-        let retries = self.credentials.values().filter_map(|due| due.retry_at).filter(|_| has_heard);
-        retries.min().map_or(look, |retry| retry.min(look))
+    fn wake_at(&self, has_update: bool) -> Instant {
+        let next_check = Instant::now() + LOOK_EVERY;
+        let retries = self.credentials.values().filter_map(|pending| pending.retry_at).filter(|_| has_update);
+        retries.min().map_or(next_check, |retry| retry.min(next_check))
     }
 
     /// Logs periodically while the cluster is silent, and once when it is back.
@@ -371,23 +378,23 @@ impl<H: ValueSink> Follower<H> {
         let silent = self.heard_at.elapsed();
         if silent < SILENCE {
             if self.silence_told_at.take().is_some() {
-                tracing::info!("the cluster is reached again");
+                tracing::info!("the cluster is reachable again");
             }
         } else if self.silence_told_at.is_none_or(|at| at.elapsed() >= SILENCE_TOLD_EVERY) {
             self.silence_told_at = Some(Instant::now());
             let confirmed = match self.confirmed {
-                Time(0) => "it never was".to_owned(),
-                at => format!("the values in use were the newest {}", when::distance(at, app::now())),
+                Time(0) => "it has never been reached".to_owned(),
+                at => format!("the values in use were last confirmed {}", when::distance(at, app::now())),
             };
-            tracing::warn!("the cluster is not reached: {confirmed}");
+            tracing::warn!("the cluster is unreachable: {confirmed}");
         }
     }
 
-    /// Whether to retry immediately in another mode.
+    /// Adjusts the subscription if that can fix `error`. Returns whether to retry immediately.
     fn has_adapted(&mut self, error: &CommandError) -> bool {
         let refused = match error {
             CommandError::Client(Error::Refused(refused)) => refused,
-            // The first value has come, and after it there is no hurry.
+            // The first value has arrived, so the startup timeout no longer applies.
             CommandError::Client(error) => return error.is_transient() && self.holder.is_serving(),
             CommandError::Said { .. } | CommandError::Output(_) | CommandError::Other(_) => return false,
         };
@@ -396,8 +403,8 @@ impl<H: ValueSink> Follower<H> {
                 tracing::warn!("the cluster was restored or replaced: checking all values again");
                 self.place = 0;
                 self.announcements.clear();
-                for due in self.credentials.values_mut() {
-                    *due = PendingWork { is_unsure: true, ..PendingWork::new() };
+                for pending in self.credentials.values_mut() {
+                    *pending = PendingWork { is_unsure: true, ..PendingWork::new() };
                 }
                 true
             }

@@ -1,4 +1,4 @@
-//! `revolve exec --job`: tells the cluster that a program runs, so that its login outlives rotations.
+//! `revolve exec --job`: registers the program as a job, so that its login stays valid across rotations.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -11,20 +11,23 @@ use api::{
 };
 use client::Error;
 use futures::future::select_all;
-use model::{caps, name::JobName, refusal::Code};
+use model::{
+    caps,
+    name::{JobName, NameError},
+    refusal::Code,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::value::Value;
 use crate::{app::App, exit::CommandError};
 
 const TTL: Span = Span(60_000);
-/// Longest time between two heartbeats, and so until a revocation is noticed.
+/// Maximum heartbeat interval, which bounds how long a revocation goes unnoticed.
 const BEAT_MAX: Duration = Duration::from_secs(20);
-/// The wait after a call that has failed.
 const AGAIN: Duration = Duration::from_millis(500);
 /// How long a start waits for the cluster, or for a rotation that is changing the login.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A dot and six digits tell runs of one name apart.
+/// A dot and six hex digits distinguish runs with the same name.
 const SUFFIX_BYTES: usize = 7;
 
 /// One run of a program: a job for each of its credentials.
@@ -41,23 +44,23 @@ impl<'a> Run<'a> {
         Self { app, name: format!("{name}.{suffix:06x}"), ttl: ttl.unwrap_or(TTL), started: Vec::new() }
     }
 
-    /// Reads the current values, and starts jobs that keep exactly these.
+    /// Fetches the current values, and starts jobs that keep exactly these versions valid.
     pub(super) async fn start(&mut self, credentials: &[String]) -> Result<Vec<Value>, CommandError> {
         let client = self.app.client()?;
         let mut values = Vec::new();
         for credential in credentials {
-            let read = GetSecretRequest { credential: credential.clone() };
-            let (request, answer) = patiently(async || {
-                let answer = client.get_secret(read.clone()).await?;
+            let get_secret = GetSecretRequest { credential: credential.clone() };
+            let (request, secret) = patiently(async || {
+                let secret = client.get_secret(get_secret.clone()).await?;
                 let request = StartJobRequest {
                     credential: credential.clone(),
                     name: self.name.clone(),
-                    version: answer.version,
+                    version: secret.version,
                     ttl_ms: self.ttl.0,
                 };
                 match client.start_job(request.clone()).await {
-                    Ok(_) => Ok((request, answer)),
-                    // A rotation has come between the two calls.
+                    Ok(_) => Ok((request, secret)),
+                    // A rotation happened between the two calls.
                     Err(error) if is(&error, Code::NoSecret) => {
                         Err(Error::Unknown { message: error.to_string() })
                     }
@@ -66,7 +69,7 @@ impl<'a> Run<'a> {
             })
             .await?;
             self.started.push(request);
-            values.push(Value::new(credential, answer));
+            values.push(Value::new(credential, secret));
         }
         Ok(values)
     }
@@ -77,13 +80,13 @@ impl<'a> Run<'a> {
     }
 
     async fn keep_alive(&self, job: &StartJobRequest) -> CommandError {
-        let beat = (Duration::from_millis(self.ttl.0) / 3).min(BEAT_MAX);
-        let (mut wait, mut has_warned) = (beat, false);
+        let interval = (Duration::from_millis(self.ttl.0) / 3).min(BEAT_MAX);
+        let (mut wait, mut has_warned) = (interval, false);
         loop {
             sleep(wait).await;
             let problem = match timeout(BEAT_MAX, self.renew(job)).await {
                 Ok(Ok(true)) => {
-                    (wait, has_warned) = (beat, false);
+                    (wait, has_warned) = (interval, false);
                     continue;
                 }
                 Ok(Ok(false)) => return std::future::pending().await,
@@ -95,25 +98,21 @@ impl<'a> Run<'a> {
                     );
                 }
                 Ok(Err(error)) => error,
-                Err(_) => Error::Unknown { message: format!("no answer within {BEAT_MAX:?}") }.into(),
+                Err(_) => Error::Unknown { message: format!("no response within {BEAT_MAX:?}") }.into(),
             };
             if !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(
-                    job = job.name,
-                    error = problem.chain(),
-                    "the job is not renewed; trying again"
-                );
+                tracing::warn!(job = job.name, error = problem.chain(), "failed to renew the job; retrying");
             }
-            // Each refusal is audited.
+            // Retry refusals slowly, because each one writes an audit record.
             wait = if matches!(&problem, CommandError::Client(error) if error.is_transient()) {
                 AGAIN
             } else {
-                beat
+                interval
             };
         }
     }
 
-    /// Whether the job still has its login. One that the cluster has forgotten is started again.
+    /// Returns whether the job still holds its login. Restarts the job if the cluster no longer knows it.
     async fn renew(&self, job: &StartJobRequest) -> Result<bool, CommandError> {
         let client = self.app.client()?;
         let request = RenewJobRequest { credential: job.credential.clone(), name: job.name.clone() };
@@ -121,7 +120,7 @@ impl<'a> Run<'a> {
             Ok(_) => Ok(true),
             Err(error) if is(&error, Code::UnknownJob) => match client.start_job(job.clone()).await {
                 Err(error) if is(&error, Code::NoSecret) => {
-                    tracing::warn!(job = job.name, %error, "the login may have ended, and the program runs on");
+                    tracing::warn!(job = job.name, %error, "the login may no longer be valid; the program keeps running");
                     Ok(false)
                 }
                 started => Ok(started.map(|_| true)?),
@@ -140,22 +139,23 @@ impl<'a> Run<'a> {
                 }
             };
             if let Err(error) = ending.await {
-                let (name, why) = (&self.name, error.chain());
+                let (name, cause) = (&self.name, error.chain());
                 self.app
                     .output
-                    .note(&format!("job `{name}` could not be ended, and expires by itself: {why}"));
+                    .note(&format!("failed to end job `{name}`, which will expire automatically: {cause}"));
             }
         }
     }
 }
 
-/// Starts a job, and again for a while if the cluster is away or a rotation is changing the login.
+/// Calls `start`, and retries for a limited time while the cluster is unavailable or a rotation is changing the login.
 pub async fn patiently<T>(mut start: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
-    let end = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + PATIENCE;
     loop {
         match start().await {
             Err(error)
-                if (error.is_transient() || is(&error, Code::RotationInFlight)) && Instant::now() < end =>
+                if (error.is_transient() || is(&error, Code::RotationInFlight))
+                    && Instant::now() < deadline =>
             {
                 sleep(AGAIN).await;
             }
@@ -164,11 +164,19 @@ pub async fn patiently<T>(mut start: impl AsyncFnMut() -> Result<T, Error>) -> R
     }
 }
 
-/// Reads a name that leaves room for the suffix.
-pub(super) fn name(text: &str) -> Result<String, String> {
-    text.parse::<JobName>().map_err(|error| error.to_string())?;
-    let longest = caps::NAME_BYTES - SUFFIX_BYTES;
-    if text.len() > longest { Err(format!("use at most {longest} characters")) } else { Ok(text.to_owned()) }
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JobNameError {
+    #[error(transparent)]
+    Invalid(#[from] NameError),
+    #[error("use at most {max} characters")]
+    TooLong { max: usize },
+}
+
+/// Validates a job name, which must leave room for the suffix.
+pub(super) fn name(text: &str) -> Result<String, JobNameError> {
+    text.parse::<JobName>()?;
+    let max = caps::NAME_BYTES - SUFFIX_BYTES;
+    if text.len() > max { Err(JobNameError::TooLong { max }) } else { Ok(text.to_owned()) }
 }
 
 fn is(error: &Error, code: Code) -> bool {

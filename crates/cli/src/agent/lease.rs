@@ -1,4 +1,4 @@
-//! `revolve exec --task`: a program with logins of its own, which live as long as the program does.
+//! `revolve exec --task`: runs a program with leased logins that are revoked when it exits.
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
@@ -13,19 +13,19 @@ use super::{
     child::{Order, Program, supervise},
     mapping::EnvMapping,
     proof::Door,
-    value::{Value, variable},
+    value::{FieldError, Value, variable},
 };
 use crate::{app, command::lease::LeaseOptions, exit::CommandError};
 
-/// Why a step may hand out no login.
+/// Explains why a step may issue no login.
 pub const GATED: &str = "the logins of templates with `gates` are used through the gate";
 const PREFIX: &str = "lease";
 /// Minimum time between renewal attempts.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Runs the program with one lease or with all of a step, renews them while it runs, and ends them with the program.
+/// Runs the program with one lease, or with all leases of a step. Renews them while it runs, and ends them afterwards.
 pub async fn run(
-    door: &Door<'_>,
+    clients: &Door<'_>,
     task: String,
     login: Option<(String, String)>,
     options: LeaseOptions,
@@ -35,63 +35,67 @@ pub async fn run(
     let ttl_ms = options.ttl.unwrap_or_default().0;
     let issued = match login {
         Some((target, role)) => {
-            vec![door.client().await?.issue_lease(options.request(target, role, task)).await?]
+            vec![clients.client().await?.issue_lease(options.request(target, role, task)).await?]
         }
         None if ttl_ms > 0 => {
             return Err(CommandError::usage(
                 "`--ttl` needs `--lease`",
-                "the logins of a step last as their templates allow",
+                "the templates determine the lifetime of a step's logins",
             ));
         }
         None => {
             let request = EnterStepRequest { task, step: options.step.unwrap_or_default() };
-            door.client().await?.enter_step(request).await?.logins
+            clients.client().await?.enter_step(request).await?.logins
         }
     };
-    let ended = match environment(&issued, mappings) {
+    let result = match environment(&issued, mappings) {
         Ok(variables) => {
-            let (orders, ordered) = mpsc::channel(1);
+            let (sender, requests) = mpsc::channel(1);
             let (done, _) = oneshot::channel();
-            // The channel has room for it.
-            drop(orders.send((Order::Start(variables), done)).await);
-            let renewals = join_all(issued.iter().map(|it| renew(door, &it.id, ttl_ms, it.expires_ms)));
+            // The channel has capacity for one request, so this does not block.
+            drop(sender.send((Order::Start(variables), done)).await);
+            let renewals =
+                join_all(issued.iter().map(|lease| renew(clients, &lease.id, ttl_ms, lease.expires_ms)));
             tokio::select! {
-                code = supervise(program, ordered) => code.map(ExitCode::from),
-                (_, never) = futures::future::join(renewals, door.keep()) => match never {},
+                code = supervise(program, requests) => code.map(ExitCode::from),
+                (_, never) = futures::future::join(renewals, clients.keep()) => match never {},
             }
         }
         Err(error) => Err(error),
     };
-    join_all(issued.iter().map(|it| end(door, &it.id))).await;
-    ended
+    join_all(issued.iter().map(|lease| end(clients, &lease.id))).await;
+    result
 }
 
-async fn end(door: &Door<'_>, id: &str) {
+async fn end(clients: &Door<'_>, id: &str) {
     let reason = "the program has ended".to_owned();
     let request = EndLeasesRequest { id: id.to_owned(), reason, ..Default::default() };
-    let ending = async { Ok::<_, CommandError>(door.client().await?.end_leases(request).await?) };
+    let ending = async { Ok::<_, CommandError>(clients.client().await?.end_leases(request).await?) };
     if let Err(error) = ending.await {
-        door.app.output.note(&format!("{id} could not be ended, and ends by itself: {}", error.chain()));
+        clients
+            .app
+            .output
+            .note(&format!("failed to end {id}, which will expire automatically: {}", error.chain()));
     }
 }
 
-/// Renews the lease in the last third of its time, for as long as that is allowed.
-async fn renew(door: &Door<'_>, id: &str, ttl_ms: u64, mut expires: u64) {
+/// Renews the lease in the last third of its lifetime, for as long as the cluster allows.
+async fn renew(clients: &Door<'_>, id: &str, ttl_ms: u64, mut expires: u64) {
     while app::now().0 < expires {
-        let left = Duration::from_millis(expires.saturating_sub(app::now().0));
-        tokio::time::sleep((left * 2 / 3).max(AGAIN)).await;
+        let remaining = Duration::from_millis(expires.saturating_sub(app::now().0));
+        tokio::time::sleep((remaining * 2 / 3).max(AGAIN)).await;
         let request = RenewLeaseRequest { id: id.to_owned(), ttl_ms };
-        let renewing = async { Ok::<_, CommandError>(door.client().await?.renew_lease(request).await?) };
+        let renewing = async { Ok::<_, CommandError>(clients.client().await?.renew_lease(request).await?) };
         match renewing.await {
             Ok(renewed) => expires = renewed.expires_ms,
-            Err(error) => tracing::warn!(lease = id, error = error.chain(), "the lease is not renewed"),
+            Err(error) => tracing::warn!(lease = id, error = error.chain(), "failed to renew the lease"),
         }
     }
-    tracing::warn!(lease = id, "the lease has ended, and the program runs on without it");
+    tracing::warn!(lease = id, "the lease has expired; the program keeps running without it");
 }
 
-/// The logins as variables, and under the names that were asked for. A single login has fields such as `password`, in
-/// `LEASE_PASSWORD`; each of several has `pg-main/readonly.password`, in `LEASE_PG_MAIN_READONLY_PASSWORD`.
+/// Returns the variables for the logins and for `mappings`. With one login, the field `password` becomes
+/// `LEASE_PASSWORD`. With several, `pg-main/readonly.password` becomes `LEASE_PG_MAIN_READONLY_PASSWORD`.
 fn environment(
     issued: &[IssueLeaseResponse],
     mappings: &[EnvMapping],
@@ -115,16 +119,19 @@ fn environment(
             fields.insert(name, text.to_owned());
         }
     }
-    let (missing, next) = if issued.is_empty() {
-        ("no login was handed out for the step, so there is no", format!("leave out `--env`: {GATED}"))
+    let hint = if issued.is_empty() {
+        format!("omit `--env`: {GATED}")
     } else {
-        ("a lease has no field", format!("it has {}", fields.keys().cloned().collect::<Vec<_>>().join(", ")))
+        format!("it has {}", fields.keys().cloned().collect::<Vec<_>>().join(", "))
+    };
+    let lookup = |name: &str| match fields.get(name) {
+        Some(text) => Ok(text.clone()),
+        None if issued.is_empty() => Err(FieldError::NoLogin { field: name.to_owned() }),
+        None => Err(FieldError::NotInLease { field: name.to_owned() }),
     };
     for mapping in mappings {
-        let text =
-            mapping.resolve(|name| fields.get(name).cloned().ok_or_else(|| format!("{missing} `{name}`")));
-        variables
-            .push((mapping.variable.clone(), text.map_err(|message| CommandError::usage(message, &next))?));
+        let text = mapping.resolve(lookup).map_err(|error| CommandError::usage(error.to_string(), &hint))?;
+        variables.push((mapping.variable.clone(), text));
     }
     Ok(variables)
 }
@@ -154,6 +161,6 @@ mod tests {
         assert!(environment(&[], &[]).unwrap().is_empty());
         let failure = environment(&[], &["X=password".parse().unwrap()]).unwrap_err();
         let CommandError::Said { message, next, .. } = failure else { panic!("{failure}") };
-        assert!(message.starts_with("no login was handed out") && next.ends_with(GATED), "{message}; {next}");
+        assert!(message.starts_with("no login was issued") && next.ends_with(GATED), "{message}; {next}");
     }
 }

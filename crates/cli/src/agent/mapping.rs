@@ -1,11 +1,23 @@
-//! The option `--env` of `revolve exec`: a variable that holds a field or a filled template.
+//! `revolve exec --env`: maps a field or a template to an environment variable.
 
-use std::str::FromStr;
+use std::{convert::Infallible, str::FromStr};
 
-use model::placeholder;
+use model::placeholder::{self, PlaceholderError};
 use secrecy::SecretString;
 
-const EXAMPLE: &str = "write it like PGPASSWORD=password";
+use super::value::FieldError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum MappingError {
+    #[error("expected VARIABLE=FIELD, such as PGPASSWORD=password")]
+    Syntax,
+    #[error(transparent)]
+    TemplateSyntax(#[from] PlaceholderError<Infallible>),
+    #[error(transparent)]
+    Field(#[from] FieldError),
+    #[error("`--env {variable}`: {error}")]
+    Template { variable: String, error: PlaceholderError<FieldError> },
+}
 
 #[derive(Clone, Debug)]
 pub struct EnvMapping {
@@ -20,28 +32,31 @@ impl EnvMapping {
     }
 
     /// Returns the variable's text. Errors never contain a value.
-    pub fn resolve(&self, lookup: impl Fn(&str) -> Result<String, String>) -> Result<SecretString, String> {
+    pub fn resolve(
+        &self,
+        lookup: impl Fn(&str) -> Result<String, FieldError>,
+    ) -> Result<SecretString, MappingError> {
         let text = if self.is_template() {
             placeholder::fill(&self.source, lookup)
-                .map_err(|error| format!("`--env {}`: {error}", self.variable))
+                .map_err(|error| MappingError::Template { variable: self.variable.clone(), error })?
         } else {
-            lookup(&self.source)
+            lookup(&self.source)?
         };
-        text.map(Into::into)
+        Ok(text.into())
     }
 }
 
 impl FromStr for EnvMapping {
-    type Err = String;
+    type Err = MappingError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (variable, source) = text.split_once('=').ok_or(EXAMPLE)?;
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        if variable.is_empty() || !variable.chars().all(is_plain) || source.is_empty() {
-            return Err(EXAMPLE.to_owned());
+    fn from_str(text: &str) -> Result<Self, MappingError> {
+        let (variable, source) = text.split_once('=').ok_or(MappingError::Syntax)?;
+        let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        if variable.is_empty() || !variable.chars().all(is_valid) || source.is_empty() {
+            return Err(MappingError::Syntax);
         }
         // The fields are known only once the cluster has sent a value.
-        placeholder::fill(source, |_| Ok(String::new()))?;
+        placeholder::check_syntax(source)?;
         Ok(Self { variable: variable.to_owned(), source: source.to_owned() })
     }
 }

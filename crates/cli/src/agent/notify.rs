@@ -1,83 +1,107 @@
 //! Notifies an application of a new value with a signal, a program or systemd.
 
-use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use anyhow::{Context as _, Result, ensure};
 use nix::{
+    errno::Errno,
     sys::signal::{Signal, kill},
-    unistd::{Pid, geteuid},
+    unistd::{Pid, geteuid, getpid},
 };
 
 use super::{
     config::{Receiver, Tell, UnitAction},
-    program,
+    program::{self, HookError},
 };
 
-/// With `may_be_absent`, the application may not be running yet, because its files have only just appeared.
+#[derive(Debug, thiserror::Error)]
+pub enum NotifyError {
+    #[error(transparent)]
+    Hook(#[from] HookError),
+    #[error("no process is named `{name}`")]
+    NoProcess { name: String },
+    #[error("failed to send {signal} to process {pid}: {error}")]
+    Signal { pid: Pid, signal: Signal, error: Errno },
+    #[error("failed to read `{path}`: {error}")]
+    ReadPidFile { path: PathBuf, error: io::Error },
+    #[error("`{path}` holds no process id")]
+    InvalidPidFile { path: PathBuf },
+    #[error("failed to list processes: {0}")]
+    ListProcesses(io::Error),
+}
+
+/// Set `may_be_absent` when the files have only just appeared, so the application may not be running yet. A failure
+/// to signal it is then only logged.
 pub async fn tell(
-    whom: &Tell,
+    method: &Tell,
     may_be_absent: bool,
     hook_env: &[(&str, String)],
-    within: Duration,
-) -> Result<(), String> {
-    match whom {
+    limit: Duration,
+) -> Result<(), NotifyError> {
+    match method {
         Tell::Nobody => Ok(()),
         Tell::Signal { to, signal } => match send(to, *signal) {
             Err(error) if may_be_absent => {
-                tracing::info!("cannot notify the application of the first value: {error:#}");
+                tracing::info!("cannot notify the application of the first value: {error}");
                 Ok(())
             }
-            sent => sent.map_err(|error| format!("{error:#}")),
+            result => result,
         },
-        Tell::Program(words) => program::run(words, hook_env, within).await,
+        Tell::Program(argv) => Ok(program::run(argv, hook_env, limit).await?),
         Tell::Systemd { unit, action } => {
             let verb = match action {
-                // Does nothing where the unit does not run.
+                // Does nothing if the unit is not running.
                 UnitAction::Reload => "try-reload-or-restart",
                 UnitAction::Restart => "restart",
             };
-            let words = ["systemctl", "--no-ask-password", verb, unit].map(str::to_owned);
-            program::run(&words, hook_env, within).await
+            let argv = ["systemctl", "--no-ask-password", verb, unit].map(str::to_owned);
+            Ok(program::run(&argv, hook_env, limit).await?)
         }
     }
 }
 
-fn send(to: &Receiver, signal: Signal) -> Result<()> {
-    let found = match to {
+fn send(recipient: &Receiver, signal: Signal) -> Result<(), NotifyError> {
+    let pids = match recipient {
         Receiver::PidFile(path) => vec![read_pid(path)?],
         Receiver::Process(name) => {
-            let found = find(Path::new("/proc"), name)?;
-            ensure!(!found.is_empty(), "no process is called `{name}`");
-            found
+            let pids = find(Path::new("/proc"), name).map_err(NotifyError::ListProcesses)?;
+            if pids.is_empty() {
+                return Err(NotifyError::NoProcess { name: name.clone() });
+            }
+            pids
         }
     };
-    found.into_iter().try_for_each(|process| {
-        kill(process, signal).with_context(|| format!("process {process} cannot be sent {signal}"))
-    })
+    pids.into_iter()
+        .try_for_each(|pid| kill(pid, signal).map_err(|error| NotifyError::Signal { pid, signal, error }))
 }
 
-fn read_pid(path: &Path) -> Result<Pid> {
-    let shown = path.display();
-    let text = server::text::read(path).with_context(|| format!("`{shown}` cannot be read"))?;
-    let number = text.split_whitespace().next().and_then(|word| word.parse().ok());
-    // 0 and less would be whole groups of processes.
+fn read_pid(path: &Path) -> Result<Pid, NotifyError> {
+    let text = server::text::read(path)
+        .map_err(|error| NotifyError::ReadPidFile { path: path.to_owned(), error })?;
+    let number = text.split_whitespace().next().and_then(|word| word.parse::<i32>().ok());
+    // Zero and negative ids would signal whole process groups.
     let number = number.filter(|number| *number > 0);
-    Ok(Pid::from_raw(number.with_context(|| format!("`{shown}` holds no process id"))?))
+    number.map(Pid::from_raw).ok_or_else(|| NotifyError::InvalidPidFile { path: path.to_owned() })
 }
 
-/// Finds processes by name that we may signal. Skips their children: a server notifies its own workers.
-fn find(proc: &Path, name: &str) -> Result<Vec<Pid>> {
+/// Finds the processes with this name that we may signal. Skips their children, because a server notifies its own
+/// workers.
+fn find(proc: &Path, name: &str) -> io::Result<Vec<Pid>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(proc).context("the processes cannot be listed")? {
+    for entry in fs::read_dir(proc)? {
         let Some(id) = entry?.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else {
             continue;
         };
-        // Skip a process that has just exited.
-        let folder = proc.join(id.to_string());
-        let own = geteuid();
-        let is_open = own.is_root() || folder.metadata().is_ok_and(|found| found.uid() == own.as_raw());
-        if let Some(parent) = parent_if_called(&folder, name).filter(|_| is_open)
-            && id != i32::try_from(std::process::id())?
+        // Read errors are ignored, because the process may have just exited.
+        let dir = proc.join(id.to_string());
+        let uid = geteuid();
+        let may_signal = uid.is_root() || dir.metadata().is_ok_and(|metadata| metadata.uid() == uid.as_raw());
+        if let Some(parent) = parent_if_called(&dir, name).filter(|_| may_signal)
+            && id != getpid().as_raw()
         {
             found.push((id, parent));
         }
@@ -86,17 +110,17 @@ fn find(proc: &Path, name: &str) -> Result<Vec<Pid>> {
     Ok(found.iter().filter(|(_, parent)| !is_worker(*parent)).map(|(id, _)| Pid::from_raw(*id)).collect())
 }
 
-/// The parent of a process whose program has that name.
+/// Returns the parent id of the process if its program is named `name`.
 fn parent_if_called(process: &Path, name: &str) -> Option<i32> {
     let stat = fs::read_to_string(process.join("stat")).ok()?;
-    // The name stands in parentheses, and may hold some itself; the kernel cuts it after 15 bytes.
+    // The name is in parentheses and may itself contain some. The kernel truncates it to 15 bytes.
     let (start, rest) = stat.rsplit_once(')')?;
     let (_, short) = start.split_once('(')?;
     let command = fs::read(process.join("cmdline")).ok()?;
     let program = command.split(|byte| *byte == 0).next().unwrap_or_default();
     let program = String::from_utf8_lossy(program);
-    let is_called = short == name || program.rsplit('/').next() == Some(name);
-    is_called.then(|| rest.split_whitespace().nth(1)?.parse().ok()).flatten()
+    let has_name = short == name || program.rsplit('/').next() == Some(name);
+    has_name.then(|| rest.split_whitespace().nth(1)?.parse().ok()).flatten()
 }
 
 #[cfg(test)]
@@ -104,10 +128,10 @@ mod tests {
     use super::*;
 
     fn process(proc: &Path, id: i32, parent: i32, short: &str, command: &str) {
-        let folder = proc.join(id.to_string());
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("stat"), format!("{id} ({short}) S {parent} 1 1")).unwrap();
-        fs::write(folder.join("cmdline"), command.replace(' ', "\0")).unwrap();
+        let dir = proc.join(id.to_string());
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join("stat"), format!("{id} ({short}) S {parent} 1 1")).unwrap();
+        fs::write(dir.join("cmdline"), command.replace(' ', "\0")).unwrap();
     }
 
     #[test]
@@ -125,9 +149,9 @@ mod tests {
     }
 
     #[test]
-    fn a_pid_file_is_read_as_people_save_it_and_never_means_a_group() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("app.pid");
+    fn pid_file_accepts_bom_and_whitespace_but_no_process_group() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("app.pid");
         fs::write(&path, "\u{feff} 4711\r\n").unwrap();
         assert_eq!(read_pid(&path).unwrap().as_raw(), 4711);
         for text in ["", "0", "-1", "app"] {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::value::Value;
 
-/// Shortest and longest wait before what has failed is tried again.
+/// Bounds of the retry backoff.
 const RETRY_MIN: Duration = Duration::from_secs(2);
 pub const RETRY_MAX: Duration = Duration::from_secs(300);
 
@@ -17,23 +17,23 @@ pub struct PendingWork {
     pub revisions: BTreeSet<u64>,
     /// The newest version seen in the feed.
     pub current: Option<u32>,
-    /// Versions that are not valid.
+    /// Versions that are revoked or on hold.
     pub gone: BTreeSet<u32>,
     /// The version that `current` has replaced.
     pub previous: Option<u32>,
-    /// The version that was in use before: here, or at the other instances if this one has just started.
+    /// The version previously in use, either here or, if this instance has just started, at the other instances.
     pub left: Option<u32>,
-    /// Whether this instance has started with a version that replaces no other.
+    /// Whether this instance started with a version that has no predecessor.
     pub replaces_nothing: bool,
-    /// Whether nothing has been done since the last event.
+    /// Whether the last event has not been processed yet.
     pub is_new: bool,
-    /// Whether the version in use must be compared with that of the cluster.
+    /// Whether the installed version must be compared with the cluster's.
     pub is_unsure: bool,
     /// A value whose installation failed.
     pub value: Option<Value>,
     pub failures: u32,
     pub retry_at: Option<Instant>,
-    /// Whether the value is in use here, while some may still use the one before.
+    /// Whether the value is installed, but the grace period for the previous one is still running.
     pub has_grace: bool,
     /// The failure that was acknowledged.
     pub acknowledged_failure: Option<String>,
@@ -62,30 +62,30 @@ impl PendingWork {
         }
     }
 
-    /// Applies a snapshot. `held` is the installed version.
-    pub fn observe_snapshot(&mut self, credential: &str, snapshot: &Snapshot, held: Option<u32>) {
+    /// Applies a snapshot. `installed` is the installed version.
+    pub fn observe_snapshot(&mut self, credential: &str, snapshot: &Snapshot, installed: Option<u32>) {
         self.renew();
-        let own = || snapshot.versions.iter().filter(|row| row.credential == credential);
-        self.current = own().filter(|row| row.state == "active").map(|row| row.version).next_back();
-        self.previous = own().filter(|row| row.state == "tainted").map(|row| row.version).next_back();
-        // One that is not listed is not valid.
-        let is_valid = |held: &u32| own().any(|row| row.version == *held && row.state != "held");
-        self.gone = held.into_iter().filter(|held| !is_valid(held)).collect();
+        let rows = || snapshot.versions.iter().filter(|row| row.credential == credential);
+        self.current = rows().filter(|row| row.state == "active").map(|row| row.version).next_back();
+        self.previous = rows().filter(|row| row.state == "tainted").map(|row| row.version).next_back();
+        // Snapshots omit revoked versions.
+        let is_valid = |installed: &u32| rows().any(|row| row.version == *installed && row.state != "held");
+        self.gone = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
     }
 
     fn renew(&mut self) {
         (self.is_new, self.value, self.failures, self.acknowledged_failure) = (true, None, 0, None);
     }
 
-    /// Records the switch from the `held` version to `version`.
-    pub fn note_switch(&mut self, held: Option<u32>, version: u32) {
-        if held != Some(version) {
-            self.left = held.or(self.previous);
+    /// Records the switch from the `installed` version to `version`.
+    pub fn note_switch(&mut self, installed: Option<u32>, version: u32) {
+        if installed != Some(version) {
+            self.left = installed.or(self.previous);
             self.replaces_nothing = self.left.is_none();
         }
     }
 
-    /// Whether the version before has ended, so that nobody can still use it.
+    /// Whether the previous version is invalid or never existed, so that nothing can still be using it.
     pub fn has_ended_behind(&self) -> bool {
         self.replaces_nothing || self.left.is_some_and(|left| self.gone.contains(&left))
     }
@@ -104,7 +104,7 @@ pub fn backoff(failures: u32) -> Duration {
     workers::retry::doubled(RETRY_MIN, RETRY_MAX, failures.saturating_sub(1))
 }
 
-/// Revisions in a row as one range.
+/// Merges consecutive revisions into inclusive ranges.
 pub fn ranges(revisions: &BTreeSet<u64>) -> Vec<(u64, u64)> {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for revision in revisions {
@@ -123,12 +123,12 @@ mod tests {
     use super::*;
 
     fn after(events: &[(EventKind, u32)]) -> PendingWork {
-        let mut due = PendingWork::new();
+        let mut pending = PendingWork::new();
         for (revision, (kind, version)) in (1..).zip(events) {
             let event = Event { revision, kind: (*kind).into(), version: *version, ..Event::default() };
-            due.observe(&event);
+            pending.observe(&event);
         }
-        due
+        pending
     }
 
     #[test]
@@ -136,19 +136,19 @@ mod tests {
         use EventKind::{
             CredentialRestored as Restored, CredentialRevoked as Revoked, CredentialRotated as Rotated,
         };
-        let due = after(&[(Rotated, 2), (Revoked, 1), (Rotated, 3), (Revoked, 2)]);
-        assert_eq!((due.current, ranges(&due.revisions)), (Some(3), vec![(1, 4)]));
-        let due = after(&[(Rotated, 2), (Revoked, 2), (Restored, 1)]);
-        assert_eq!((due.current, due.gone.contains(&2)), (Some(1), true));
-        let due = after(&[(Rotated, 2), (Revoked, 2)]);
-        assert_eq!(due.current, None, "it waits for another");
-        let mut due = after(&[(Revoked, 1), (Rotated, 3)]);
-        due.left = Some(2);
-        assert!(!due.has_ended_behind(), "an older one has ended");
-        due.left = Some(1);
-        assert!(due.has_ended_behind());
-        let due = after(&[(Revoked, 2), (EventKind::HoldLifted, 2)]);
-        assert!(due.gone.is_empty());
+        let pending = after(&[(Rotated, 2), (Revoked, 1), (Rotated, 3), (Revoked, 2)]);
+        assert_eq!((pending.current, ranges(&pending.revisions)), (Some(3), vec![(1, 4)]));
+        let pending = after(&[(Rotated, 2), (Revoked, 2), (Restored, 1)]);
+        assert_eq!((pending.current, pending.gone.contains(&2)), (Some(1), true));
+        let pending = after(&[(Rotated, 2), (Revoked, 2)]);
+        assert_eq!(pending.current, None, "no valid version is left");
+        let mut pending = after(&[(Revoked, 1), (Rotated, 3)]);
+        pending.left = Some(2);
+        assert!(!pending.has_ended_behind(), "only an older version was revoked");
+        pending.left = Some(1);
+        assert!(pending.has_ended_behind());
+        let pending = after(&[(Revoked, 2), (EventKind::HoldLifted, 2)]);
+        assert!(pending.gone.is_empty());
     }
 
     #[test]
@@ -156,27 +156,31 @@ mod tests {
         use EventKind::{CredentialRevoked as Revoked, CredentialRotated as Rotated};
         let events = [(Rotated, 1), (Rotated, 2), (Revoked, 1)];
         for (seen, version, overlaps) in [(1, 1, false), (2, 2, true), (3, 2, false)] {
-            let mut due = after(&events[..seen]);
-            due.note_switch(None, version);
-            assert_eq!(due.has_ended_behind(), !overlaps, "after {seen} events");
+            let mut pending = after(&events[..seen]);
+            pending.note_switch(None, version);
+            assert_eq!(pending.has_ended_behind(), !overlaps, "after {seen} events");
         }
     }
 
     #[test]
-    fn a_snapshot_says_what_is_valid_by_leaving_out_what_is_not() {
+    fn versions_missing_from_a_snapshot_are_invalid() {
         let row =
             |version, state: &str| VersionStanding { credential: "a".into(), version, state: state.into() };
         let snapshot =
             Snapshot { revision: 9, versions: vec![row(2, "tainted"), row(3, "active"), row(4, "held")] };
-        for (held, is_gone) in [(1, true), (2, false), (3, false), (4, true)] {
-            let mut due = PendingWork::new();
-            due.observe_snapshot("a", &snapshot, Some(held));
-            assert_eq!((due.current, due.gone.contains(&held)), (Some(3), is_gone), "{held}");
+        for (installed, is_gone) in [(1, true), (2, false), (3, false), (4, true)] {
+            let mut pending = PendingWork::new();
+            pending.observe_snapshot("a", &snapshot, Some(installed));
+            assert_eq!(
+                (pending.current, pending.gone.contains(&installed)),
+                (Some(3), is_gone),
+                "{installed}"
+            );
         }
     }
 
     #[test]
-    fn revisions_in_a_row_are_one_range_and_waits_have_a_limit() {
+    fn consecutive_revisions_merge_and_backoff_is_capped() {
         assert_eq!(ranges(&[1, 2, 3, 7, 9, 10].into()), [(1, 3), (7, 7), (9, 10)]);
         assert_eq!((backoff(1), backoff(60)), (RETRY_MIN, RETRY_MAX));
     }

@@ -15,10 +15,10 @@ use nix::{
 pub enum ProcessGroup {
     /// A group that the program leads.
     Own(Pid),
-    /// The program shares our group, and with it the terminal, Ctrl-C and job control. The group may also hold the shell and the
-    /// rest of a pipeline, so only our descendants count.
+    /// The program shares our group, and with it the terminal, Ctrl-C and job control. The group may also contain the
+    /// shell and the rest of a pipeline, so only our descendants count.
     Shared {
-        /// The children that we had before, such as the `tee` of `> >(tee log)`.
+        /// Children that existed before the program started, such as the `tee` of `> >(tee log)`.
         unrelated: Vec<Pid>,
     },
 }
@@ -33,7 +33,7 @@ impl ProcessGroup {
     /// `child` is the program's first process, unless it has been reaped.
     pub fn signal(&self, signal: Signal, child: Option<Pid>) {
         let results = match self {
-            // An id is not reused while the child is not reaped, or while its group has a process.
+            // The id cannot be reused until the child is reaped and its group is empty.
             Self::Own(group) => vec![killpg(*group, signal)],
             // An interactive shell moves itself to another group.
             Self::Shared { unrelated } => {
@@ -47,7 +47,7 @@ impl ProcessGroup {
         }
     }
 
-    /// Whether a process is left. Call this only after the first process has been reaped.
+    /// Whether any process remains. Call this only after the first process has been reaped.
     pub fn has_processes(&self) -> bool {
         match self {
             Self::Own(group) => {
@@ -60,7 +60,7 @@ impl ProcessGroup {
     }
 }
 
-/// Makes this process the parent of the program's orphans, so that a server stays our descendant when its start script exits.
+/// Makes this process a subreaper, so that a server remains our descendant when its start script exits.
 pub fn adopt_orphans() {
     #[cfg(target_os = "linux")]
     if let Err(error) = nix::sys::prctl::set_child_subreaper(true) {
@@ -68,7 +68,7 @@ pub fn adopt_orphans() {
     }
 }
 
-/// Reaps the adopted processes that have exited. Tokio reaps `child` and the checks, which lead groups in our session.
+/// Reaps adopted processes that have exited. Skips `child` and checks (group leaders in our session), which Tokio reaps.
 pub fn reap_orphans(child: Option<Pid>) {
     for process in processes() {
         let is_check = process.id == process.group && getsid(None) == Ok(process.session);
@@ -87,7 +87,7 @@ struct Process {
     is_zombie: bool,
 }
 
-/// Our running descendants in our own process group, parents first.
+/// Returns our running descendants in our own process group, parents first.
 fn descendants(unrelated: &[Pid]) -> Vec<Pid> {
     let mut candidates = processes();
     candidates.retain(|process| !process.is_zombie && !unrelated.contains(&process.id));
@@ -103,7 +103,7 @@ fn descendants(unrelated: &[Pid]) -> Vec<Pid> {
     found
 }
 
-/// Every process in `/proc`, except those that exit while it is read.
+/// Lists the processes in `/proc`, skipping those that exit during the scan.
 fn processes() -> Vec<Process> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| read_process(entry.file_name().to_str()?.parse().ok()?)).collect()
@@ -112,7 +112,7 @@ fn processes() -> Vec<Process> {
 fn read_process(id: i32) -> Option<Process> {
     let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
-    // The name stands in parentheses, and may contain some itself.
+    // The name is in parentheses and may itself contain some.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let is_zombie = fields.next()? == "Z";
     let mut next_id = || fields.next()?.parse().ok().map(Pid::from_raw);

@@ -4,7 +4,7 @@ use std::{
     io,
     os::fd::OwnedFd,
     path::Path,
-    process::Stdio,
+    process::{ExitStatus, Stdio},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -20,29 +20,60 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// What is kept of the end of the output.
+use super::value::Value;
+
+/// How much of the end of the output is kept.
 const OUTPUT_BYTES: usize = 8 << 10;
 const LINE_BYTES: usize = 512;
-/// How long to read on when the program has ended: what it has left running may hold its output open.
+/// How long to keep reading after the program exits, because its background processes may hold the pipe open.
 const READ_ON: Duration = Duration::from_millis(200);
 const CHECK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Kills a program with all that it has started, unless it has ended by itself.
+#[derive(Debug, thiserror::Error)]
+pub enum HookError {
+    #[error("no program was specified")]
+    NoProgram,
+    #[error("failed to create a pipe: {0}")]
+    Pipe(io::Error),
+    #[error("failed to start `{program}`: {error}")]
+    Spawn { program: String, error: io::Error },
+    #[error("failed to wait for `{program}`: {error}")]
+    Wait { program: String, error: io::Error },
+    #[error("`{program}` failed with {status}{}", output_suffix(.output))]
+    Failed { program: String, status: ExitStatus, output: String },
+    #[error("`{program}` timed out after {limit:?}{}", output_suffix(.output))]
+    TimedOut { program: String, limit: Duration, output: String },
+}
+
+impl HookError {
+    /// Redacts the secrets of `value` in the captured output.
+    pub fn redact(&mut self, value: &Value) {
+        if let Self::Failed { output, .. } | Self::TimedOut { output, .. } = self {
+            *output = value.hide_in(output);
+        }
+    }
+}
+
+fn output_suffix(output: &str) -> String {
+    if output.is_empty() { String::new() } else { format!(": {output}") }
+}
+
+/// Kills a process group on drop. Holds `None` once the program has exited normally.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // It may have ended at this moment.
+            // The group may have just exited.
             let _ = killpg(group, Signal::SIGKILL);
         }
     }
 }
 
-/// Runs a program with extra variables and without the agent's cluster access. An error includes its last line of output.
-pub async fn run(words: &[String], hook_env: &[(&str, String)], within: Duration) -> Result<(), String> {
-    let [program, arguments @ ..] = words else { return Err("no program is named".to_owned()) };
-    let (output, ends) = pipe_for_output().map_err(|error| format!("no pipe can be made: {error}"))?;
+/// Runs a program with extra variables and without the agent's cluster access. Errors include its last line of output.
+pub async fn run(argv: &[String], hook_env: &[(&str, String)], limit: Duration) -> Result<(), HookError> {
+    let [program, arguments @ ..] = argv else { return Err(HookError::NoProgram) };
+    let (output, ends) = pipe_for_output().map_err(HookError::Pipe)?;
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).process_group(0);
     forget_access(&mut command);
@@ -51,37 +82,37 @@ pub async fn run(words: &[String], hook_env: &[(&str, String)], within: Duration
     command.envs(hook_env.iter().map(|(name, text)| (*name, text)));
     let [stdout, stderr] = ends;
     let spawned = command.stdout(stdout).stderr(stderr).spawn();
-    // It holds the other end of the pipe, which must be closed here for the output to end.
+    // The command holds the pipe's write end, which must be closed for the reader to see EOF.
     drop(command);
-    let mut child = spawned.map_err(|error| format!("`{program}` cannot be started: {error}"))?;
+    let mut child = spawned.map_err(|error| HookError::Spawn { program: program.clone(), error })?;
     let mut group = Group(child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw));
-    let kept = Arc::new(Mutex::new(Vec::new()));
-    let reading = tokio::spawn(keep_end(output, Arc::clone(&kept)));
-    let ended = timeout(within, child.wait()).await;
-    if ended.is_ok() {
+    let tail = Arc::new(Mutex::new(Vec::new()));
+    let reading = tokio::spawn(keep_end(output, Arc::clone(&tail)));
+    let result = timeout(limit, child.wait()).await;
+    if result.is_ok() {
         group.0 = None;
     }
     drop(group);
     // Report whatever was read by then.
     let _ = timeout(READ_ON, reading).await;
-    let last = last_line(&kept.lock().unwrap_or_else(PoisonError::into_inner));
-    let said = if last.is_empty() { String::new() } else { format!(": {last}") };
-    match ended {
+    let output = last_line(&tail.lock().unwrap_or_else(PoisonError::into_inner));
+    let program = program.clone();
+    match result {
         Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(format!("`{program}` ended with {status}{said}")),
-        Ok(Err(error)) => Err(format!("`{program}` cannot be waited for: {error}")),
-        Err(_) => Err(format!("`{program}` did not end within {within:?}{said}")),
+        Ok(Ok(status)) => Err(HookError::Failed { program, status, output }),
+        Ok(Err(error)) => Err(HookError::Wait { program, error }),
+        Err(_) => Err(HookError::TimedOut { program, limit, output }),
     }
 }
 
-/// Retries a check until `within` has passed, because an application takes a moment to read its new value.
-pub async fn check(words: &[String], hook_env: &[(&str, String)], within: Duration) -> Result<(), String> {
-    let end = Instant::now() + within;
+/// Retries a check until `limit` has passed, because an application takes a moment to read its new value.
+pub async fn check(argv: &[String], hook_env: &[(&str, String)], limit: Duration) -> Result<(), HookError> {
+    let deadline = Instant::now() + limit;
     loop {
-        match run(words, hook_env, end.saturating_duration_since(Instant::now())).await {
+        match run(argv, hook_env, deadline.saturating_duration_since(Instant::now())).await {
             Ok(()) => return Ok(()),
-            Err(why) if Instant::now() + CHECK_AGAIN_AFTER >= end => return Err(why),
-            Err(why) => tracing::debug!("the check fails: {why}"),
+            Err(error) if Instant::now() + CHECK_AGAIN_AFTER >= deadline => return Err(error),
+            Err(error) => tracing::debug!("the check failed: {error}"),
         }
         sleep(CHECK_AGAIN_AFTER).await;
     }
@@ -104,33 +135,33 @@ pub fn is_executable(name: &str) -> bool {
 
 /// Removes the variables that give access to the cluster.
 pub fn forget_access(command: &mut Command) {
-    let own = std::env::vars_os().map(|(name, _)| name);
-    own.filter(|name| name.to_string_lossy().starts_with("REVOLVE_")).for_each(|name| {
+    let names = std::env::vars_os().map(|(name, _)| name);
+    names.filter(|name| name.to_string_lossy().starts_with("REVOLVE_")).for_each(|name| {
         command.env_remove(name);
     });
 }
 
-/// One pipe for both outputs, so that the last line is the last.
+/// Creates one pipe for both stdout and stderr, so that their lines stay in order.
 fn pipe_for_output() -> io::Result<(pipe::Receiver, [Stdio; 2])> {
     let (read, write) = io::pipe()?;
     let both = [Stdio::from(write.try_clone()?), Stdio::from(write)];
     Ok((pipe::Receiver::from_owned_fd(OwnedFd::from(read))?, both))
 }
 
-async fn keep_end(mut output: pipe::Receiver, kept: Arc<Mutex<Vec<u8>>>) {
+async fn keep_end(mut output: pipe::Receiver, tail: Arc<Mutex<Vec<u8>>>) {
     let mut buffer = [0; 4 << 10];
     while let Ok(read @ 1..) = output.read(&mut buffer).await {
-        let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.extend_from_slice(&buffer[..read]);
-        let surplus = kept.len().saturating_sub(OUTPUT_BYTES);
-        kept.drain(..surplus);
+        let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
+        tail.extend_from_slice(&buffer[..read]);
+        let surplus = tail.len().saturating_sub(OUTPUT_BYTES);
+        tail.drain(..surplus);
     }
 }
 
 fn last_line(output: &[u8]) -> String {
     let text = String::from_utf8_lossy(output);
     let line = text.lines().rev().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
-    let end = line.char_indices().map(|(place, c)| place + c.len_utf8()).take_while(|end| *end <= LINE_BYTES);
+    let end = line.char_indices().map(|(index, c)| index + c.len_utf8()).take_while(|end| *end <= LINE_BYTES);
     line[..end.last().unwrap_or_default()].to_owned()
 }
 
@@ -138,38 +169,38 @@ fn last_line(output: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    async fn sh(script: &str, within: Duration) -> Result<(), String> {
-        let words = ["sh", "-c", script].map(str::to_owned);
-        run(&words, &[("REVOLVE_VERSION", "3".into())], within).await
+    async fn sh(script: &str, limit: Duration) -> Result<(), String> {
+        let argv = ["sh", "-c", script].map(str::to_owned);
+        run(&argv, &[("REVOLVE_VERSION", "3".into())], limit).await.map_err(|error| error.to_string())
     }
 
     #[tokio::test]
-    async fn a_failure_is_told_by_the_last_line() {
+    async fn error_includes_the_last_output_line() {
         let minute = Duration::from_secs(60);
         assert_eq!(sh("echo fine", minute).await, Ok(()));
-        let said =
+        let result =
             sh("echo one; echo \"version $REVOLVE_VERSION is refused\" >&2; echo; exit 3", minute).await;
-        assert_eq!(said.unwrap_err(), "`sh` ended with exit status: 3: version 3 is refused");
-        let missing = run(&["/nonexistent".into()], &[], minute).await.unwrap_err();
-        assert!(missing.starts_with("`/nonexistent` cannot be started"), "{missing}");
+        assert_eq!(result.unwrap_err(), "`sh` failed with exit status: 3: version 3 is refused");
+        let missing = run(&["/nonexistent".into()], &[], minute).await.unwrap_err().to_string();
+        assert!(missing.starts_with("failed to start `/nonexistent`"), "{missing}");
     }
 
     #[tokio::test]
-    async fn a_program_that_takes_too_long_ends_with_all_that_it_has_started() {
-        let folder = tempfile::tempdir().unwrap();
-        let fifo = folder.path().join("held");
+    async fn timeout_kills_the_whole_process_group() {
+        let dir = tempfile::tempdir().unwrap();
+        let fifo = dir.path().join("held");
         assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
         let script = format!("echo waiting; sleep 600 >{} & wait", fifo.display());
-        let (said, closed) = tokio::join!(sh(&script, Duration::from_secs(2)), async {
+        let (result, closed) = tokio::join!(sh(&script, Duration::from_secs(2)), async {
             // End of file comes once every writer has closed the pipe.
             tokio::task::spawn_blocking(move || std::fs::read(fifo)).await.unwrap().unwrap()
         });
-        assert_eq!(said.unwrap_err(), "`sh` did not end within 2s: waiting");
+        assert_eq!(result.unwrap_err(), "`sh` timed out after 2s: waiting");
         assert_eq!(closed, b"");
     }
 
     #[tokio::test]
-    async fn what_goes_on_in_the_background_holds_nobody_up() {
+    async fn background_processes_do_not_block_completion() {
         assert_eq!(sh("sleep 20 & echo started", Duration::from_secs(15)).await, Ok(()));
     }
 

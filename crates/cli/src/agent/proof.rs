@@ -1,4 +1,4 @@
-//! A workload's own token, exchanged for one of the cluster (RFC 8693).
+//! Exchanges a workload's own token (its proof) for a cluster token (RFC 8693).
 
 use std::{
     convert::Infallible,
@@ -6,27 +6,25 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context as _;
 use client::{Client, Options, v1::RenewTokenRequest};
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::sync::Mutex;
 
 use crate::{app::App, exit::CommandError, oauth};
 
-/// The token works for ten minutes, and is renewed in the last third of them.
+/// The token is valid for ten minutes, and is renewed in the last third of that time.
 const RENEWED_EVERY: Duration = Duration::from_secs(7 * 60);
 const EXCHANGE: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
 const CREDENTIALS: &str = "client_credentials";
 const PAGE: &str = "see `revolve help leases`";
-const EXPLAIN: &str =
-    "an operator sees what differs with `revolve identity explain FILE`; see `revolve help pipelines`";
+const EXPLAIN: &str = "an operator can diagnose the mismatch with `revolve identity explain FILE`; see `revolve help pipelines`";
 const JWT: &str = "urn:ietf:params:oauth:token-type:jwt";
 
-/// Makes clients with the token that is set, or with one for a proof.
+/// Creates clients that use either the configured token or one obtained by exchange.
 pub struct Door<'a> {
     pub app: &'a App,
     proof: Option<PathBuf>,
-    /// Chooses where the proof or certificate is that of several identities.
+    /// Selects the identity when the proof or certificate matches several.
     identity: Option<String>,
     /// Uses the exchanged token, which can be renewed after the proof expires.
     client: Mutex<Option<Client>>,
@@ -37,14 +35,14 @@ impl<'a> Door<'a> {
         Self { app, proof, identity, client: Mutex::default() }
     }
 
-    /// Without a token or proof, the client certificate authenticates.
+    /// Returns a client. If there is neither a token nor a proof, it authenticates with the client certificate.
     pub async fn client(&self) -> Result<Client, CommandError> {
         let settings = &self.app.settings;
         if self.proof.is_none() && (settings.token()?.is_some() || settings.client_certificate()?.is_none()) {
             return self.app.client();
         }
-        let mut kept = self.client.lock().await;
-        if let Some(client) = &*kept {
+        let mut cached = self.client.lock().await;
+        if let Some(client) = &*cached {
             return Ok(client.clone());
         }
         let client = match &self.proof {
@@ -55,27 +53,28 @@ impl<'a> Door<'a> {
                 self.client_with(oauth::token(self.app, &form, PAGE).await?)?
             }
         };
-        Ok(kept.insert(client).clone())
+        Ok(cached.insert(client).clone())
     }
 
     /// Renews the exchanged token forever, and rereads the proof if the token expires.
     pub async fn keep(&self) -> Infallible {
         loop {
             tokio::time::sleep(RENEWED_EVERY).await;
-            let kept = self.client.lock().await.clone();
-            if let Some(client) = kept
+            let cached = self.client.lock().await.clone();
+            if let Some(client) = cached
                 && let Err(error) = client.renew_token(RenewTokenRequest {}).await
             {
-                tracing::warn!(%error, "the token is not renewed; the proof is read again");
+                tracing::warn!(%error, "failed to renew the token; the proof will be exchanged again");
                 *self.client.lock().await = None;
             }
         }
     }
 
     async fn client_for(&self, path: &Path) -> Result<Client, CommandError> {
-        // Kubernetes lets everyone in the pod read it.
-        let proof = std::fs::read_to_string(path);
-        let proof: SecretString = proof.with_context(|| format!("cannot read `{}`", path.display()))?.into();
+        // The file's mode is not checked, because Kubernetes makes it readable by everyone in the pod.
+        let proof: SecretString = std::fs::read_to_string(path)
+            .map_err(|error| CommandError::failed(format!("cannot read `{}`: {error}", path.display()), ""))?
+            .into();
         let mut form = vec![
             ("grant_type", EXCHANGE),
             ("subject_token_type", JWT),

@@ -2,22 +2,37 @@
 
 use std::fmt::Write as _;
 
-use anyhow::{Error, Result, bail, ensure};
-use model::placeholder;
+use model::placeholder::{self, PlaceholderError};
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 
-use super::value::{Value, variable};
+use super::value::{FieldError, Value, variable};
+
+#[derive(Debug, thiserror::Error)]
+pub enum RenderError {
+    #[error(transparent)]
+    Field(#[from] FieldError),
+    #[error(transparent)]
+    Template(#[from] PlaceholderError<FieldError>),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("`{format}` cannot hold `{field}`, which contains a NUL byte")]
+    NulByte { format: &'static str, field: String },
+    #[error("`{format}` cannot hold `{field}`, which contains a line break")]
+    LineBreak { format: &'static str, field: String },
+    #[error("`pg-service` cannot hold `{field}`, which ends with a space")]
+    TrailingSpace { field: &'static str },
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Format {
     /// `ORDERS_DB_PASSWORD=…`, for shells and `EnvironmentFile=` of systemd.
     Env,
-    /// The same without any quotes, for `docker run --env-file` and `kubectl create secret --from-env-file`, which take them for a part
-    /// of the value.
+    /// The same without quotes, for `docker run --env-file` and `kubectl create secret --from-env-file`, which treat
+    /// quotes as part of the value.
     EnvUnquoted,
-    /// One object, with the keys that secrets of databases have at AWS.
+    /// One object, with the same keys as AWS database secrets.
     Json,
     /// `password=…`, as Java reads it.
     Properties,
@@ -54,7 +69,7 @@ impl Format {
 }
 
 /// Fails if the format cannot hold a field or the template names an unknown one. Errors never contain a value.
-pub fn render(format: Format, template: &str, value: &Value) -> Result<SecretString> {
+pub fn render(format: Format, template: &str, value: &Value) -> Result<SecretString, RenderError> {
     let text = match format {
         Format::Env => env(value)?,
         Format::EnvUnquoted => env_unquoted(value)?,
@@ -62,12 +77,12 @@ pub fn render(format: Format, template: &str, value: &Value) -> Result<SecretStr
         Format::Properties => value.fields().map(|(name, text)| property(name, text)).collect(),
         Format::Pgpass => pgpass(value)?,
         Format::PgService => pg_service(value)?,
-        Format::Template => placeholder::fill(template, |name| value.lookup(name)).map_err(Error::msg)?,
+        Format::Template => placeholder::fill(template, |name| value.lookup(name))?,
     };
     Ok(text.into())
 }
 
-fn env(value: &Value) -> Result<String> {
+fn env(value: &Value) -> Result<String, RenderError> {
     let mut text = String::new();
     for (name, field) in value.fields() {
         refuse("env", name, field, &['\0'])?;
@@ -77,7 +92,7 @@ fn env(value: &Value) -> Result<String> {
     Ok(text)
 }
 
-fn env_unquoted(value: &Value) -> Result<String> {
+fn env_unquoted(value: &Value) -> Result<String, RenderError> {
     let mut text = String::new();
     for (name, field) in value.fields() {
         refuse("env-unquoted", name, field, &['\n', '\r', '\0'])?;
@@ -86,11 +101,11 @@ fn env_unquoted(value: &Value) -> Result<String> {
     Ok(text)
 }
 
-/// Shells and systemd read both kinds of quotes in the same way. Only a word that needs none is the same for everybody else.
+/// Quotes only where necessary. Shells and systemd agree on quoting, but other readers only handle unquoted words.
 fn quoted_for_env(text: &str) -> String {
-    // To a shell, `~` is a folder at the beginning and behind a colon.
-    let has_folder = text.starts_with('~') || text.contains(":~");
-    if !has_folder && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@%+=,!*?^~".contains(c)) {
+    // Shells expand `~` at the start of a value and after a colon.
+    let has_tilde = text.starts_with('~') || text.contains(":~");
+    if !has_tilde && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@%+=,!*?^~".contains(c)) {
         return text.to_owned();
     }
     if !text.contains('\'') {
@@ -106,10 +121,10 @@ fn quoted_for_env(text: &str) -> String {
     quoted + "\""
 }
 
-fn json(value: &Value) -> Result<String> {
+fn json(value: &Value) -> Result<String, RenderError> {
     let mut object = serde_json::Map::new();
     for (name, text) in value.fields() {
-        // A port is a number in the secrets of databases at AWS, too.
+        // AWS database secrets store the port as a number too.
         let number = (name == "port").then(|| text.parse::<u16>().ok()).flatten();
         object.insert(name.to_owned(), number.map_or_else(|| text.into(), Into::into));
     }
@@ -118,22 +133,22 @@ fn json(value: &Value) -> Result<String> {
     Ok(serde_json::to_string_pretty(&object)? + "\n")
 }
 
-/// A line as `java.util.Properties` reads it, in any of the encodings that it has had.
+/// Formats a line for `java.util.Properties`. It is pure ASCII, so it works with every encoding that Java has used.
 fn property(name: &str, text: &str) -> String {
     let mut line = String::new();
     for (part, is_name) in [(name, true), (text, false)] {
-        for (place, c) in part.char_indices() {
+        for (index, c) in part.char_indices() {
             match c {
                 '\\' => line.push_str("\\\\"),
                 '\n' => line.push_str("\\n"),
                 '\r' => line.push_str("\\r"),
                 '\t' => line.push_str("\\t"),
-                ' ' if is_name || place == 0 => line.push_str("\\ "),
+                ' ' if is_name || index == 0 => line.push_str("\\ "),
                 '=' | ':' | '#' | '!' if is_name => line.extend(['\\', c]),
                 ' '..='~' => line.push(c),
                 other => {
                     for unit in other.encode_utf16(&mut [0; 2]) {
-                        // Writing to a text does not fail.
+                        // Writing to a `String` cannot fail.
                         let _ = write!(line, "\\u{unit:04x}");
                     }
                 }
@@ -144,7 +159,7 @@ fn property(name: &str, text: &str) -> String {
     line
 }
 
-fn pgpass(value: &Value) -> Result<String> {
+fn pgpass(value: &Value) -> Result<String, RenderError> {
     let mut fields = Vec::new();
     for name in ["host", "port", "dbname", "username", "password"] {
         let field = match name {
@@ -157,7 +172,7 @@ fn pgpass(value: &Value) -> Result<String> {
     Ok(fields.join(":") + "\n")
 }
 
-fn pg_service(value: &Value) -> Result<String> {
+fn pg_service(value: &Value) -> Result<String, RenderError> {
     let mut text = format!("[{}]\n", value.credential);
     let keys = [
         ("host", "host"),
@@ -169,19 +184,20 @@ fn pg_service(value: &Value) -> Result<String> {
     for (name, key) in keys {
         let Ok(field) = value.field(name) else { continue };
         refuse("pg-service", name, field, &['\n', '\r', '\0'])?;
-        ensure!(
-            !field.ends_with(|c: char| c.is_ascii_whitespace()),
-            "`pg-service` cannot hold `{name}`, which ends with a space"
-        );
+        if field.ends_with(|c: char| c.is_ascii_whitespace()) {
+            return Err(RenderError::TrailingSpace { field: name });
+        }
         text.push_str(&format!("{key}={field}\n"));
     }
     Ok(text)
 }
 
-fn refuse(format: &str, name: &str, field: &str, characters: &[char]) -> Result<()> {
-    let Some(found) = field.chars().find(|c| characters.contains(c)) else { return Ok(()) };
-    let what = if found == '\0' { "a zero byte" } else { "a line end" };
-    bail!("`{format}` cannot hold `{name}`, which has {what}")
+fn refuse(format: &'static str, name: &str, text: &str, forbidden: &[char]) -> Result<(), RenderError> {
+    match text.chars().find(|c| forbidden.contains(c)) {
+        None => Ok(()),
+        Some('\0') => Err(RenderError::NulByte { format, field: name.to_owned() }),
+        Some(_) => Err(RenderError::LineBreak { format, field: name.to_owned() }),
+    }
 }
 
 #[cfg(test)]
@@ -197,12 +213,12 @@ mod tests {
         render(format, template, &value(password)).unwrap().expose_secret().to_owned()
     }
 
-    fn fault(format: Format, template: &str, password: &str) -> String {
-        format!("{:#}", render(format, template, &value(password)).unwrap_err())
+    fn error_text(format: Format, template: &str, password: &str) -> String {
+        render(format, template, &value(password)).unwrap_err().to_string()
     }
 
     #[test]
-    fn a_shell_reads_back_what_env_holds() {
+    fn env_format_round_trips_through_a_shell() {
         for password in [
             "plain-1",
             "!*?^%+=,-._",
@@ -218,14 +234,14 @@ mod tests {
             "žluť",
         ] {
             let script = text(Format::Env, "", password) + "printf %s \"$ORDERS_DB_PASSWORD\"";
-            let said = Command::new("sh").args(["-c", &script]).output().unwrap();
-            assert_eq!(String::from_utf8(said.stdout).unwrap(), password);
+            let output = Command::new("sh").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8(output.stdout).unwrap(), password);
         }
         assert!(text(Format::Env, "", "plain-1").contains("ORDERS_DB_PASSWORD=plain-1\n"));
     }
 
     #[test]
-    fn generated_passwords_need_no_quotes_which_docker_and_kubectl_would_take_for_a_part() {
+    fn generated_passwords_need_no_quoting() {
         for alphabet in [Alphabet::Alphanumeric, Alphabet::UrlSafe, Alphabet::Symbols] {
             let password = alphabet.characters();
             let [quoted, unquoted] =
@@ -234,8 +250,8 @@ mod tests {
         }
         assert!(text(Format::EnvUnquoted, "", "a b'$c#").contains("ORDERS_DB_PASSWORD=a b'$c#\n"));
         assert_eq!(
-            fault(Format::EnvUnquoted, "", "a\nb"),
-            "`env-unquoted` cannot hold `password`, which has a line end"
+            error_text(Format::EnvUnquoted, "", "a\nb"),
+            "`env-unquoted` cannot hold `password`, which contains a line break"
         );
     }
 
@@ -247,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn properties_escape_what_java_would_read_otherwise() {
+    fn properties_escape_special_characters() {
         assert!(
             text(Format::Properties, "", " a\\b=c é😀")
                 .ends_with("password=\\ a\\\\b=c \\u00e9\\ud83d\\ude00\n")
@@ -255,38 +271,41 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_postgresql_hold_what_they_can_and_name_what_they_cannot() {
+    fn postgres_formats_escape_or_reject_special_characters() {
         assert_eq!(text(Format::Pgpass, "", "a:b\\c"), "db.example:5432:*:app_a:a\\:b\\\\c\n");
         assert_eq!(
             text(Format::PgService, "", "a b"),
             "[orders-db]\nhost=db.example\nport=5432\nuser=app_a\npassword=a b\n"
         );
         assert_eq!(
-            fault(Format::Pgpass, "", "a\nb"),
-            "`pgpass` cannot hold `password`, which has a line end"
+            error_text(Format::Pgpass, "", "a\nb"),
+            "`pgpass` cannot hold `password`, which contains a line break"
         );
         assert_eq!(
-            fault(Format::PgService, "", "ab "),
+            error_text(Format::PgService, "", "ab "),
             "`pg-service` cannot hold `password`, which ends with a space"
         );
-        assert_eq!(fault(Format::Env, "", "a\0b"), "`env` cannot hold `password`, which has a zero byte");
+        assert_eq!(
+            error_text(Format::Env, "", "a\0b"),
+            "`env` cannot hold `password`, which contains a NUL byte"
+        );
     }
 
     #[test]
-    fn a_template_is_filled_and_a_slip_is_named_with_its_line() {
+    fn template_is_filled_and_errors_name_the_line() {
         let template = "url = postgres://{{username}}:{{ password|url }}@{{host}}:{{port}}/\nv{{version}} {{password|json}}\n";
         assert_eq!(
             text(Format::Template, template, "a/b\""),
             "url = postgres://app_a:a%2Fb%22@db.example:5432/\nv3 \"a/b\\\"\"\n"
         );
         assert_eq!(
-            fault(Format::Template, "x\n{{passwort}}", "s3cret-word"),
+            error_text(Format::Template, "x\n{{passwort}}", "s3cret-word"),
             "line 2 of the template: `orders-db` has no field `passwort`; it has engine, host, port, username, password, url, jdbc_url"
         );
         assert!(
-            fault(Format::Template, "{{password", "x")
+            error_text(Format::Template, "{{password", "x")
                 .contains("line 1 of the template has `{{` without `}}`")
         );
-        assert!(fault(Format::Template, "{{password|hex}}", "x").contains("use `url` or `json`"));
+        assert!(error_text(Format::Template, "{{password|hex}}", "x").contains("use `url` or `json`"));
     }
 }

@@ -3,29 +3,47 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File, TryLockError},
+    io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::{
     config::Target,
-    write::{self, Access},
+    write::{self, Access, SecretFileError},
 };
 
 const NAME: &str = "agent.json";
 const LOCK: &str = "agent.lock";
 const PRIVATE: Access = Access { mode: 0o600, owner: None, group: None };
 
+#[derive(Debug, thiserror::Error)]
+pub enum AgentStateError {
+    #[error("failed to create the directory `{path}`: {error}")]
+    CreateDir { path: PathBuf, error: io::Error },
+    #[error("failed to lock `{path}`: {error}")]
+    Lock { path: PathBuf, error: io::Error },
+    #[error("another agent uses `{path}`")]
+    InUse { path: PathBuf },
+    #[error("failed to read `{path}`: {error}")]
+    Read { path: PathBuf, error: io::Error },
+    #[error("`{path}` is damaged: {error}")]
+    Damaged { path: PathBuf, error: serde_json::Error },
+    #[error(transparent)]
+    Encode(#[from] serde_json::Error),
+    #[error(transparent)]
+    Write(#[from] SecretFileError),
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct State {
-    /// The revision up to which everything is acknowledged.
+    /// The feed cursor: the revision up to which every event is acknowledged.
     pub place: u64,
-    /// When the cluster last confirmed that this is the newest; 0 for never.
+    /// When the cluster last confirmed that the state is up to date, or 0 if it never has.
     pub confirmed_ms: u64,
     pub credentials: BTreeMap<String, CredentialState>,
 }
@@ -33,14 +51,14 @@ pub struct State {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CredentialState {
-    /// The version in the files; none when there is no valid one.
+    /// The version in the files, or `None` if no valid version exists.
     pub version: Option<u32>,
     pub since_ms: u64,
     pub files: BTreeMap<PathBuf, Print>,
-    /// Whether there was none before.
+    /// Whether this is the first value installed.
     pub is_first: bool,
     pub step: Step,
-    /// Until when the application may still use the version before; 0 when it does not.
+    /// When the grace period for the previous version ends, or 0 if there is none.
     pub moved_ms: u64,
     /// The last error of that step.
     pub problem: Option<String>,
@@ -59,25 +77,26 @@ pub enum Step {
 /// The fingerprint of a written file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Print {
+    /// Digest of the contents.
     text: String,
-    /// How it was to be written.
+    /// Digest of the file's configuration.
     target: String,
 }
 
 impl Print {
     pub fn new(target: &Target, text: &str) -> Self {
-        // What a configuration says can be written as JSON.
+        // A file's configuration always serializes to JSON.
         let target = serde_json::to_string(target).unwrap_or_default();
         Self { text: digest(text.as_bytes()), target: digest(target.as_bytes()) }
     }
 
-    /// Whether the file is still as it was written, for the same configuration.
+    /// Whether both the file's contents and its configuration are unchanged.
     pub fn fits(&self, target: &Target) -> bool {
         let same = |text: &str| *self == Self::new(target, text);
         fs::read_to_string(&target.path).is_ok_and(|text| same(&text))
     }
 
-    /// Whether the file holds what was written there.
+    /// Whether the file at `path` has these contents.
     pub fn is_at(&self, path: &Path) -> bool {
         fs::read(path).is_ok_and(|bytes| digest(&bytes) == self.text)
     }
@@ -87,7 +106,7 @@ fn digest(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
-/// The folder of the state, which one agent uses at a time.
+/// The state directory, locked so that only one agent uses it at a time.
 #[derive(Debug)]
 pub struct Folder {
     path: PathBuf,
@@ -95,28 +114,26 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// Creates and locks the folder, and reads the state.
-    pub fn open(path: &Path) -> Result<(Self, State)> {
-        let shown = path.display();
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.with_context(|| format!("the folder `{shown}` cannot be made"))?;
+    /// Creates and locks the directory, and reads the state.
+    pub fn open(path: &Path) -> Result<(Self, State), AgentStateError> {
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+        created.map_err(|error| AgentStateError::CreateDir { path: path.to_owned(), error })?;
+        let lock_error = |error| AgentStateError::Lock { path: path.to_owned(), error };
         let lock = File::options().write(true).create(true).truncate(false).open(path.join(LOCK));
-        let lock = lock.with_context(|| format!("`{shown}` cannot be used"))?;
+        let lock = lock.map_err(lock_error)?;
         match lock.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => bail!("another agent uses `{shown}`"),
-            Err(TryLockError::Error(error)) => {
-                return Err(error).context(format!("`{shown}` cannot be locked"));
-            }
+            Err(TryLockError::WouldBlock) => return Err(AgentStateError::InUse { path: path.to_owned() }),
+            Err(TryLockError::Error(error)) => return Err(lock_error(error)),
         }
         let state = read(path).unwrap_or_else(|error| {
-            tracing::warn!("{error:#}: starting from the beginning, which does no harm");
+            tracing::warn!("{error}; starting with an empty state, which is safe");
             State::default()
         });
         Ok((Self { path: path.to_owned(), lock }, state))
     }
 
-    pub fn keep(&self, state: &State) -> Result<()> {
+    pub fn keep(&self, state: &State) -> Result<(), AgentStateError> {
         write::put(&self.path.join(NAME), &(serde_json::to_string_pretty(state)? + "\n"), PRIVATE)?;
         Ok(())
     }
@@ -126,24 +143,22 @@ impl Drop for Folder {
     /// Unlocks explicitly: a child being spawned inherits the descriptor and would keep the lock.
     fn drop(&mut self) {
         if let Err(error) = self.lock.unlock() {
-            tracing::warn!(%error, "`{}` cannot be unlocked", self.path.display());
+            tracing::warn!(%error, "failed to unlock `{}`", self.path.display());
         }
     }
 }
 
-pub fn read(folder: &Path) -> Result<State> {
-    let path = folder.join(NAME);
+pub fn read(dir: &Path) -> Result<State, AgentStateError> {
+    let path = dir.join(NAME);
     match fs::read(&path) {
-        Ok(bytes) => {
-            serde_json::from_slice(&bytes).with_context(|| format!("`{}` is damaged", path.display()))
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(State::default()),
-        Err(error) => Err(error).with_context(|| format!("`{}` cannot be read", path.display())),
+        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| AgentStateError::Damaged { path, error }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(State::default()),
+        Err(error) => Err(AgentStateError::Read { path, error }),
     }
 }
 
-pub fn is_in_use(folder: &Path) -> bool {
-    let lock = File::open(folder.join(LOCK));
+pub fn is_in_use(dir: &Path) -> bool {
+    let lock = File::open(dir.join(LOCK));
     lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
@@ -152,10 +167,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_is_kept_for_one_agent_at_a_time() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("a/b");
-        let (folder, state) = Folder::open(&path).unwrap();
+    fn state_persists_and_is_locked_to_one_agent() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("a/b");
+        let (state_dir, state) = Folder::open(&path).unwrap();
         assert_eq!(state, State::default());
         assert!(is_in_use(&path));
         assert!(Folder::open(&path).unwrap_err().to_string().contains("another agent uses"));
@@ -164,16 +179,16 @@ mod tests {
             credentials: [("orders-db".into(), CredentialState::default())].into(),
             ..state
         };
-        folder.keep(&state).unwrap();
-        drop(folder);
+        state_dir.keep(&state).unwrap();
+        drop(state_dir);
         assert!(!is_in_use(&path));
         assert_eq!(Folder::open(&path).unwrap().1, state);
     }
 
     #[test]
-    fn a_damaged_state_is_a_new_one() {
-        let place = tempfile::tempdir().unwrap();
-        fs::write(place.path().join(NAME), "{\"place\": 3, \"cred").unwrap();
-        assert_eq!(Folder::open(place.path()).unwrap().1, State::default());
+    fn damaged_state_is_reset() {
+        let temp = tempfile::tempdir().unwrap();
+        fs::write(temp.path().join(NAME), "{\"place\": 3, \"cred").unwrap();
+        assert_eq!(Folder::open(temp.path()).unwrap().1, State::default());
     }
 }

@@ -1,4 +1,4 @@
-//! `revolve agent status`: what an agent has in use, from what it keeps on this machine.
+//! `revolve agent status`: shows the versions in use, from the agent's local state.
 
 use std::path::Path;
 
@@ -32,20 +32,20 @@ struct Row {
     problem: Option<String>,
 }
 
-/// Shows what the agent with this state folder has in use. Ends with 2 unless it runs, every value is in use, and the cluster has
-/// confirmed that within `max_age`, if one is given.
-pub fn show(output: &Output, folder: &Path, max_age: Option<Span>) -> Outcome {
-    let state = state::read(folder)
-        .map_err(|error| CommandError::failed(format!("{error:#}"), "run it as the user of the agent"))?;
-    let rows = state.credentials.into_iter().map(|(credential, held)| Row {
+/// Shows the versions in use by the agent with this state directory. Exits 2 unless the agent is running, every
+/// value is in use and, if `max_age` is set, the cluster has confirmed them that recently.
+pub fn show(output: &Output, state_dir: &Path, max_age: Option<Span>) -> Outcome {
+    let state = state::read(state_dir)
+        .map_err(|error| CommandError::failed(error.to_string(), "run this command as the agent's user"))?;
+    let rows = state.credentials.into_iter().map(|(credential, saved)| Row {
         credential,
-        version: held.version,
-        since: Timestamp(held.since_ms),
-        in_use: held.version.is_some() && held.step == Step::Done,
-        problem: held.problem,
+        version: saved.version,
+        since: Timestamp(saved.since_ms),
+        in_use: saved.version.is_some() && saved.step == Step::Done,
+        problem: saved.problem,
     });
     let status = Status {
-        running: state::is_in_use(folder),
+        running: state::is_in_use(state_dir),
         confirmed: Timestamp(state.confirmed_ms),
         revision: state.place,
         credentials: rows.collect(),
@@ -53,8 +53,8 @@ pub fn show(output: &Output, folder: &Path, max_age: Option<Span>) -> Outcome {
     output.screen(&status)?;
     let age = output.now().since(Time(state.confirmed_ms));
     let is_fresh = max_age.is_none_or(|max_age| age <= max_age);
-    let is_well = status.running && is_fresh && status.credentials.iter().all(|row| row.in_use);
-    Ok(if is_well && !status.credentials.is_empty() { Exit::Done } else { Exit::Attention })
+    let is_healthy = status.running && is_fresh && status.credentials.iter().all(|row| row.in_use);
+    Ok(if is_healthy && !status.credentials.is_empty() { Exit::Done } else { Exit::Attention })
 }
 
 impl Screen for Status {

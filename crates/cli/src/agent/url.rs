@@ -2,7 +2,7 @@
 
 use model::placeholder::quoted_for_url;
 
-/// The port on which AMQP is spoken over TLS.
+/// The default port for AMQP over TLS.
 const AMQPS_PORT: &str = "5671";
 
 /// Returns `url`, and `jdbc_url` for SQL databases. Returns nothing for an engine that has no such URL.
@@ -55,7 +55,7 @@ mod tests {
         let fields =
             [("engine", engine), ("host", host), ("port", port), ("username", "a@b"), ("password", "p:/+ é")];
         let fields: Vec<_> = fields.into_iter().chain(dbname.map(|name| ("dbname", name))).collect();
-        let field = |name: &str| fields.iter().find(|(known, _)| *known == name).map(|(_, text)| *text);
+        let field = |name: &str| fields.iter().find(|(key, _)| *key == name).map(|(_, text)| *text);
         connection_urls(field).into_iter().map(|(_, url)| url).collect()
     }
 

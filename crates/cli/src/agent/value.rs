@@ -1,4 +1,4 @@
-//! One version of a credential as an application reads it: fields with a name.
+//! One version of a credential as an application sees it: a set of named fields.
 
 use client::v1::GetSecretResponse;
 use model::placeholder::quoted_for_url;
@@ -6,8 +6,25 @@ use secrecy::{ExposeSecret as _, SecretString};
 
 use super::url::connection_urls;
 
-/// Shorter ones turn up in any text by chance.
+/// Shorter secrets are not redacted, because they would match unrelated text by chance.
 const HIDDEN_BYTES: usize = 4;
+
+/// Why a field name could not be resolved. Never contains a value.
+#[derive(Debug, thiserror::Error)]
+pub enum FieldError {
+    #[error("`{credential}` has no field `{field}`; it has {}", .available.join(", "))]
+    Unknown { credential: String, field: String, available: Vec<String> },
+    #[error(
+        "`{field}` is ambiguous with several credentials: qualify it, as in `{example_credential}.{field}`"
+    )]
+    Ambiguous { field: String, example_credential: String },
+    #[error("the value of `{credential}` was revoked")]
+    Revoked { credential: String },
+    #[error("a lease has no field `{field}`")]
+    NotInLease { field: String },
+    #[error("no login was issued for the step, so there is no `{field}`")]
+    NoLogin { field: String },
+}
 
 /// One version of a credential. Its `Debug` shows no field.
 #[derive(Clone)]
@@ -31,49 +48,53 @@ impl std::fmt::Debug for Value {
 }
 
 impl Value {
-    /// What the cluster answers, under the names that stores use too.
-    pub fn new(credential: &str, answer: GetSecretResponse) -> Self {
-        let GetSecretResponse { version, username, password, connection, secrets } = answer;
+    /// Converts the cluster's response, using the same field names as stores.
+    pub fn new(credential: &str, response: GetSecretResponse) -> Self {
+        let GetSecretResponse { version, username, password, connection, secrets } = response;
         let password = (!password.is_empty()).then_some(("password".to_owned(), password));
-        let open = connection.into_iter().chain([("username".to_owned(), username)]);
-        let open = open.map(|(name, text)| Field { name, text: text.into(), is_secret: false });
+        let public = connection.into_iter().chain([("username".to_owned(), username)]);
+        let public = public.map(|(name, text)| Field { name, text: text.into(), is_secret: false });
         let secret = password.into_iter().chain(secrets);
         let secret = secret.map(|(name, text)| Field { name, text: text.into(), is_secret: true });
-        Self { credential: credential.to_owned(), version, fields: open.chain(secret).collect() }
+        Self { credential: credential.to_owned(), version, fields: public.chain(secret).collect() }
     }
 
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.fields.iter().map(|field| (field.name.as_str(), field.text.expose_secret()))
     }
 
-    pub fn field(&self, name: &str) -> anyhow::Result<&str> {
-        let found = self.fields().find(|(known, _)| *known == name);
-        found.map(|(_, text)| text).ok_or_else(|| {
-            let known: Vec<&str> = self.fields().map(|(name, _)| name).collect();
-            anyhow::anyhow!("`{}` has no field `{name}`; it has {}", self.credential, known.join(", "))
-        })
+    pub fn field(&self, name: &str) -> Result<&str, FieldError> {
+        let found = self.fields().find(|(key, _)| *key == name);
+        found.map(|(_, text)| text).ok_or_else(|| self.unknown_field_error(name, &[]))
+    }
+
+    /// `extra_names` are listed as available in addition to the fields.
+    fn unknown_field_error(&self, name: &str, extra_names: &[&str]) -> FieldError {
+        let mut available: Vec<String> = self.fields().map(|(key, _)| key.to_owned()).collect();
+        available.extend(extra_names.iter().map(|extra| (*extra).to_owned()));
+        FieldError::Unknown { credential: self.credential.clone(), field: name.to_owned(), available }
     }
 
     /// The connection URLs, which are computed from the fields.
     pub fn urls(&self) -> Vec<(&'static str, String)> {
-        connection_urls(|name| self.fields().find(|(known, _)| *known == name).map(|(_, text)| text))
+        connection_urls(|name| self.fields().find(|(key, _)| *key == name).map(|(_, text)| text))
     }
 
-    /// What a name means in a template: a field, a connection URL, `credential` or `version`.
-    pub fn lookup(&self, name: &str) -> Result<String, String> {
+    /// Resolves a name in a template: a field, a connection URL, `credential` or `version`.
+    pub fn lookup(&self, name: &str) -> Result<String, FieldError> {
         match name {
             "credential" => Ok(self.credential.clone()),
             "version" => Ok(self.version.to_string()),
-            name => self.field(name).map(str::to_owned).or_else(|error| {
+            name => self.field(name).map(str::to_owned).or_else(|_| {
                 let urls = self.urls();
-                let url_names: String = urls.iter().flat_map(|(name, _)| [", ", *name]).collect();
-                let url = urls.into_iter().find(|(known, _)| *known == name);
-                url.map(|(_, url)| url).ok_or_else(|| format!("{error}{url_names}"))
+                let url_names: Vec<&str> = urls.iter().map(|(key, _)| *key).collect();
+                let url = urls.into_iter().find(|(key, _)| *key == name);
+                url.map(|(_, url)| url).ok_or_else(|| self.unknown_field_error(name, &url_names))
             }),
         }
     }
 
-    /// Whether an application would notice no difference.
+    /// Whether all fields are equal, regardless of the version number.
     pub fn is_same_as(&self, other: &Self) -> bool {
         self.fields().eq(other.fields())
     }
@@ -88,10 +109,10 @@ impl Value {
     }
 }
 
-/// The name of a field as a variable, such as `ORDERS_DB_PASSWORD`.
+/// Returns the environment variable name for a field, such as `ORDERS_DB_PASSWORD`.
 pub fn variable(credential: &str, field: &str) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
-    let name: String = format!("{credential}_{field}").chars().map(plain).collect();
+    let normalize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
+    let name: String = format!("{credential}_{field}").chars().map(normalize).collect();
     if name.starts_with(|c: char| c.is_ascii_digit()) { format!("_{name}") } else { name }
 }
 
@@ -99,7 +120,7 @@ pub fn variable(credential: &str, field: &str) -> String {
 pub mod tests {
     use super::*;
 
-    /// A value with this password, at a target whose name no format may take for more than text.
+    /// Returns version 3 of `orders-db` with this password.
     pub fn value(password: &str) -> Value {
         version(3, password)
     }
@@ -108,18 +129,18 @@ pub mod tests {
         let pairs = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect()
         };
-        let answer = GetSecretResponse {
+        let response = GetSecretResponse {
             version,
             username: "app_a".into(),
             password: password.into(),
             connection: pairs(&[("engine", "postgres"), ("host", "db.example"), ("port", "5432")]),
             ..GetSecretResponse::default()
         };
-        Value::new("orders-db", answer)
+        Value::new("orders-db", response)
     }
 
     #[test]
-    fn a_variable_is_one_that_shells_take() {
+    fn variable_names_are_valid_in_shells() {
         assert_eq!(variable("orders-db", "password"), "ORDERS_DB_PASSWORD");
         assert_eq!(variable("2nd.db", "id"), "_2ND_DB_ID");
     }

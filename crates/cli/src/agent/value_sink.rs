@@ -1,33 +1,68 @@
-//! The interface between the feed follower and the destination of values: the agent's files, or the child of `revolve exec`.
+//! The interface between the feed follower and the destination of values: the agent's files, or the child process
+//! of `revolve exec`.
 
 use std::time::Duration;
 
 use model::time::Time;
 
-use super::value::Value;
+use super::{
+    mapping::MappingError, notify::NotifyError, program::HookError, render::RenderError,
+    state::AgentStateError, value::Value, write::SecretFileError,
+};
 use crate::exit::CommandError;
+
+/// Why a value could not be installed or withdrawn.
+#[derive(Debug, thiserror::Error)]
+pub enum SinkError {
+    #[error("`{credential}` is not configured")]
+    NotConfigured { credential: String },
+    #[error(transparent)]
+    Render(#[from] RenderError),
+    #[error(transparent)]
+    Mapping(#[from] MappingError),
+    #[error(transparent)]
+    File(#[from] SecretFileError),
+    #[error("cannot save the state: {0}")]
+    SaveState(AgentStateError),
+    #[error(transparent)]
+    Notify(#[from] NotifyError),
+    #[error(transparent)]
+    Check(HookError),
+    #[error("the program has exited")]
+    ProgramExited,
+}
+
+impl SinkError {
+    /// Redacts the secrets of `value` in the output of a failed hook or check.
+    pub fn redact(mut self, value: &Value) -> Self {
+        if let Self::Check(error) | Self::Notify(NotifyError::Hook(error)) = &mut self {
+            error.redact(value);
+        }
+        self
+    }
+}
 
 pub trait ValueSink {
     fn credentials(&self) -> Vec<String>;
 
-    /// What is held of a credential; none when there is no value.
+    /// Returns the installed version of a credential, if any.
     fn held(&self, credential: &str) -> Option<InstalledValue>;
 
-    /// Whether the application has no value of this credential to work with.
+    /// Whether the application lacks a usable value of this credential.
     fn is_missing(&self, credential: &str) -> bool;
 
-    /// Whether an application depends on this process. Until then, an error that retrying cannot fix ends it.
+    /// Whether an application depends on this process. Until one does, a permanent error terminates the process.
     fn is_serving(&self) -> bool;
 
-    /// Stores values that were missing, before any of them is taken, because an application starts only when it has them all.
-    /// Fails only if the configuration does not fit the values.
+    /// Stores the values that were missing before any of them is installed, because an application can start only when
+    /// it has all of them. Fails only if the configuration does not match the values.
     async fn stage(&mut self, values: &[&Value]) -> Result<(), CommandError>;
 
     /// Installs a value. A retry resumes at the failed step. The error goes into the acknowledgement.
-    async fn take(&mut self, value: &Value) -> Result<(), String>;
+    async fn take(&mut self, value: &Value) -> Result<(), SinkError>;
 
     /// Withdraws a revoked value that has no successor. Idempotent.
-    async fn lose(&mut self, credential: &str) -> Result<(), String>;
+    async fn lose(&mut self, credential: &str) -> Result<(), SinkError>;
 
     /// Whether a change briefly interrupts the application.
     fn interrupts(&self, credential: &str) -> bool;
@@ -35,13 +70,13 @@ pub trait ValueSink {
     /// How long the application may still use the previous version.
     fn grace(&self, credential: &str) -> Duration;
 
-    /// Everything up to this revision is acknowledged, and at this instant the cluster has confirmed what is in use.
-    fn note_place(&mut self, place: u64, confirmed: Time);
+    /// Records that every event up to `cursor` is acknowledged, and when the cluster last confirmed the values in use.
+    fn note_place(&mut self, cursor: u64, confirmed: Time);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InstalledValue {
     pub version: u32,
-    /// Whether everybody uses it who should.
+    /// Whether the application has switched to this version.
     pub is_in_use: bool,
 }

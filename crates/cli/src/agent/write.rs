@@ -7,8 +7,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result};
 use nix::{libc::O_NOFOLLOW, unistd::geteuid};
+
+#[derive(Debug, thiserror::Error)]
+pub enum SecretFileError {
+    #[error("failed to write `{path}`: {error}")]
+    Write { path: PathBuf, error: io::Error },
+    #[error("failed to remove `{path}`: {error}")]
+    Remove { path: PathBuf, error: io::Error },
+    #[error("failed to access the directory `{path}`: {error}")]
+    Directory { path: PathBuf, error: io::Error },
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Access {
@@ -19,7 +28,7 @@ pub struct Access {
 }
 
 /// Replaces the file with `text`. Returns whether anything changed.
-pub fn put(path: &Path, text: &str, access: Access) -> Result<bool> {
+pub fn put(path: &Path, text: &str, access: Access) -> Result<bool, SecretFileError> {
     if is_there(path, text, access) {
         return Ok(false);
     }
@@ -27,66 +36,66 @@ pub fn put(path: &Path, text: &str, access: Access) -> Result<bool> {
         Err(error) if may_stay(path, &error, access.owner) => write_in_place(path, text, access),
         replaced => replaced,
     };
-    written.with_context(|| format!("`{}` cannot be written", path.display()))?;
+    written.map_err(|error| SecretFileError::Write { path: path.to_owned(), error })?;
     Ok(true)
 }
 
 /// Checks that [`put`] could write there, without changing the file.
-pub fn check(path: &Path) -> Result<()> {
-    let fresh = fresh_beside(path);
-    let tried = File::options().write(true).create(true).truncate(true).mode(0o600).open(&fresh);
-    let writable = match tried.and_then(|_| fs::remove_file(&fresh)) {
+pub fn check(path: &Path) -> Result<(), SecretFileError> {
+    let temp_path = fresh_beside(path);
+    let result = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temp_path);
+    let writable = match result.and_then(|_| fs::remove_file(&temp_path)) {
         Err(error) if may_stay(path, &error, None) => File::options().write(true).open(path).map(drop),
-        tried => tried,
+        result => result,
     };
-    writable.with_context(|| format!("`{}` cannot be written", path.display()))
+    writable.map_err(|error| SecretFileError::Write { path: path.to_owned(), error })
 }
 
 /// Readers see the old text or the new one, never a mix.
 fn replace(path: &Path, text: &str, access: Access) -> io::Result<()> {
-    let fresh = fresh_beside(path);
-    // What a crash has left behind.
-    remove_if_there(&fresh)?;
+    let temp_path = fresh_beside(path);
+    // Remove a temporary file left over from a crash.
+    remove_if_there(&temp_path)?;
     let write = || {
-        // A new file follows no link, and nobody else can open it until it has its mode.
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&fresh)?;
+        // `create_new` never follows a symlink, and mode 0600 keeps other users out until the final mode is set.
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temp_path)?;
         file.write_all(text.as_bytes())?;
         if access.owner.is_some() || access.group.is_some() {
             fchown(&file, access.owner, access.group)?;
         }
         file.set_permissions(Permissions::from_mode(access.mode))?;
         file.sync_all()?;
-        fs::rename(&fresh, path)
+        fs::rename(&temp_path, path)
     };
     let written = write().and_then(|()| File::open(folder_of(path))?.sync_all());
     if written.is_err() {
         // Report the first error.
-        let _ = fs::remove_file(&fresh);
+        let _ = fs::remove_file(&temp_path);
     }
     written
 }
 
-/// Whether a file that can be neither replaced nor removed may be changed where it is. Only an administrator can mount a file by itself;
-/// in a folder that takes no other file, it must be of somebody who may know the text.
+/// Whether a file that cannot be replaced or removed may be modified in place. A mounted file may, because only an
+/// administrator can mount one. In an unwritable directory, the file's owner must be allowed to know the contents.
 fn may_stay(path: &Path, error: &io::Error, owner: Option<u32>) -> bool {
-    let Ok(found) = fs::symlink_metadata(path) else { return false };
-    let is_elsewhere = fs::metadata(folder_of(path)).is_ok_and(|folder| folder.dev() != found.dev());
+    let Ok(metadata) = fs::symlink_metadata(path) else { return false };
+    let is_other_device = fs::metadata(folder_of(path)).is_ok_and(|dir| dir.dev() != metadata.dev());
     let is_mounted = error.kind() == io::ErrorKind::ResourceBusy;
-    let is_closed =
+    let is_unwritable =
         matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem);
-    let is_known = [Some(geteuid().as_raw()), Some(0), owner].contains(&Some(found.uid()));
-    found.is_file() && (is_mounted || is_closed && (is_elsewhere || is_known))
+    let is_trusted_owner = [Some(geteuid().as_raw()), Some(0), owner].contains(&Some(metadata.uid()));
+    metadata.is_file() && (is_mounted || is_unwritable && (is_other_device || is_trusted_owner))
 }
 
 /// A reader may briefly see the tail of the old text. It is notified afterwards.
 fn write_in_place(path: &Path, text: &str, access: Access) -> io::Result<()> {
     let mut file = File::options().write(true).custom_flags(O_NOFOLLOW).open(path)?;
-    let found = file.metadata()?;
-    let differs = |wanted: Option<u32>, found: u32| wanted.is_some_and(|wanted| wanted != found);
-    if differs(access.owner, found.uid()) || differs(access.group, found.gid()) {
+    let metadata = file.metadata()?;
+    let differs = |desired: Option<u32>, actual: u32| desired.is_some_and(|desired| desired != actual);
+    if differs(access.owner, metadata.uid()) || differs(access.group, metadata.gid()) {
         fchown(&file, access.owner, access.group)?;
     }
-    if found.permissions().mode() & 0o7777 != access.mode {
+    if metadata.permissions().mode() & 0o7777 != access.mode {
         file.set_permissions(Permissions::from_mode(access.mode))?;
     }
     file.write_all(text.as_bytes())?;
@@ -95,13 +104,13 @@ fn write_in_place(path: &Path, text: &str, access: Access) -> io::Result<()> {
 }
 
 /// Removes a file, or empties it if it cannot be removed. Returns whether anything changed.
-pub fn remove(path: &Path) -> Result<bool> {
+pub fn remove(path: &Path) -> Result<bool, SecretFileError> {
     let removed = match remove_if_there(path) {
         Err(error) if may_stay(path, &error, None) => empty(path),
-        Ok(true) => File::open(folder_of(path)).and_then(|folder| folder.sync_all()).map(|()| true),
+        Ok(true) => File::open(folder_of(path)).and_then(|dir| dir.sync_all()).map(|()| true),
         other => other,
     };
-    removed.with_context(|| format!("`{}` cannot be removed", path.display()))
+    removed.map_err(|error| SecretFileError::Remove { path: path.to_owned(), error })
 }
 
 fn empty(path: &Path) -> io::Result<bool> {
@@ -114,13 +123,13 @@ fn empty(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Whether the file is already as it should be.
+/// Whether the file already has this text, mode and owner.
 pub fn is_there(path: &Path, text: &str, access: Access) -> bool {
-    let Ok(found) = fs::symlink_metadata(path) else { return false };
-    found.is_file()
-        && found.permissions().mode() & 0o7777 == access.mode
-        && access.owner.is_none_or(|owner| owner == found.uid())
-        && access.group.is_none_or(|group| group == found.gid())
+    let Ok(metadata) = fs::symlink_metadata(path) else { return false };
+    metadata.is_file()
+        && metadata.permissions().mode() & 0o7777 == access.mode
+        && access.owner.is_none_or(|owner| owner == metadata.uid())
+        && access.group.is_none_or(|group| group == metadata.gid())
         && fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes())
 }
 
@@ -132,15 +141,15 @@ fn remove_if_there(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Where the new text is written before it takes the place of the old.
+/// Returns the temporary path that is written and then renamed to `path`.
 fn fresh_beside(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     folder_of(path).join(format!(".{name}.new"))
 }
 
 fn folder_of(path: &Path) -> PathBuf {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    folder.unwrap_or(Path::new(".")).to_owned()
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    dir.unwrap_or(Path::new(".")).to_owned()
 }
 
 #[cfg(test)]
@@ -150,26 +159,26 @@ mod tests {
     const PRIVATE: Access = Access { mode: 0o600, owner: None, group: None };
 
     #[test]
-    fn a_file_is_replaced_as_a_whole_and_left_alone_when_nothing_changes() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("db.env");
-        fs::write(folder.path().join(".db.env.new"), "half").unwrap();
+    fn file_is_replaced_atomically_and_only_when_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db.env");
+        fs::write(dir.path().join(".db.env.new"), "half").unwrap();
         assert!(put(&path, "one", PRIVATE).unwrap());
         let first = fs::metadata(&path).unwrap();
         assert_eq!(first.permissions().mode() & 0o777, 0o600);
         assert!(!put(&path, "one", PRIVATE).unwrap());
         assert_eq!(fs::metadata(&path).unwrap().ino(), first.ino());
-        assert!(put(&path, "one", Access { mode: 0o640, ..PRIVATE }).unwrap(), "its mode is another");
+        assert!(put(&path, "one", Access { mode: 0o640, ..PRIVATE }).unwrap(), "the mode differs");
         assert!(put(&path, "two", PRIVATE).unwrap());
         assert_eq!(fs::read_to_string(&path).unwrap(), "two");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left over");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is left over");
         assert!(remove(&path).unwrap() && !remove(&path).unwrap());
     }
 
     #[test]
     fn a_link_is_replaced_and_not_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, other) = (folder.path().join("db.env"), folder.path().join("other"));
+        let dir = tempfile::tempdir().unwrap();
+        let (path, other) = (dir.path().join("db.env"), dir.path().join("other"));
         fs::write(&other, "theirs").unwrap();
         std::os::unix::fs::symlink(&other, &path).unwrap();
         assert!(put(&path, "theirs", PRIVATE).unwrap());
@@ -178,9 +187,9 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_must_stay_where_it_is_gets_the_whole_text_there() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("db.env");
+    fn in_place_write_keeps_the_inode_and_truncates() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db.env");
         fs::write(&path, "PASSWORD=a-long-one\n").unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         let before = fs::metadata(&path).unwrap().ino();
@@ -194,21 +203,21 @@ mod tests {
     }
 
     #[test]
-    fn only_a_file_that_cannot_be_replaced_is_changed_where_it_is() {
+    fn only_irreplaceable_files_are_modified_in_place() {
         use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy, StorageFull};
-        let folder = tempfile::tempdir().unwrap();
-        let (path, link) = (folder.path().join("db.env"), folder.path().join("link"));
+        let dir = tempfile::tempdir().unwrap();
+        let (path, link) = (dir.path().join("db.env"), dir.path().join("link"));
         fs::write(&path, "").unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
         let may = |path: &Path, kind: io::ErrorKind| may_stay(path, &kind.into(), None);
         assert!([PermissionDenied, ReadOnlyFilesystem, ResourceBusy].iter().all(|kind| may(&path, *kind)));
         assert!(!may(&path, StorageFull), "the old text would be lost");
-        assert!(!may(&link, ResourceBusy) && !may(&folder.path().join("none"), PermissionDenied));
+        assert!(!may(&link, ResourceBusy) && !may(&dir.path().join("none"), PermissionDenied));
     }
 
     #[test]
-    fn a_folder_that_is_missing_is_named() {
-        let said = format!("{:#}", put(Path::new("/nonexistent/db.env"), "x", PRIVATE).unwrap_err());
-        assert!(said.contains("`/nonexistent/db.env` cannot be written: No such file"), "{said}");
+    fn error_names_the_path_when_the_directory_is_missing() {
+        let message = put(Path::new("/nonexistent/db.env"), "x", PRIVATE).unwrap_err().to_string();
+        assert!(message.contains("failed to write `/nonexistent/db.env`: No such file"), "{message}");
     }
 }

@@ -1,4 +1,4 @@
-//! The option `--files` of `revolve exec`: a private folder with one file for each field and for each computed variable.
+//! `revolve exec --files`: a private directory with one file per field and per computed variable.
 
 use std::{
     fs,
@@ -6,18 +6,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result};
-
 use crate::agent::{
     value::Value,
-    write::{self, Access},
+    write::{self, Access, SecretFileError},
 };
 
 const PRIVATE: Access = Access { mode: 0o600, owner: None, group: None };
-/// The subfolder for the URLs and templates of `--env`. No credential can have this name.
+/// The subdirectory for the URLs and templates of `--env`. No credential can have this name.
 const COMPUTED: &str = "_env";
 
-/// The folder of field files. Dropping it deletes them.
+/// The directory of field files. Dropping this value deletes them.
 pub struct FieldFiles {
     folder: PathBuf,
     subfolders: Vec<String>,
@@ -25,14 +23,14 @@ pub struct FieldFiles {
 }
 
 impl FieldFiles {
-    pub fn make(folder: &Path, credentials: &[String]) -> Result<Self> {
-        let unusable = || format!("the folder `{}` cannot be used", folder.display());
-        let was_made = !folder.exists();
+    pub fn make(dir: &Path, credentials: &[String]) -> Result<Self, SecretFileError> {
+        let dir_error = |error| SecretFileError::Directory { path: dir.to_owned(), error };
+        let was_made = !dir.exists();
         for credential in credentials {
-            create_private(&folder.join(credential)).with_context(unusable)?;
+            create_private(&dir.join(credential)).map_err(dir_error)?;
         }
-        let folder = fs::canonicalize(folder).with_context(unusable)?;
-        Ok(Self { folder, subfolders: credentials.to_vec(), was_made })
+        let dir = fs::canonicalize(dir).map_err(dir_error)?;
+        Ok(Self { folder: dir, subfolders: credentials.to_vec(), was_made })
     }
 
     pub fn path(&self, credential: &str, field: &str) -> String {
@@ -43,7 +41,7 @@ impl FieldFiles {
         self.path(COMPUTED, variable)
     }
 
-    pub fn write(&self, value: &Value) -> Result<()> {
+    pub fn write(&self, value: &Value) -> Result<(), SecretFileError> {
         for (field, text) in value.fields() {
             write::put(Path::new(&self.path(&value.credential, field)), text, PRIVATE)?;
         }
@@ -51,9 +49,10 @@ impl FieldFiles {
     }
 
     /// Writes the file of a computed variable, or removes it if there is no text.
-    pub fn write_computed(&mut self, variable: &str, text: Option<&str>) -> Result<()> {
+    pub fn write_computed(&mut self, variable: &str, text: Option<&str>) -> Result<(), SecretFileError> {
         if self.subfolders.iter().all(|name| name != COMPUTED) {
-            create_private(&self.folder.join(COMPUTED))?;
+            let path = self.folder.join(COMPUTED);
+            create_private(&path).map_err(|error| SecretFileError::Directory { path, error })?;
             self.subfolders.push(COMPUTED.to_owned());
         }
         let path = PathBuf::from(self.computed_path(variable));
@@ -63,9 +62,11 @@ impl FieldFiles {
         }
     }
 
-    pub fn remove(&self, credential: &str) -> Result<()> {
-        for entry in fs::read_dir(self.folder.join(credential))? {
-            write::remove(&entry?.path())?;
+    pub fn remove(&self, credential: &str) -> Result<(), SecretFileError> {
+        let dir = self.folder.join(credential);
+        let dir_error = |error| SecretFileError::Directory { path: dir.clone(), error };
+        for entry in fs::read_dir(&dir).map_err(dir_error)? {
+            write::remove(&entry.map_err(dir_error)?.path())?;
         }
         Ok(())
     }
@@ -75,11 +76,11 @@ impl Drop for FieldFiles {
     fn drop(&mut self) {
         for name in &self.subfolders {
             if let Err(error) = fs::remove_dir_all(self.folder.join(name)) {
-                tracing::error!(%error, "the values in `{}` cannot be removed", self.folder.display());
+                tracing::error!(%error, "failed to remove the secret files in `{}`", self.folder.display());
             }
         }
         if self.was_made {
-            // The program may have put a file of its own there.
+            // This fails if the program has put its own files there.
             let _ = fs::remove_dir(&self.folder);
         }
     }

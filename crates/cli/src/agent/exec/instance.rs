@@ -10,7 +10,7 @@ use crate::{agent::config::host_name, exit::CommandError};
 
 pub struct InstanceName {
     pub name: String,
-    /// Keeps other replicas on this host from choosing the name. The kernel releases it however this process ends.
+    /// Stops other replicas on this host from choosing the name. The kernel releases it when this process exits.
     _reservation: Option<UnixDatagram>,
 }
 
@@ -19,8 +19,8 @@ impl InstanceName {
         Self { name, _reservation: None }
     }
 
-    /// The hostname, or `HOST-2`, `HOST-3` and so on for further replicas of the same `service`. Replicas with one name would
-    /// share a turn and restart together. A replacement gets the name that has become free.
+    /// Reserves the hostname, or `HOST-2`, `HOST-3` and so on for further replicas of the same `service`. Replicas
+    /// with the same name would share a turn and restart together. A replacement replica reuses the freed name.
     pub fn reserve(service: &impl Hash) -> Result<Self, CommandError> {
         let host = host_name()?;
         let mut number = 1;

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::{Context as _, Error, Result};
 use model::time::Time;
 use nix::sys::signal::Signal;
 use secrecy::{ExposeSecret as _, SecretString};
@@ -16,10 +15,10 @@ use crate::{
     agent::{
         child::{ChildRequest, Order},
         config::{CHECK_WITHIN, PAGE},
-        mapping::EnvMapping,
+        mapping::{EnvMapping, MappingError},
         program,
-        value::{Value, variable},
-        value_sink::{InstalledValue, ValueSink},
+        value::{FieldError, Value, variable},
+        value_sink::{InstalledValue, SinkError, ValueSink},
     },
     exit::CommandError,
 };
@@ -46,7 +45,7 @@ pub struct ProgramSink {
     orders: mpsc::Sender<ChildRequest>,
     values: BTreeMap<String, Value>,
     is_running: bool,
-    /// The values that the program has; empty while an order is under way.
+    /// The values that the program has received. Empty while a request to the supervisor is in flight.
     given: BTreeMap<String, Value>,
     in_use: BTreeMap<String, u32>,
     /// When the grace period ends.
@@ -66,7 +65,7 @@ impl ProgramSink {
         }
     }
 
-    pub async fn give(&mut self, value: &Value) -> Result<()> {
+    pub async fn give(&mut self, value: &Value) -> Result<(), SinkError> {
         self.in_use.remove(&value.credential);
         self.values.insert(value.credential.clone(), value.clone());
         self.write_files()?;
@@ -80,57 +79,54 @@ impl ProgramSink {
             let hook_env = program::hook_env(&value.credential, &value.version.to_string());
             let checked = program::check(&self.delivery.check, &hook_env, CHECK_WITHIN).await;
             // The program's output may quote any of its credentials.
-            checked.map_err(|why| {
-                Error::msg(self.values.values().fold(why, |why, value| value.hide_in(&why)))
-            })?;
+            checked.map_err(|error| self.values.values().fold(SinkError::Check(error), SinkError::redact))?;
         }
         self.in_use = self.values.values().map(|value| (value.credential.clone(), value.version)).collect();
         Ok(())
     }
 
-    /// Waits until the program has done it. When it ends instead, so does this process.
-    pub async fn order(&self, order: Order) -> Result<()> {
-        let (done, carried_out) = oneshot::channel();
-        self.orders.send((order, done)).await.ok().context("the program has ended")?;
-        carried_out.await.context("the program has ended")
+    /// Sends `action` to the supervisor and waits for it to complete. If the program exits instead, so does this
+    /// process.
+    pub async fn order(&self, action: Order) -> Result<(), SinkError> {
+        let (done, completed) = oneshot::channel();
+        self.orders.send((action, done)).await.map_err(|_| SinkError::ProgramExited)?;
+        completed.await.map_err(|_| SinkError::ProgramExited)
     }
 
     fn is_complete(&self) -> bool {
         self.values.len() == self.delivery.credentials.len()
     }
 
-    /// Whether the program runs with these values already. A version may come again, or be the same as another.
+    /// Whether the program already runs with these values. A version may be delivered twice, or equal another one.
     fn has_all_values(&self) -> bool {
-        let is_given = |(name, value): (&String, &Value)| {
-            self.given.get(name).is_some_and(|given| given.is_same_as(value))
+        let is_delivered = |(name, value): (&String, &Value)| {
+            self.given.get(name).is_some_and(|delivered| delivered.is_same_as(value))
         };
-        self.is_running && self.values.iter().all(is_given)
+        self.is_running && self.values.iter().all(is_delivered)
     }
 
     /// Starts the program with the values, or signals it.
-    async fn hand_over(&mut self) -> Result<()> {
-        let order = match (self.delivery.on_rotation, self.is_running) {
-            (OnRotation::Restart, true) | (_, false) => {
-                Some(Order::Start(self.environment().map_err(Error::msg)?))
-            }
+    async fn hand_over(&mut self) -> Result<(), SinkError> {
+        let action = match (self.delivery.on_rotation, self.is_running) {
+            (OnRotation::Restart, true) | (_, false) => Some(Order::Start(self.environment()?)),
             (OnRotation::Signal(signal), true) => Some(Order::Signal(signal)),
             (OnRotation::Nothing, true) => None,
         };
-        // An abort cancels this future, but not the order. The restored value must then be handed over again.
+        // Aborting the rotation cancels this future but not the request, so the restored value must be delivered again.
         self.given.clear();
-        if let Some(order) = order {
-            self.order(order).await?;
+        if let Some(action) = action {
+            self.order(action).await?;
         }
         self.ready_at = Some(Instant::now() + self.delivery.grace);
         if std::mem::replace(&mut self.is_running, true) {
             let versions: Vec<String> = self.values.values().map(|value| format!("{value:?}")).collect();
-            tracing::info!("the program has {}", versions.join(", "));
+            tracing::info!("the program now uses {}", versions.join(", "));
         }
         self.given = self.values.clone();
         Ok(())
     }
 
-    async fn take_away(&mut self, credential: &str) -> Result<()> {
+    async fn take_away(&mut self, credential: &str) -> Result<(), SinkError> {
         if !self.values.contains_key(credential) {
             return Ok(());
         }
@@ -144,7 +140,7 @@ impl ProgramSink {
             OnRotation::Restart => {
                 tracing::warn!(
                     credential,
-                    "the value is revoked: the program is stopped until there is another"
+                    "the value was revoked; stopping the program until a new one is available"
                 );
                 self.order(Order::Stop).await?;
                 self.is_running = false;
@@ -156,7 +152,7 @@ impl ProgramSink {
         Ok(())
     }
 
-    fn write_files(&mut self) -> Result<()> {
+    fn write_files(&mut self) -> Result<(), SinkError> {
         if let Some(files) = &self.delivery.files {
             self.values.values().try_for_each(|value| files.write(value))?;
         }
@@ -164,10 +160,14 @@ impl ProgramSink {
     }
 
     /// Writes the URLs and templates of `--env`, and removes those that need a missing or `revoked` credential.
-    fn write_computed_files(&mut self, revoked: Option<&str>) -> Result<()> {
+    fn write_computed_files(&mut self, revoked: Option<&str>) -> Result<(), SinkError> {
         let lookup = |name: &str| {
             let (value, field) = self.find(name)?;
-            if revoked == Some(value.credential.as_str()) { Err(String::new()) } else { value.lookup(field) }
+            if revoked == Some(value.credential.as_str()) {
+                Err(FieldError::Revoked { credential: value.credential.clone() })
+            } else {
+                value.lookup(field)
+            }
         };
         let computed = self.delivery.mappings.iter().filter(|mapping| self.plain_field(mapping).is_none());
         let texts: Vec<_> =
@@ -179,8 +179,8 @@ impl ProgramSink {
         Ok(())
     }
 
-    /// All variables: the fields, or the files that hold them.
-    fn environment(&self) -> Result<Vec<(String, SecretString)>, String> {
+    /// Returns the program's variables, which hold either the fields or the paths of their files.
+    fn environment(&self) -> Result<Vec<(String, SecretString)>, MappingError> {
         let mut variables = Vec::new();
         for value in self.values.values() {
             for (field, text) in value.fields() {
@@ -203,20 +203,21 @@ impl ProgramSink {
         Ok(variables)
     }
 
-    /// The field that a mapping names, unless its text is computed.
+    /// Returns the value and field that a mapping refers to, or `None` if the mapping is computed.
     fn plain_field<'a>(&'a self, mapping: &'a EnvMapping) -> Option<(&'a Value, &'a str)> {
         self.find(&mapping.source).ok().filter(|(value, field)| value.field(field).is_ok())
     }
 
     /// Resolves `password` or `orders-db.password` to a value and a field name.
-    fn find<'a>(&'a self, field: &'a str) -> Result<(&'a Value, &'a str), String> {
+    fn find<'a>(&'a self, field: &'a str) -> Result<(&'a Value, &'a str), FieldError> {
         let credentials = &self.delivery.credentials;
-        let of = |value: &'a Value| Some((value, field.strip_prefix(&value.credential)?.strip_prefix('.')?));
-        let only =
+        let qualified =
+            |value: &'a Value| Some((value, field.strip_prefix(&value.credential)?.strip_prefix('.')?));
+        let unqualified =
             || self.values.values().next().filter(|_| credentials.len() == 1).map(|value| (value, field));
-        // Of the credentials `db` and `db.eu`, the later one is the longer match.
-        self.values.values().rev().find_map(of).or_else(only).ok_or_else(|| {
-            format!("`{field}` could be of any credential: write it like `{}.{field}`", credentials[0])
+        // Search in reverse, so that `db.eu` matches before `db`.
+        self.values.values().rev().find_map(qualified).or_else(unqualified).ok_or_else(|| {
+            FieldError::Ambiguous { field: field.to_owned(), example_credential: credentials[0].clone() }
         })
     }
 }
@@ -242,18 +243,18 @@ impl ValueSink for ProgramSink {
     async fn stage(&mut self, values: &[&Value]) -> Result<(), CommandError> {
         self.values.extend(values.iter().map(|value| (value.credential.clone(), (*value).clone())));
         if self.is_complete() && !self.is_running {
-            self.environment().map_err(|message| CommandError::usage(message, PAGE))?;
+            self.environment().map_err(|error| CommandError::usage(error.to_string(), PAGE))?;
             self.write_files()?;
         }
         Ok(())
     }
 
-    async fn take(&mut self, value: &Value) -> Result<(), String> {
-        self.give(value).await.map_err(|error| format!("{error:#}"))
+    async fn take(&mut self, value: &Value) -> Result<(), SinkError> {
+        self.give(value).await
     }
 
-    async fn lose(&mut self, credential: &str) -> Result<(), String> {
-        self.take_away(credential).await.map_err(|error| format!("{error:#}"))
+    async fn lose(&mut self, credential: &str) -> Result<(), SinkError> {
+        self.take_away(credential).await
     }
 
     fn interrupts(&self, _: &str) -> bool {
@@ -276,9 +277,9 @@ mod tests {
     use super::*;
     use crate::agent::{config::GRACE, value::tests::version};
 
-    /// A sink, and a task that returns the variable `URL` of each start once the sink is dropped.
+    /// Returns a sink, and a task that yields the `URL` variable of each start once the sink is dropped.
     fn start(files: Option<FieldFiles>) -> (ProgramSink, JoinHandle<Vec<String>>) {
-        let (orders, mut ordered) = mpsc::channel::<ChildRequest>(1);
+        let (sender, mut requests) = mpsc::channel::<ChildRequest>(1);
         let delivery = ValueDelivery {
             credentials: vec!["orders-db".into()],
             on_rotation: OnRotation::Restart,
@@ -289,8 +290,8 @@ mod tests {
         };
         let program = tokio::spawn(async move {
             let mut urls = Vec::new();
-            while let Some((order, done)) = ordered.recv().await {
-                if let Order::Start(variables) = order {
+            while let Some((action, done)) = requests.recv().await {
+                if let Order::Start(variables) = action {
                     urls.push(variables.last().unwrap().1.expose_secret().to_owned());
                 }
                 // The sink may have been cancelled.
@@ -298,7 +299,7 @@ mod tests {
             }
             urls
         });
-        (ProgramSink::new(delivery, orders), program)
+        (ProgramSink::new(delivery, sender), program)
     }
 
     fn url(password: &str) -> String {
@@ -308,7 +309,7 @@ mod tests {
     #[tokio::test]
     async fn the_program_is_restarted_only_for_another_value() {
         let (mut sink, program) = start(None);
-        // After a restore, a number may come again with another password.
+        // After a restore, a version number may be reused with another password.
         for (number, password) in [(1, "one"), (1, "one"), (2, "one"), (2, "two")] {
             sink.take(&version(number, password)).await.unwrap();
             assert_eq!(sink.held("orders-db"), Some(InstalledValue { version: number, is_in_use: true }));
@@ -329,9 +330,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn with_files_a_template_is_a_file_that_a_revocation_removes() {
-        let folder = tempfile::tempdir().unwrap();
-        let files = FieldFiles::make(folder.path(), &["orders-db".into()]).unwrap();
+    async fn revocation_removes_template_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = FieldFiles::make(dir.path(), &["orders-db".into()]).unwrap();
         let path = files.computed_path("URL");
         let (mut sink, program) = start(Some(files));
         sink.take(&version(1, "one")).await.unwrap();

@@ -1,5 +1,5 @@
-//! Reports to the cluster: acknowledgements, failures and a clean shutdown. Timing matters: the old login may end once every
-//! instance has acknowledged the new one.
+//! Reports acknowledgements, failures and clean shutdowns to the cluster. Timing matters, because the old login may
+//! be retired as soon as every instance has acknowledged the new one.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{agent::pending::PendingWork, exit::CommandError};
 
 /// A crash within this time after the acknowledgement is still blamed on the new version.
 const PROBATION: Duration = Duration::from_secs(60);
-/// How long an exit waits for the cluster. A failure is worth waiting for an election.
+/// How long to wait for the cluster when exiting. Failure reports wait long enough to outlast an election.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 const FAILURE_RETRY: Duration = Duration::from_millis(250);
@@ -32,10 +32,11 @@ impl Announcement {
 }
 
 impl<H: ValueSink> Follower<H> {
-    /// Reports a clean shutdown, after `run` was dropped. An instance that has reported a failure stays, so that the rollout
-    /// remains halted.
+    /// Reports a clean shutdown, after `run` was dropped. An instance that has reported a failure stays registered,
+    /// so that the rollout remains halted.
     pub async fn leave(&self, connect: impl Fn() -> Result<Client, CommandError>) {
-        let has_failed = |due: &PendingWork| due.acknowledged_failure.is_some() && !due.revisions.is_empty();
+        let has_failed =
+            |pending: &PendingWork| pending.acknowledged_failure.is_some() && !pending.revisions.is_empty();
         let is_counted = self.identity.acknowledges && self.has_watched && !self.identity.instance.is_empty();
         if !is_counted || self.credentials.values().any(has_failed) {
             return;
@@ -44,10 +45,10 @@ impl<H: ValueSink> Follower<H> {
         send_before_exit("the shutdown", LEAVE_TIMEOUT, request).await;
     }
 
-    /// Reports that the application has crashed, if it had only just switched to a new version. This halts the rollout.
+    /// Reports that the application crashed, if it recently switched to a new version. This halts the rollout.
     pub async fn report_crash(&self, connect: impl Fn() -> Result<Client, CommandError>, detail: &str) {
         let suspects = self.announcements.iter().filter(|(name, announcement)| {
-            self.holder.held(name).is_some_and(|held| held.version == announcement.version)
+            self.holder.held(name).is_some_and(|installed| installed.version == announcement.version)
                 && announcement.acknowledged_at.is_none_or(|at| at.elapsed() < PROBATION)
         });
         let request = async {
@@ -63,15 +64,15 @@ impl<H: ValueSink> Follower<H> {
         send_before_exit("the failure", FAILURE_TIMEOUT, request).await;
     }
 
-    /// Fails before the application starts if the token cannot acknowledge. An admin's token may watch any consumer's feed, so
-    /// the watch does not show that.
+    /// Fails before the application starts if the token cannot acknowledge. A successful watch does not prove that it
+    /// can, because an admin's token may watch any consumer's feed.
     pub(super) async fn check_token(&self, client: &Client) -> Result<(), Error> {
         if self.identity.consumer.is_none() || self.has_watched {
             return Ok(());
         }
         match client.subscribe(SubscribeOptions::default()).checkpoint().await {
             Err(Error::Refused(refused)) if refused.code == "invalid_request" => Err(Error::Refused(refused)),
-            // The watch meets any other error too, and retries where that helps.
+            // The watch will hit any other error too, and retries where that helps.
             Ok(_) | Err(_) => Ok(()),
         }
     }
@@ -93,12 +94,16 @@ impl<H: ValueSink> Follower<H> {
             match client.acknowledge_as(&self.identity.instance, stage, ranges, &detail).await {
                 Ok(_) => {}
                 Err(error) if error.is_transient() => {
-                    tracing::warn!(%error, "the acknowledgement was not accepted yet");
+                    tracing::warn!(%error, "failed to send the acknowledgement; will retry");
                     return Ok(false);
                 }
-                // A repeat would be refused again.
+                // A retry would be refused too.
                 Err(Error::Refused(refused)) => {
-                    tracing::warn!(code = refused.code, "an acknowledgement is refused: {}", refused.message);
+                    tracing::warn!(
+                        code = refused.code,
+                        "the cluster refused an acknowledgement: {}",
+                        refused.message
+                    );
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -106,10 +111,10 @@ impl<H: ValueSink> Follower<H> {
         Ok(true)
     }
 
-    /// How long the acknowledgement waits, because the old login may end with it. One that is revoked has ended anyway.
-    pub(super) fn grace(&self, name: &str, due: &PendingWork) -> Duration {
-        let is_owed = !due.revisions.is_empty() || self.skipped.is_some();
-        if self.identity.acknowledges && is_owed && !due.has_ended_behind() {
+    /// How long to delay the acknowledgement, which may retire the old login. Zero if that login is already revoked.
+    pub(super) fn grace(&self, name: &str, pending: &PendingWork) -> Duration {
+        let needs_acknowledgement = !pending.revisions.is_empty() || self.skipped.is_some();
+        if self.identity.acknowledges && needs_acknowledgement && !pending.has_ended_behind() {
             self.holder.grace(name)
         } else {
             Duration::ZERO
@@ -118,14 +123,14 @@ impl<H: ValueSink> Follower<H> {
 }
 
 async fn send_before_exit(
-    what: &str,
-    within: Duration,
+    subject: &str,
+    limit: Duration,
     request: impl Future<Output = Result<(), CommandError>>,
 ) {
-    match timeout(within, request).await {
+    match timeout(limit, request).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!("failed to report {what} to the cluster: {}", error.chain()),
-        Err(_) => tracing::warn!("failed to report {what} to the cluster: no response within {within:?}"),
+        Ok(Err(error)) => tracing::warn!("failed to report {subject} to the cluster: {}", error.chain()),
+        Err(_) => tracing::warn!("failed to report {subject} to the cluster: no response within {limit:?}"),
     }
 }
 

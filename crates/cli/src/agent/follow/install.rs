@@ -13,7 +13,7 @@ use crate::{
     exit::CommandError,
 };
 
-/// How long a revoked value may stay while a newer one is asked for.
+/// How long a revoked value may stay installed while its replacement is fetched.
 const GONE_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) enum InstallOutcome {
@@ -26,18 +26,18 @@ pub(super) enum InstallOutcome {
 }
 
 impl<H: ValueSink> Follower<H> {
-    /// Fetches and stages all missing values, so that no credential is acknowledged, and no check runs, before the application
-    /// can start. Returns what it has fetched.
+    /// Fetches and stages all missing values, so that no credential is acknowledged and no check runs before the
+    /// application can start. Returns the fetch results by credential.
     pub(super) async fn stage_missing(
         &mut self,
         client: &Client,
-        pending: &mut [(String, PendingWork)],
+        work: &mut [(String, PendingWork)],
     ) -> Result<BTreeMap<String, FetchResult>, CommandError> {
         let mut fetched = BTreeMap::new();
-        for (name, due) in pending.iter_mut().filter(|(name, _)| self.holder.is_missing(name)) {
-            let result = self.fetch(client, name, due, Duration::MAX).await?;
+        for (name, pending) in work.iter_mut().filter(|(name, _)| self.holder.is_missing(name)) {
+            let result = self.fetch(client, name, pending, Duration::MAX).await?;
             if let FetchResult::Value(value) = &result {
-                due.note_switch(self.holder.held(name).map(|held| held.version), value.version);
+                pending.note_switch(self.holder.held(name).map(|installed| installed.version), value.version);
             }
             fetched.insert(name.clone(), result);
         }
@@ -54,83 +54,88 @@ impl<H: ValueSink> Follower<H> {
         &mut self,
         client: &Client,
         name: &str,
-        due: &mut PendingWork,
+        pending: &mut PendingWork,
         fetched: Option<FetchResult>,
     ) -> Result<InstallOutcome, CommandError> {
-        let held = self.holder.held(name);
-        let is_gone = held.is_some_and(|held| due.gone.contains(&held.version));
-        let is_behind = held.zip(due.current).is_some_and(|(held, current)| held.version != current);
-        // An application that has failed on its value has nothing to lose by a restart, and needs no turn.
-        let is_working = held.is_some_and(|held| held.is_in_use) && !is_gone;
-        if is_working && !is_behind && !due.is_unsure {
+        let installed = self.holder.held(name);
+        let is_revoked = installed.is_some_and(|installed| pending.gone.contains(&installed.version));
+        let is_behind =
+            installed.zip(pending.current).is_some_and(|(installed, current)| installed.version != current);
+        // An application that is already failing loses nothing by restarting, so it needs no turn.
+        let is_working = installed.is_some_and(|installed| installed.is_in_use) && !is_revoked;
+        if is_working && !is_behind && !pending.is_unsure {
             return Ok(InstallOutcome::InUse);
         }
-        // The value is fetched after the turn: an abort also ends the wait, and may do so before its events arrive.
+        // Fetch only after getting the turn. An abort also ends the wait, possibly before its events arrive.
         if fetched.is_none()
             && is_working
             && is_behind
-            && let Some(waiting) = self.wait_for_turn(client, name).await?
+            && let Some(outcome) = self.wait_for_turn(client, name).await?
         {
-            return Ok(waiting);
+            return Ok(outcome);
         }
         let fetched = match fetched {
             Some(fetched) => fetched,
-            None => self.fetch(client, name, due, if is_gone { GONE_WITHIN } else { Duration::MAX }).await?,
+            None => {
+                self.fetch(client, name, pending, if is_revoked { GONE_WITHIN } else { Duration::MAX })
+                    .await?
+            }
         };
         match fetched {
             FetchResult::Value(value) => {
-                due.note_switch(held.map(|held| held.version), value.version);
+                pending.note_switch(installed.map(|installed| installed.version), value.version);
                 match self.holder.take(&value).await {
                     Ok(()) => Ok(InstallOutcome::InUse),
-                    Err(why) => {
-                        let why = value.hide_in(&why);
-                        due.value = Some(value);
-                        Ok(InstallOutcome::Failed(why))
+                    Err(error) => {
+                        let detail = value.hide_in(&error.to_string());
+                        pending.value = Some(value);
+                        Ok(InstallOutcome::Failed(detail))
                     }
                 }
             }
             FetchResult::None => {
                 tracing::warn!(credential = name, "the cluster has no newer valid value; waiting for one");
-                if held.is_some() && !is_gone {
+                if installed.is_some() && !is_revoked {
                     return Ok(InstallOutcome::Waits);
                 }
-                Ok(self
-                    .holder
-                    .lose(name)
-                    .await
-                    .map_or_else(InstallOutcome::Failed, |()| InstallOutcome::InUse))
+                Ok(self.holder.lose(name).await.map_or_else(
+                    |error| InstallOutcome::Failed(error.to_string()),
+                    |()| InstallOutcome::InUse,
+                ))
             }
             FetchResult::Away(error) => {
-                if is_gone && let Err(why) = self.holder.lose(name).await {
-                    tracing::error!(credential = name, "the value is revoked: {why}");
+                if is_revoked && let Err(cause) = self.holder.lose(name).await {
+                    tracing::error!(credential = name, "failed to withdraw the revoked value: {cause}");
                 }
                 if needs_new_client(&error) {
                     return Err(error.into());
                 }
-                tracing::warn!(credential = name, %error, "the newest value cannot be read yet");
+                tracing::warn!(credential = name, %error, "failed to fetch the newest value; will retry");
                 Ok(InstallOutcome::Waits)
             }
         }
     }
 
-    /// Returns the value whose installation has failed, or else the newest. Fails if retrying is useless and nothing runs yet.
+    /// Returns the value whose installation failed, if any, or else fetches the newest. Fails on a permanent error
+    /// while no application is running yet.
     async fn fetch(
         &self,
         client: &Client,
         name: &str,
-        due: &mut PendingWork,
-        within: Duration,
+        pending: &mut PendingWork,
+        limit: Duration,
     ) -> Result<FetchResult, Error> {
-        if let Some(value) = due.value.take() {
+        if let Some(value) = pending.value.take() {
             return Ok(FetchResult::Value(value));
         }
-        match fetch(client, name, within).await {
+        match fetch(client, name, limit).await {
             FetchResult::Away(error) if !error.is_transient() && !self.holder.is_serving() => Err(error),
             fetched @ (FetchResult::Value(_) | FetchResult::None | FetchResult::Away(_)) => Ok(fetched),
         }
     }
 
-    /// Returns `None` when this instance may restart. While the old login works, only the cluster grants that, never an error.
+    /// Returns `None` when this instance may restart. While the old login works, that requires the cluster's
+    /// permission, so an error never counts as a turn.
     async fn wait_for_turn(&self, client: &Client, name: &str) -> Result<Option<InstallOutcome>, Error> {
         let Identity { acknowledges, instance, .. } = &self.identity;
         let takes_turns = *acknowledges && !instance.is_empty() && self.holder.interrupts(name);
@@ -149,7 +154,7 @@ impl<H: ValueSink> Follower<H> {
     }
 }
 
-/// Whether another token or certificate may help. Their files are read again for a new client.
+/// Whether another token or certificate may help. A new client rereads their files.
 const fn needs_new_client(error: &Error) -> bool {
     matches!(error, Error::Unauthenticated(_) | Error::Certificate { .. })
 }
