@@ -1,4 +1,4 @@
-//! What every command is given: settings, a client on demand, and the output.
+//! The context passed to every command: settings, output, and a client on demand.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -23,7 +23,7 @@ impl App {
         Ok(Client::connect(self.options(&self.settings.addresses)?)?)
     }
 
-    /// The same settings for other addresses.
+    /// Returns client options for `addresses`, using the current settings.
     pub fn options(&self, addresses: &[String]) -> Result<Options, CommandError> {
         let settings = &self.settings;
         Ok(Options {
@@ -37,7 +37,7 @@ impl App {
     }
 }
 
-/// The clock of this machine; only for display.
+/// Returns the local wall-clock time. Only for display.
 pub fn now() -> Time {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Time(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))

@@ -4,23 +4,23 @@ use std::io::{self, BufRead, IsTerminal};
 
 use crate::{exit::CommandError, output::Output};
 
-/// Asks the user to type `name`, unless `yes` is set. `what` names the action, such as "removing target `pg`".
-pub fn confirm(output: &Output, yes: bool, what: &str, name: &str) -> Result<(), CommandError> {
+/// Asks the user to type `name`, unless `yes` is set. `action` is a phrase such as "removing target `pg`".
+pub fn confirm(output: &Output, yes: bool, action: &str, name: &str) -> Result<(), CommandError> {
     if yes {
         return Ok(());
     }
     if !can_ask(output) {
-        let obstacle = if io::stdin().is_terminal() {
+        let reason = if io::stdin().is_terminal() {
             "this output format allows no prompt"
         } else {
             "there is no terminal"
         };
         return Err(CommandError::usage(
-            format!("{what} needs confirmation, and {obstacle}"),
+            format!("{action} needs confirmation, and {reason}"),
             "add --yes to confirm",
         ));
     }
-    output.prompt(&format!("Type `{name}` to confirm {what}: "));
+    output.prompt(&format!("Type `{name}` to confirm {action}: "));
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
     if line.trim() == name {
@@ -29,7 +29,7 @@ pub fn confirm(output: &Output, yes: bool, what: &str, name: &str) -> Result<(),
     Err(CommandError::failed("nothing was done: the name does not match", ""))
 }
 
-/// Whether there is a person to ask.
+/// Whether an interactive prompt is possible.
 pub fn can_ask(output: &Output) -> bool {
     io::stdin().is_terminal() && !output.is_for_machines()
 }

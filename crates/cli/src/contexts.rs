@@ -1,4 +1,4 @@
-//! Contexts: settings by name, one for each cluster. Each is a file beside the configuration, and one of them may be in use.
+//! Contexts: named settings, one per cluster. Each is a file in the configuration directory, and one may be current.
 
 use std::{
     fs,
@@ -12,39 +12,40 @@ use server::text;
 
 use crate::{exit::CommandError, settings::variable};
 
-/// The folder of this user's configuration.
+/// Returns the user's configuration directory.
 pub fn folder() -> Option<PathBuf> {
     let home = || variable("HOME").map(|home| Path::new(&home).join(".config"));
     Some(variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?.join("revolve"))
 }
 
 fn known_folder() -> Result<PathBuf, CommandError> {
-    folder()
-        .ok_or_else(|| CommandError::usage("there is no folder for contexts", "set HOME or XDG_CONFIG_HOME"))
+    folder().ok_or_else(|| {
+        CommandError::usage("failed to find the configuration directory", "set HOME or XDG_CONFIG_HOME")
+    })
 }
 
 /// Fails if the name is not a valid file name.
 pub fn file_of(name: &str) -> Result<PathBuf, CommandError> {
-    let is_fit = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    if name.is_empty() || name.starts_with('.') || !name.chars().all(is_fit) {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if name.is_empty() || name.starts_with('.') || !name.chars().all(is_valid) {
         return Err(CommandError::usage(
-            format!("`{name}` cannot name a context"),
+            format!("`{name}` is not a valid context name"),
             "use letters, digits, `-`, `_` and `.`",
         ));
     }
     Ok(known_folder()?.join("contexts").join(format!("{name}.toml")))
 }
 
-/// The context that was chosen with `use`.
+/// Returns the context that was selected with `revolve context use`.
 pub fn in_use() -> Option<String> {
     let name = text::read(&folder()?.join("context")).ok()?;
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
-/// Chooses the context for the commands to come, or none.
+/// Selects the context for later commands. An empty name selects none.
 pub fn choose(name: &str) -> Result<(), CommandError> {
-    let folder = known_folder()?;
-    write(&folder.join("context"), &format!("{name}\n"))?;
+    let dir = known_folder()?;
+    write(&dir.join("context"), &format!("{name}\n"))?;
     Ok(())
 }
 
@@ -64,9 +65,9 @@ pub fn all() -> Result<Vec<String>, CommandError> {
     Ok(names)
 }
 
-/// Keeps the token that a person got by signing in, and says where.
+/// Saves the token from a sign-in, and returns the path of its file.
 pub fn keep_token(context: &str, token: &SecretString) -> Result<PathBuf, CommandError> {
-    // Refuses what cannot be the name of a file.
+    // Validates the name.
     file_of(context)?;
     let path = known_folder()?.join("tokens").join(context);
     write(&path, &format!("{}\n", token.expose_secret()))?;
@@ -75,12 +76,13 @@ pub fn keep_token(context: &str, token: &SecretString) -> Result<PathBuf, Comman
 
 /// Writes a private file atomically.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    if let Some(dir) = path.parent() {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
-    let fresh = path.with_extension("new");
-    let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
+    let temp_path = path.with_extension("new");
+    let mut file =
+        fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&fresh, path)
+    fs::rename(&temp_path, path)
 }

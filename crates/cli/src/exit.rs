@@ -1,4 +1,4 @@
-//! How a command ends: exit codes, and failures with what to do next.
+//! Exit codes, and command errors with a suggested next step.
 
 use std::{io, process::ExitCode};
 
@@ -17,19 +17,19 @@ use crate::output;
 pub enum Exit {
     Done = 0,
     Failed = 1,
-    /// It is done, and something needs attention.
+    /// The command succeeded, but found something that needs attention.
     Attention = 2,
-    /// No leader, or nobody to reach.
+    /// The cluster has no leader or is unreachable.
     Unreachable = 3,
     /// Not authenticated, or not authorised.
     Denied = 4,
     /// Refused: precondition, policy, conflict.
     Refused = 5,
-    /// A node has stopped to protect what is stored; starting it again needs a person.
+    /// A node stopped to protect its data, and must not be restarted without an operator.
     Protected = 6,
-    /// The command makes no sense as written.
+    /// The command line is invalid.
     Usage = 64,
-    /// Waiting took too long; the work goes on.
+    /// Waiting timed out; the operation continues.
     TimedOut = 124,
     Interrupted = 130,
 }
@@ -44,10 +44,10 @@ pub type Outcome = Result<Exit, CommandError>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// The cluster, or the way to it.
+    /// An error from the cluster or the connection to it.
     #[error(transparent)]
     Client(#[from] client::Error),
-    /// Said by the command itself.
+    /// An error raised by the command itself.
     #[error("{message}")]
     Said {
         exit: Exit,
@@ -55,7 +55,7 @@ pub enum CommandError {
         /// What to do next; may be empty.
         next: String,
     },
-    #[error("the output cannot be written")]
+    #[error("failed to write the output")]
     Output(#[from] io::Error),
     #[error(transparent)]
     Other(#[from] anyhow::Error),
@@ -74,7 +74,7 @@ impl CommandError {
         Self::Said { exit: Exit::Failed, message: message.into(), next: next.into() }
     }
 
-    /// Gives a refusal with this code a next step that only the command knows.
+    /// Wraps `error`, and replaces its remedy with `next` if it is a refusal with this code.
     pub fn advising(mut error: client::Error, code: Code, next: &str) -> Self {
         if let client::Error::Refused(refused) | client::Error::PermissionDenied(refused) = &mut error
             && refused.code == code.as_str()
@@ -84,7 +84,7 @@ impl CommandError {
         Self::Client(error)
     }
 
-    /// Says what is wrong and what to do next, on stderr, and gives the exit code.
+    /// Prints the error and the next step to stderr, and returns the exit code.
     pub fn report(&self) -> Exit {
         if let Self::Output(error) = self
             && error.kind() == io::ErrorKind::BrokenPipe
@@ -127,7 +127,7 @@ impl CommandError {
             Self::Client(error) => match error {
                 E::Refused(refused) => refused.remedy.clone(),
                 E::Unauthenticated(refused) if refused.remedy.is_empty() => {
-                    "give a valid token in REVOLVE_TOKEN or REVOLVE_TOKEN_FILE".into()
+                    "set a valid token in REVOLVE_TOKEN or REVOLVE_TOKEN_FILE".into()
                 }
                 E::PermissionDenied(refused) if refused.remedy.is_empty() => {
                     "ask someone whose role allows it".into()
@@ -140,26 +140,27 @@ impl CommandError {
                 }
                 E::Certificate { problem, .. } => of_certificate(*problem).into(),
                 E::Unreachable { .. } => {
-                    "check REVOLVE_ADDR or --addr, or start a system of your own with `revolve dev`".into()
+                    "check REVOLVE_ADDR or --addr, or start a local cluster with `revolve dev`".into()
                 }
                 E::Unknown { .. } => "check whether it took effect before you try again".into(),
                 E::Failed { .. } => "check the server's log".into(),
                 E::Gap { .. } => "start again with `revolve feed watch --after 0`".into(),
                 E::Options(OptionsError::NoAddress | OptionsError::Address { .. }) => {
-                    "give a URL such as https://node-1:7800 in --addr or REVOLVE_ADDR".into()
+                    "set a URL such as https://node-1:7800 in --addr or REVOLVE_ADDR".into()
                 }
                 E::Options(OptionsError::Plaintext { .. }) => {
                     "use https with --cacert, or accept that others can read it with --insecure-plaintext"
                         .into()
                 }
                 E::Options(OptionsError::NoCa { .. } | OptionsError::Ca { .. }) => {
-                    "give the cluster's CA certificate (PEM) in --cacert or REVOLVE_CACERT".into()
+                    "set the cluster's CA certificate (PEM) in --cacert or REVOLVE_CACERT".into()
                 }
                 E::Options(OptionsError::Certificate { .. }) => {
-                    "give a certificate and the key that belongs to it in --client-cert and --client-key"
-                        .into()
+                    "set a certificate and its matching key in --client-cert and --client-key".into()
                 }
-                E::Options(OptionsError::Token) => "a token is one line of plain characters".into(),
+                E::Options(OptionsError::Token) => {
+                    "a token must be one line of printable ASCII characters".into()
+                }
             },
             Self::Output(_) | Self::Other(_) => String::new(),
         }
@@ -182,16 +183,16 @@ const fn of_certificate(problem: CertificateProblem) -> &'static str {
     use CertificateProblem as P;
     match problem {
         P::Wanted => {
-            "give one in --client-cert and --client-key; an admin issues it with `revolve certificate issue` (no admin: `revolve help recover`)"
+            "set one in --client-cert and --client-key; an admin issues it with `revolve certificate issue` (no admin: `revolve help recover`)"
         }
         P::Expired | P::Revoked | P::NotAccepted => {
-            "ask an admin for a new one, which `revolve certificate issue` makes"
+            "ask an admin to issue a new one with `revolve certificate issue`"
         }
         P::ServerUnknown => {
-            "give the CA certificate of this cluster in --cacert or REVOLVE_CACERT; a new root key brings a new one"
+            "set this cluster's CA certificate in --cacert or REVOLVE_CACERT; it changes when the root key is rotated"
         }
         P::ServerName => {
-            "call the node by a name in its certificate; `certificates.names` of its configuration adds one"
+            "connect with a name from the node's certificate, or add the name to `certificates.names` in its configuration"
         }
         P::ServerExpired => "check the clocks of this machine and the node, and the node's log",
         P::ServerUnusable => "check the node's log",
@@ -220,7 +221,7 @@ fn of_a_node(error: &ServerError) -> Exit {
     }
 }
 
-/// What people type first, and the command that does it.
+/// Commands that users commonly guess, and the real command to suggest.
 const MEANT: [(&[&str], &str); 8] = [
     (
         &["revoke", "disable"],
@@ -238,7 +239,7 @@ const MEANT: [(&[&str], &str); 8] = [
     (&["logs", "log", "history"], "revolve audit tail"),
 ];
 
-/// Prints what clap has to say: help and version to stdout, usage errors to stderr.
+/// Prints clap's output: help and version to stdout, usage errors to stderr.
 pub fn from_clap(error: &clap::Error) -> ExitCode {
     if error.kind() == ErrorKind::InvalidSubcommand
         && let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)

@@ -1,5 +1,5 @@
-//! The `revolve` binary. Commands are `revolve <noun> <verb>`. Data goes to stdout and everything else to stderr. Secrets are never
-//! passed as flags, and destructive commands need confirmation.
+//! The `revolve` binary. Commands are `revolve <noun> <verb>`. Data goes to stdout and everything else to stderr.
+//! Secrets are never passed as flags, and destructive commands need confirmation.
 
 #![allow(
     rustdoc::broken_intra_doc_links,
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
     let runtime = match runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            output::complain(&format!("error: the runtime cannot start: {error}"));
+            output::complain(&format!("error: failed to start the runtime: {error}"));
             return Exit::Failed.into();
         }
     };
@@ -66,8 +66,8 @@ fn main() -> ExitCode {
     code
 }
 
-/// Half of the cores: the log, the state and sled are written by threads of their own, and a server that wakes one
-/// thread instead of several for each message spends less on each. `TOKIO_WORKER_THREADS` says otherwise.
+/// Uses half of the cores, unless `TOKIO_WORKER_THREADS` is set. The log, the state and sled have their own writer
+/// threads, and each message costs less when it wakes one worker instead of several.
 fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {

@@ -1,4 +1,4 @@
-//! The manual, built into the program so that an operator has it during an outage.
+//! The manual, embedded in the binary so that it is available during an outage.
 
 struct Page {
     /// Below `docs/`, without `.md`.
@@ -14,7 +14,7 @@ pub fn contents() -> String {
     format!("Read a page with `revolve help PAGE`, and a runbook with `revolve help ALERT`.\n\n{lines}")
 }
 
-/// The runbook of an alert, or a page by its path, its file name, a word of its title or a finding that it lists.
+/// Finds a page by its path, file name, a word of its title or a finding kind. Falls back to the runbook of an alert.
 pub fn find(topic: &str) -> Option<String> {
     let topic = topic.to_lowercase();
     let topic = topic.trim_start_matches("docs/").trim_end_matches(".md");
@@ -25,9 +25,9 @@ pub fn find(topic: &str) -> Option<String> {
         return Some(render(page.text));
     }
     let alerts = PAGES.iter().find(|page| page.path == "operate/alerts")?;
-    let is_wanted =
+    let is_match =
         |section: &&str| section.lines().next().is_some_and(|name| name.eq_ignore_ascii_case(topic));
-    alerts.text.split("\n## ").find(is_wanted).map(render)
+    alerts.text.split("\n## ").find(is_match).map(render)
 }
 
 /// Drops comments, and turns links to other pages into the command that shows them.
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_runbook_stands_alone_and_leads_to_a_page_in_the_program() {
+    fn runbook_is_shown_alone_and_links_to_embedded_pages() {
         let runbook = find("RevolveQuorumLost").unwrap();
         assert!(
             runbook.contains("`revolve help do-not-panic.md`") && !runbook.contains("RevolveNoLeader"),

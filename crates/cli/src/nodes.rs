@@ -24,36 +24,36 @@ pub struct NodeResponse {
 
 /// Fetches every node's view of the cluster. Fails on bad settings or a rejected token.
 pub async fn ask_all(app: &App) -> Result<Vec<NodeQuery>, CommandError> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        let asked = ask_once(app).await?;
-        let is_away =
+        let queries = ask_once(app).await?;
+        let is_unavailable =
             |node: &NodeQuery| matches!(node.answer, Err(Error::Unreachable { .. } | Error::NoLeader(_)));
-        if !asked.iter().all(is_away) || began.elapsed() > AGAIN_FOR {
-            return Ok(asked);
+        if !queries.iter().all(is_unavailable) || started.elapsed() > AGAIN_FOR {
+            return Ok(queries);
         }
         tokio::time::sleep(AGAIN_AFTER).await;
     }
 }
 
 async fn ask_once(app: &App) -> Result<Vec<NodeQuery>, CommandError> {
-    let mut asked = Vec::new();
-    let mut waiting = app.settings.addresses.clone();
+    let mut queries = Vec::new();
+    let mut pending = app.settings.addresses.clone();
     let scheme =
-        waiting.first().and_then(|first| first.split_once("://")).map_or("http", |(scheme, _)| scheme);
+        pending.first().and_then(|first| first.split_once("://")).map_or("http", |(scheme, _)| scheme);
     let scheme = scheme.to_owned();
-    while !waiting.is_empty() {
-        let round = std::mem::take(&mut waiting).into_iter().map(|address| ask(app, address));
+    while !pending.is_empty() {
+        let round = std::mem::take(&mut pending).into_iter().map(|address| ask(app, address));
         for node in futures::future::join_all(round).await {
             let node = node?;
             if let Err(error @ (Error::Unauthenticated(_) | Error::PermissionDenied(_))) = node.answer {
                 return Err(error.into());
             }
-            asked.push(node);
+            queries.push(node);
         }
-        waiting = unknown(&asked, &scheme);
+        pending = unknown(&queries, &scheme);
     }
-    Ok(asked)
+    Ok(queries)
 }
 
 async fn ask(app: &App, address: String) -> Result<NodeQuery, CommandError> {
@@ -69,16 +69,14 @@ async fn ask(app: &App, address: String) -> Result<NodeQuery, CommandError> {
     Ok(NodeQuery { address, answer })
 }
 
-/// The addresses of nodes that others speak of and that have not been asked.
-fn unknown(asked: &[NodeQuery], scheme: &str) -> Vec<String> {
-    let answers = || asked.iter().filter_map(|node| Some(&node.answer.as_ref().ok()?.cluster));
-    let mut addresses: Vec<String> = answers()
-        .flat_map(|answer| &answer.members)
-        .filter(|member| {
-            !member.client_address.is_empty() && answers().all(|answer| answer.node != member.id)
-        })
+/// Returns the addresses of members that other nodes reported and that have not been queried yet.
+fn unknown(queries: &[NodeQuery], scheme: &str) -> Vec<String> {
+    let views = || queries.iter().filter_map(|node| Some(&node.answer.as_ref().ok()?.cluster));
+    let mut addresses: Vec<String> = views()
+        .flat_map(|view| &view.members)
+        .filter(|member| !member.client_address.is_empty() && views().all(|view| view.node != member.id))
         .map(|member| format!("{scheme}://{}", member.client_address))
-        .filter(|address| asked.iter().all(|node| node.address != *address))
+        .filter(|address| queries.iter().all(|node| node.address != *address))
         .collect();
     addresses.sort_unstable();
     addresses.dedup();

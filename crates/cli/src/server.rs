@@ -1,4 +1,4 @@
-//! `revolve server`: runs one node, and makes what a new cluster needs.
+//! `revolve server`: runs one node, or creates the files for a new cluster.
 
 use std::{
     path::{Path, PathBuf},
@@ -46,13 +46,13 @@ enum Verb {
 
 #[derive(ClapArgs, Debug)]
 struct InitArgs {
-    /// Folder for the new files
+    /// Directory for the new files
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// How many nodes the cluster will have
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
     nodes: u16,
-    /// The client port of the first node; each node takes two ports in a row
+    /// The client port of the first node; each node uses two consecutive ports
     #[arg(long, default_value_t = 7800)]
     port: u16,
 }
@@ -87,14 +87,14 @@ async fn serve(path: &Path, rejoin: bool, until_stdin_closes: bool) -> anyhow::R
         config.rejoin = Rejoin::Automatic;
     }
     let data = config.data.clone();
-    let ended = run_until_stopped(path, config, until_stdin_closes).await;
-    // Somebody may have run the node of a service by hand, as root: the service must be able to go on.
+    let result = run_until_stopped(path, config, until_stdin_closes).await;
+    // An operator may have run the node manually as root. Restore ownership, so that the service can still start.
     if data.is_dir()
         && let Err(error) = give_to_owner(&data)
     {
         output::complain(&format!("some files in `{}` still belong to root: {error}", data.display()));
     }
-    ended
+    result
 }
 
 async fn run_until_stopped(
@@ -115,9 +115,9 @@ async fn run_until_stopped(
     };
     systemd::ready("running");
     tokio::spawn(systemd::feed_watchdog());
-    let ended = loop {
+    let result = loop {
         tokio::select! {
-            ended = server.ended() => break ended.map_err(anyhow::Error::from),
+            result = server.ended() => break result.map_err(anyhow::Error::from),
             _ = terminate.recv() => break Ok(()),
             _ = interrupt.recv() => break Ok(()),
             () = stdin_closed(), if until_stdin_closes => break Ok(()),
@@ -126,16 +126,16 @@ async fn run_until_stopped(
     };
     systemd::stopping();
     server.stop().await;
-    if let Err(error) = &ended
+    if let Err(error) = &result
         && let Some(error) = error.downcast_ref::<ServerError>().filter(|error| error.is_refusal())
     {
         return Ok(refused(error));
     }
-    ended?;
+    result?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads keys and certificates again, and returns the changed settings, which need a restart.
+/// Reloads keys and certificates. Returns the names of changed settings, which need a restart.
 fn reload(server: &Server, path: &Path, running: &toml::Table) -> anyhow::Result<Vec<String>> {
     Config::load(path)?;
     let new = settings(path)?;
@@ -160,10 +160,10 @@ fn report_reload(outcome: anyhow::Result<Vec<String>>) {
 }
 
 fn settings(path: &Path) -> anyhow::Result<toml::Table> {
-    server::text::from_toml(&server::text::read(path)?).map_err(anyhow::Error::msg)
+    Ok(server::text::from_toml(&server::text::read(path)?)?)
 }
 
-/// The node itself will not run: that is a refusal, not a failure.
+/// Reports that the node refuses to run, with the exit code of a refusal rather than a failure.
 fn refused(error: &ServerError) -> ExitCode {
     CommandError::refused(error.to_string(), "see `revolve help RevolveNodeDown`").report().into()
 }

@@ -1,4 +1,4 @@
-//! Settings: flag, then `REVOLVE_*`, then the configuration file, then the default.
+//! Resolves settings in order of precedence: flag, `REVOLVE_*` variable, configuration file, default.
 
 use std::{
     env, fs,
@@ -51,7 +51,7 @@ pub struct Flags {
     /// Timeout per request, such as 10s [REVOLVE_TIMEOUT]
     #[arg(long, global = true, value_name = "SPAN", value_parser = Span::parse_nonzero)]
     pub request_timeout: Option<Span>,
-    /// Send the token unencrypted to another machine
+    /// Allow sending the token unencrypted to another host
     #[arg(long, global = true)]
     pub insecure_plaintext: bool,
     /// Output format: table, wide, json, yaml, name [REVOLVE_OUTPUT]
@@ -77,8 +77,8 @@ impl Flags {
     /// An unknown format falls back to the default, so that logging always starts.
     #[expect(clippy::unused_self, reason = "a setting like the others")]
     pub fn log_format(&self) -> LogFormat {
-        let asked = variable("REVOLVE_LOG_FORMAT");
-        asked.and_then(|word| LogFormat::from_str(&word, true).ok()).unwrap_or_default()
+        let requested = variable("REVOLVE_LOG_FORMAT");
+        requested.and_then(|word| LogFormat::from_str(&word, true).ok()).unwrap_or_default()
     }
 }
 
@@ -89,7 +89,7 @@ pub struct Settings {
     /// Whether a token may be sent unencrypted.
     pub insecure_plaintext: bool,
     pub format: Format,
-    /// The folder in which an agent keeps newer versions of its certificate files.
+    /// The directory in which an agent stores renewed versions of its certificate files.
     pub replacements: Option<PathBuf>,
     token: TokenSource,
     token_flag: Option<PathBuf>,
@@ -105,7 +105,7 @@ enum TokenSource {
     File(PathBuf),
 }
 
-/// The configuration file, and that of a context.
+/// The format of the configuration file and of context files.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct File {
@@ -127,14 +127,14 @@ enum Addresses {
 
 impl Settings {
     pub fn gather(flags: &Flags) -> Result<Self, CommandError> {
-        let file = contexts::folder().map(|folder| folder.join("config.toml"));
+        let file = contexts::folder().map(|dir| dir.join("config.toml"));
         let mut file = file.map_or_else(|| Ok(File::default()), |path| read_file(&path))?;
-        // A context that is named with the command goes before the environment, as any flag does.
+        // `--context` takes precedence over the environment, like any other flag.
         let variable = |name: &str| if flags.context.is_some() { None } else { variable(name) };
-        let asked = flags.context.clone().or_else(|| variable("REVOLVE_CONTEXT"));
-        if let Some(context) = asked.clone().or_else(contexts::in_use) {
+        let requested = flags.context.clone().or_else(|| variable("REVOLVE_CONTEXT"));
+        if let Some(context) = requested.clone().or_else(contexts::in_use) {
             let path = contexts::file_of(&context)?;
-            if asked.is_some() && !path.is_file() {
+            if requested.is_some() && !path.is_file() {
                 return Err(CommandError::usage(
                     format!("there is no context `{context}`"),
                     "see `revolve context list`",
@@ -193,7 +193,7 @@ impl Settings {
             TokenSource::Value(_) => {
                 return Err(CommandError::usage(
                     "a context cannot save a token from REVOLVE_TOKEN",
-                    "write it into a file of your own, and name that in --token-file",
+                    "write it to a file, and pass that with --token-file",
                 ));
             }
         };
@@ -206,17 +206,18 @@ impl Settings {
     }
 
     fn file(&self, token_file: Option<PathBuf>) -> Result<String, CommandError> {
-        let whole = |path: &Option<PathBuf>| {
-            let found =
-                |path: &PathBuf| fs::canonicalize(path).map_err(|error| unreadable("named", path, &error));
-            path.as_ref().map(found).transpose()
+        let absolute = |path: &Option<PathBuf>| {
+            let canonicalize = |path: &PathBuf| {
+                fs::canonicalize(path).map_err(|error| unreadable("specified", path, &error))
+            };
+            path.as_ref().map(canonicalize).transpose()
         };
         let file = File {
             addr: Some(Addresses::Many(self.addresses.clone())),
-            token_file: whole(&token_file)?,
-            cacert: whole(&self.cacert)?,
-            client_cert: whole(&self.client_cert)?,
-            client_key: whole(&self.client_key)?,
+            token_file: absolute(&token_file)?,
+            cacert: absolute(&self.cacert)?,
+            client_cert: absolute(&self.client_cert)?,
+            client_key: absolute(&self.client_key)?,
             timeout: None,
             output: None,
         };
@@ -232,19 +233,19 @@ impl Settings {
         }
     }
 
-    /// The token file that was named with this very command.
+    /// Returns the token file only if it was passed with `--token-file`.
     pub fn named_token_file(&self) -> Option<&Path> {
         self.token_flag.as_deref()
     }
 
-    /// The CA certificate, read now.
+    /// Rereads the CA certificate on each call.
     pub fn ca(&self) -> Result<Option<String>, CommandError> {
         let Some(path) = &self.cacert else { return Ok(None) };
         self.read_newest(path).map(Some).map_err(|error| unreadable("CA certificate", path, &error))
     }
 
     fn read_newest(&self, path: &Path) -> std::io::Result<String> {
-        let newer = self.replacements.as_ref().map(|folder| replacement_of(path, folder)).transpose()?;
+        let newer = self.replacements.as_ref().map(|dir| replacement_of(path, dir)).transpose()?;
         read_pem(newer.as_deref().filter(|newer| newer.exists()).unwrap_or(path))
     }
 
@@ -266,31 +267,32 @@ impl Settings {
     }
 }
 
-/// Where a newer version of a certificate file goes. The name follows from the content, so a file that an operator replaces wins.
-pub fn replacement_of(path: &Path, folder: &Path) -> std::io::Result<PathBuf> {
-    Ok(folder.join(format!("{}.pem", Hex(Sha256::digest(fs::read(path)?)[..8].to_vec()))))
+/// Returns the path for a renewed version of a certificate file. The name is a hash of the original's contents, so
+/// a file that an operator replaces takes precedence again.
+pub fn replacement_of(path: &Path, dir: &Path) -> std::io::Result<PathBuf> {
+    Ok(dir.join(format!("{}.pem", Hex(Sha256::digest(fs::read(path)?)[..8].to_vec()))))
 }
 
 fn half(given: &str, other: &str) -> CommandError {
-    CommandError::usage(format!("a client {given} is named alone"), format!("name the other in {other}"))
+    CommandError::usage(format!("only the client {given} is set"), format!("also set {other}"))
 }
 
-/// The flag, else the variable, else what the file says.
+/// Prefers the flag, then the variable, then the configuration file.
 fn path(flag: Option<&PathBuf>, variable: Option<String>, file: Option<PathBuf>) -> Option<PathBuf> {
     flag.cloned().or_else(|| variable.map(Into::into)).or(file)
 }
 
-/// Reads a secret without its line end. Refuses an empty or world-readable file.
+/// Reads a secret without its trailing newlines. Refuses an empty or world-readable file.
 pub fn read_secret(path: &Path) -> Result<SecretString, CommandError> {
     let metadata = fs::metadata(path).map_err(|error| unreadable("secret", path, &error))?;
     if metadata.permissions().mode() & 0o007 != 0 {
         return Err(CommandError::refused(
-            format!("`{}` holds a secret, and everyone on this machine may read it", path.display()),
+            format!("`{}` holds a secret, but is accessible to all users", path.display()),
             how_to_close(path),
         ));
     }
     let text = text::read(path).map_err(|error| unreadable("secret", path, &error))?;
-    // An editor may have left more than one line end.
+    // An editor may have left more than one newline.
     let text = text.trim_end_matches(['\r', '\n']);
     if text.is_empty() {
         return Err(CommandError::usage(
@@ -310,8 +312,8 @@ pub fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn unreadable(what: &str, path: &Path, error: &std::io::Error) -> CommandError {
-    CommandError::usage(format!("the {what} file `{}` cannot be read: {error}", path.display()), "")
+fn unreadable(kind: &str, path: &Path, error: &std::io::Error) -> CommandError {
+    CommandError::usage(format!("failed to read the {kind} file `{}`: {error}", path.display()), "")
 }
 
 impl File {
@@ -334,7 +336,7 @@ impl File {
     }
 }
 
-/// A path as it was written, with `~` as a shell would read it.
+/// Expands a leading `~` as a shell would.
 fn at_home(path: PathBuf) -> PathBuf {
     match (path.strip_prefix("~"), variable("HOME")) {
         (Ok(rest), Some(home)) => Path::new(&home).join(rest),
@@ -349,7 +351,7 @@ fn read_file(path: &Path) -> Result<File, CommandError> {
         Err(error) => return Err(unreadable("configuration", path, &error)),
     };
     let mut file: File = text::from_toml(&text).map_err(|error| {
-        let message = format!("`{}` is not understood: {error}", path.display());
+        let message = format!("failed to parse `{}`: {error}", path.display());
         CommandError::usage(message, "see `revolve help environment`")
     })?;
     for path in [&mut file.token_file, &mut file.cacert, &mut file.client_cert, &mut file.client_key] {
@@ -359,14 +361,14 @@ fn read_file(path: &Path) -> Result<File, CommandError> {
 }
 
 fn addresses(flags: &Flags, variable: Option<String>, file: Option<Addresses>) -> Vec<String> {
-    let plain = |list: &mut dyn Iterator<Item = &str>| -> Vec<String> {
+    let normalize = |list: &mut dyn Iterator<Item = &str>| -> Vec<String> {
         list.map(|address| address.trim().to_owned()).filter(|address| !address.is_empty()).collect()
     };
     if !flags.addr.is_empty() {
-        return plain(&mut flags.addr.iter().map(String::as_str));
+        return normalize(&mut flags.addr.iter().map(String::as_str));
     }
     if let Some(list) = variable {
-        return plain(&mut list.split(','));
+        return normalize(&mut list.split(','));
     }
     match file {
         Some(Addresses::One(address)) => vec![address],
@@ -401,7 +403,7 @@ fn named<T, E: std::fmt::Display>(
     parsed.map_err(|error| CommandError::usage(format!("{name}: {error}"), "see `revolve help environment`"))
 }
 
-fn format_of(text: &str) -> Result<Format, String> {
+fn format_of(text: &str) -> anyhow::Result<Format> {
     Format::from_str(text, true)
-        .map_err(|_| format!("`{text}` is not a format; use table, wide, json, yaml or name"))
+        .map_err(|_| anyhow::anyhow!("`{text}` is not a format; use table, wide, json, yaml or name"))
 }

@@ -3,7 +3,7 @@
 use sd_notify::NotifyState;
 
 pub fn ready(status: &str) {
-    // A line end would begin another assignment.
+    // A newline would start another assignment.
     notify(&[NotifyState::Ready, NotifyState::Status(&status.replace('\n', " "))]);
 }
 
@@ -11,7 +11,8 @@ pub fn stopping() {
     notify(&[NotifyState::Stopping]);
 }
 
-/// Runs on the threads that serve calls, so that systemd restarts a node whose threads hang. A missing quorum is no reason to restart.
+/// Pings the watchdog from the threads that serve requests, so that systemd restarts a node whose threads hang.
+/// It keeps pinging without a quorum, because that is no reason to restart.
 pub async fn feed_watchdog() {
     let Some(timeout) = sd_notify::watchdog_enabled() else { return };
     loop {

@@ -39,22 +39,22 @@ pub async fn until<T>(
     let mut reporter = Reporter::new(output);
     let mut pause = FIRST_PAUSE;
     loop {
-        let standing = match poll().await {
-            Ok(Poll::Done(found)) => {
+        let status = match poll().await {
+            Ok(Poll::Done(value)) => {
                 reporter.finish();
                 app::on_interrupt_say(None);
-                return Ok(found);
+                return Ok(value);
             }
-            Ok(Poll::Pending(standing)) => standing,
-            Err(CommandError::Client(error)) if error.is_transient() => format!("no answer: {error}"),
+            Ok(Poll::Pending(status)) => status,
+            Err(CommandError::Client(error)) if error.is_transient() => format!("no response: {error}"),
             Err(failure) => return Err(failure),
         };
-        reporter.say(&standing);
+        reporter.say(&status);
         if Instant::now() + pause > deadline {
             reporter.finish();
             return Err(CommandError::Said {
                 exit: Exit::TimedOut,
-                message: format!("still running after {limit}: {standing}"),
+                message: format!("still running after {limit}: {status}"),
                 next: resume.to_owned(),
             });
         }
@@ -82,14 +82,14 @@ impl<'a> Reporter<'a> {
         Self { output, spinner, last: String::new() }
     }
 
-    fn say(&mut self, standing: &str) {
-        if self.last == standing {
+    fn say(&mut self, status: &str) {
+        if self.last == status {
             return;
         }
-        standing.clone_into(&mut self.last);
+        status.clone_into(&mut self.last);
         match &self.spinner {
             Some(spinner) => spinner.set_message(self.last.clone()),
-            None => self.output.note(standing),
+            None => self.output.note(status),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The demo consumer: an application that follows the feed, moves to each new version by a real login, and answers.
+//! The demo consumer: follows the feed, logs in with each new version and acknowledges it.
 
 use client::{
     Client, ReceiptStage, SubscribeOptions, Update,
@@ -10,11 +10,11 @@ use super::target::Session;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConsumerAction {
-    /// It has logged in with a version and acknowledged it.
+    /// The consumer logged in with a version and acknowledged it.
     Moved { version: u32 },
-    /// It knows that a version is no longer valid and acknowledged that.
+    /// The consumer acknowledged the revocation of a version.
     Dropped { version: u32 },
-    /// It could not do what an event asks.
+    /// The consumer failed to handle an event.
     Failed(String),
 }
 
@@ -28,31 +28,31 @@ impl std::fmt::Display for ConsumerAction {
     }
 }
 
-pub async fn run(client: Client, port: u16, deeds: mpsc::Sender<ConsumerAction>) {
+pub async fn run(client: Client, port: u16, actions: mpsc::Sender<ConsumerAction>) {
     let mut feed = client.subscribe(SubscribeOptions::default());
     let mut session = None;
     loop {
         let update = match feed.next().await {
             Ok(update) => update,
             Err(error) => {
-                if deeds.send(ConsumerAction::Failed(error.to_string())).await.is_err() {
+                if actions.send(ConsumerAction::Failed(error.to_string())).await.is_err() {
                     return;
                 }
                 continue;
             }
         };
         let Update::Event(event) = update else { continue };
-        let (stage, deed) = match act(&client, port, &event, &mut session).await {
-            Ok(deed) => (ReceiptStage::Enforced, deed),
+        let (stage, action) = match act(&client, port, &event, &mut session).await {
+            Ok(action) => (ReceiptStage::Enforced, action),
             Err(error) => (ReceiptStage::Failed, Some(ConsumerAction::Failed(format!("{error:#}")))),
         };
-        let answered = client.acknowledge(stage, [event.revision..=event.revision], "").await;
-        let deed = match answered {
-            Ok(_) => deed,
+        let acknowledged = client.acknowledge(stage, [event.revision..=event.revision], "").await;
+        let action = match acknowledged {
+            Ok(_) => action,
             Err(error) => Some(ConsumerAction::Failed(error.to_string())),
         };
-        if let Some(deed) = deed
-            && deeds.send(deed).await.is_err()
+        if let Some(action) = action
+            && actions.send(action).await.is_err()
         {
             return;
         }

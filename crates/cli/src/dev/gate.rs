@@ -24,7 +24,7 @@ use super::{
 };
 
 const CONSUMER: &str = "demo-gate";
-/// Also the task of its callers.
+/// Also used as the task name of the listener's callers.
 const LISTENER: &str = "demo-orders";
 const USERNAME: &str = "app";
 const PASSWORD: &str = "never-changes";
@@ -36,7 +36,7 @@ pub struct DemoGate {
     address: SocketAddr,
     state: PathBuf,
     stop: CancellationToken,
-    /// None once it has ended.
+    /// `None` once the task has finished.
     running: Option<JoinHandle<Result<(), GateError>>>,
 }
 
@@ -47,9 +47,9 @@ impl DemoGate {
         let config = config(service.local_addr()?, &state)?;
         tokio::spawn(orders::serve(service, target_port));
 
-        let declared =
+        let request =
             v1::ApplyRequest { resources: vec![consumer().into(), policy().into()], ..Default::default() };
-        admin.apply_resources(declared).await.context("cannot declare the gate")?;
+        admin.apply_resources(request).await.context("cannot declare the gate")?;
         let options = nodes.options(consumer_token(admin, CONSUMER).await?);
         let gate = Gate::bind(config, move || Ok(options.clone())).await?;
         let address = gate.address(LISTENER).context("the gate has no listener")?;
@@ -59,7 +59,7 @@ impl DemoGate {
             async move { gate.run(stop).await }
         });
         tokio::select! {
-            ended = &mut running => return Err(failure(ended?)),
+            result = &mut running => return Err(failure(result?)),
             ready = timeout(READY_WITHIN, gate.ready()) => ready.context("the gate is not ready; run with --log to see why")?,
         }
         Ok(Self { gate, address, state, stop, running: Some(running) })
@@ -77,7 +77,7 @@ impl DemoGate {
         .join("\n")
     }
 
-    /// Has its calls committed, so that the printed command finds them. Fails if the gate has stopped by itself.
+    /// Commits the recorded calls, so that the printed command finds them. Fails if the gate has stopped unexpectedly.
     pub async fn check(&mut self) -> anyhow::Result<()> {
         self.gate.commit_soon();
         match self.running.take_if(|running| running.is_finished()) {
@@ -89,31 +89,31 @@ impl DemoGate {
     pub async fn stop(self) {
         self.stop.cancel();
         let Some(running) = self.running else { return };
-        if let Err(error) = running.await.map_err(anyhow::Error::from).and_then(|ended| Ok(ended?)) {
-            tracing::warn!("the gate did not stop in order: {error:#}");
+        if let Err(error) = running.await.map_err(anyhow::Error::from).and_then(|result| Ok(result?)) {
+            tracing::warn!("the gate did not shut down cleanly: {error:#}");
         }
     }
 }
 
-/// Removes the gate of an earlier run from saved state: rotations would wait for it.
+/// Removes the gate of a previous run from the saved state, because rotations would wait for it.
 pub async fn forget(admin: &Client) -> anyhow::Result<()> {
     let kind = v1::ResourceKind::Consumer.into();
     match admin.resource(v1::GetResourceRequest { kind, name: CONSUMER.into() }).await {
         Ok(_) => {}
         Err(client::Error::Refused(refused)) if refused.code == "unknown_consumer" => return Ok(()),
-        Err(error) => bail!("cannot look for the gate of the last run: {error}"),
+        Err(error) => bail!("failed to look up the previous run's gate: {error}"),
     }
     let tokens = admin.tokens(v1::ListTokensRequest::default()).await?.tokens;
     for token in tokens.into_iter().filter(|token| token.consumer == CONSUMER && token.revoked_ms == 0) {
         let request = v1::RevokeTokenRequest { name: token.name, reason: "its run has ended".into() };
-        admin.revoke_token(request).await.context("cannot revoke the token of the last run's gate")?;
+        admin.revoke_token(request).await.context("failed to revoke the token of the previous run's gate")?;
     }
     let request = v1::RemoveResourceRequest { kind, name: CONSUMER.into() };
-    admin.remove_resource(request).await.map(drop).context("cannot remove the gate of the last run")
+    admin.remove_resource(request).await.map(drop).context("failed to remove the previous run's gate")
 }
 
-fn failure(ended: Result<(), GateError>) -> anyhow::Error {
-    ended.map_or_else(
+fn failure(result: Result<(), GateError>) -> anyhow::Error {
+    result.map_or_else(
         |error| anyhow!(error).context("the gate has stopped"),
         |()| anyhow!("the gate has stopped"),
     )
@@ -129,7 +129,7 @@ fn config(service: SocketAddr, state: &Path) -> anyhow::Result<Config> {
         "upstream": format!("http://{service}"),
         "headers": {"X-User": "{{username}}", "X-Password": "{{password}}"},
     }))?;
-    http.check(&listener, state).map_err(|problem| anyhow!(problem))?;
+    http.check(&listener, state)?;
     let listeners = vec![(listener, Protocol::Http(Box::new(http)))];
     Ok(Config {
         instance: "dev".into(),

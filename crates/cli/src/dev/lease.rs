@@ -1,4 +1,4 @@
-//! A lease in the demo: a login that is made for one task, and dies with it.
+//! The demo's lease: a login that is created for one task and revoked when the task ends.
 
 use std::time::{Duration, Instant};
 
@@ -30,12 +30,13 @@ pub async fn live_and_die(
         identities: vec![identity.into()],
         ..Default::default()
     };
-    let declared = || api_v1::ApplyRequest { resources: vec![template.clone().into()], ..Default::default() };
-    // A moment after the start, not every node has said yet that it knows leases.
-    let until = Instant::now() + WITHIN;
-    while let Err(error) = admin.apply_resources(declared()).await {
-        if Instant::now() > until {
-            return Err(error).context("cannot declare what may be leased");
+    let apply_request =
+        || api_v1::ApplyRequest { resources: vec![template.clone().into()], ..Default::default() };
+    // Retry, because right after startup not every node has reported that it supports leases.
+    let deadline = Instant::now() + WITHIN;
+    while let Err(error) = admin.apply_resources(apply_request()).await {
+        if Instant::now() > deadline {
+            return Err(error).context("failed to declare the lease template");
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -56,7 +57,7 @@ pub async fn live_and_die(
     session.cut().await;
     while !is_refused(admin, &login.id).await? {
         if ended.elapsed() > WITHIN {
-            bail!("{} is not refused; run with --log to see why", login.id);
+            bail!("the login of {} was not confirmed as revoked; run with --log to see why", login.id);
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

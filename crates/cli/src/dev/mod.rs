@@ -1,5 +1,5 @@
-//! `revolve dev`: the whole system at work in one command, with a demo target that checks credentials for real and a
-//! demo consumer that must move before the old credential dies. For looking and trying, not for production.
+//! `revolve dev`: runs the whole system with one command, including a demo target that really checks credentials and
+//! a demo consumer that must switch before the old version is retired. For evaluation, not for production.
 
 mod consumer;
 mod gate;
@@ -28,10 +28,10 @@ pub struct Args {
     /// Number of nodes; more than one run as separate processes
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=7))]
     nodes: u16,
-    /// Keep state in this folder [default: a temporary one]
+    /// Keep state in this directory [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// The client port of the first node; each node takes two ports in a row
+    /// The client port of the first node; each node uses two consecutive ports
     #[arg(long, default_value_t = 7800)]
     port: u16,
     /// Also run a gate in front of a demo HTTP service
@@ -53,31 +53,31 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let scratch = tempfile::Builder::new()
         .prefix("revolve-dev-")
         .tempdir()
-        .context("cannot make a temporary folder")?;
-    let kept = args.data.is_some();
-    let folder = args.data.clone().unwrap_or_else(|| scratch.path().join("cluster"));
+        .context("failed to create a temporary directory")?;
+    let is_persistent = args.data.is_some();
+    let dir = args.data.clone().unwrap_or_else(|| scratch.path().join("cluster"));
 
-    let nodes = Nodes::start(&folder, args.nodes, args.port, args.log).await?;
+    let nodes = Nodes::start(&dir, args.nodes, args.port, args.log).await?;
     let target = DemoTarget::start().await?;
-    let mut story = Story::new(nodes, target, kept);
+    let mut demo = Story::new(nodes, target, is_persistent);
     let result = tokio::select! {
-        result = story.tell(args.gate) => result,
+        result = demo.tell(args.gate) => result,
         signal = tokio::signal::ctrl_c() => signal.context("cannot wait for Ctrl-C"),
         () = terminated() => Ok(()),
     };
-    story.end().await;
+    demo.end().await;
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// Waits for SIGTERM: what was made in a temporary folder goes then, too.
+/// Waits for SIGTERM. Handling it ensures that the temporary directory is removed.
 async fn terminated() {
     match signal(SignalKind::terminate()) {
-        Ok(mut asked) => drop(asked.recv().await),
+        Ok(mut sigterm) => drop(sigterm.recv().await),
         Err(_) => std::future::pending().await,
     }
 }
 
-/// Writes a line to stdout, where nothing else goes.
+/// Writes a line to stdout, which is reserved for the demo's output.
 fn say(text: &str) -> anyhow::Result<()> {
     Ok(output::write(&format!("{text}\n"))?)
 }

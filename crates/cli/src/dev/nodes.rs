@@ -36,32 +36,29 @@ enum NodeHandle {
 
 struct Process {
     child: Child,
-    /// The child ends when this is closed, so it does not outlive this process, however that ends.
+    /// The child exits when this pipe closes, so it cannot outlive this process, even after a crash.
     _tether: Option<ChildStdin>,
 }
 
 impl Nodes {
-    /// Starts `count` nodes with their state under `folder`, which is set up when it is new.
-    pub async fn start(folder: &Path, count: u16, port: u16, log: bool) -> anyhow::Result<Self> {
+    /// Starts `count` nodes with their state under `dir`, which is initialized if it is new.
+    pub async fn start(dir: &Path, count: u16, port: u16, log: bool) -> anyhow::Result<Self> {
         let addresses = Addresses::loopback(count, port);
-        if folder.join(ROOT_KEY_FILE).exists() {
-            let configured = (1..).take_while(|n| configuration(folder, *n).exists()).count();
+        if dir.join(ROOT_KEY_FILE).exists() {
+            let configured = (1..).take_while(|n| configuration(dir, *n).exists()).count();
             if configured != usize::from(count) {
-                bail!(
-                    "`{}` holds a cluster of {configured} nodes; use --nodes {configured}",
-                    folder.display()
-                );
+                bail!("`{}` holds a cluster of {configured} nodes; use --nodes {configured}", dir.display());
             }
         } else {
-            init(&Plan { folder: folder.to_owned(), nodes: addresses.clone() })
-                .with_context(|| format!("cannot set up `{}`", folder.display()))?;
+            init(&Plan { folder: dir.to_owned(), nodes: addresses.clone() })
+                .with_context(|| format!("cannot set up `{}`", dir.display()))?;
         }
-        let folder = fs::canonicalize(folder)?;
+        let dir = fs::canonicalize(dir)?;
         for number in 1..=usize::from(count) {
-            allow_webhooks_here(&configuration(&folder, number))?;
+            allow_webhooks_here(&configuration(&dir, number))?;
         }
         let configs: Vec<Config> = (1..=usize::from(count))
-            .map(|number| Config::load(&configuration(&folder, number)))
+            .map(|number| Config::load(&configuration(&dir, number)))
             .collect::<Result<_, _>>()?;
         let addresses = configs
             .iter()
@@ -70,13 +67,13 @@ impl Nodes {
         let running = match <[Config; 1]>::try_from(configs) {
             Ok([config]) => here(config).await?,
             Err(_) => NodeHandle::Processes(
-                (1..=count).map(|n| process(&folder, n, log)).collect::<anyhow::Result<_>>()?,
+                (1..=count).map(|n| process(&dir, n, log)).collect::<anyhow::Result<_>>()?,
             ),
         };
-        Ok(Self { folder, addresses, running })
+        Ok(Self { folder: dir, addresses, running })
     }
 
-    /// The addresses of all nodes, as `REVOLVE_ADDR` takes them.
+    /// Returns the addresses of all nodes in the format of `REVOLVE_ADDR`.
     pub fn addresses(&self) -> String {
         self.addresses.iter().map(|node| format!("http://{}", node.client)).collect::<Vec<_>>().join(",")
     }
@@ -93,11 +90,11 @@ impl Nodes {
         self.folder.join(ADMIN_TOKEN_FILE)
     }
 
-    /// The process that runs node `id`, when it is one of its own and alive.
+    /// Returns the pid of node `id`, if it runs as a separate process and is alive.
     pub fn pid(&self, id: u64) -> Option<u32> {
         let NodeHandle::Processes(processes) = &self.running else { return None };
-        let place = usize::try_from(id).ok()?.checked_sub(1)?;
-        processes.get(place)?.child.id()
+        let index = usize::try_from(id).ok()?.checked_sub(1)?;
+        processes.get(index)?.child.id()
     }
 
     pub fn token(&self) -> anyhow::Result<SecretString> {
@@ -117,12 +114,12 @@ impl Nodes {
         Options::new(self.addresses.iter().map(|node| format!("http://{}", node.client))).token(token)
     }
 
-    /// Waits until the cluster has a leader and answers the admin token, and says which node leads.
+    /// Waits until the cluster has a leader and accepts the admin token. Returns the leader's id.
     pub async fn formed(&mut self, admin: &Client) -> anyhow::Result<u64> {
-        let asking = async {
+        let poll_leader = async {
             loop {
-                let answer = admin.get_cluster(client::v1::GetClusterRequest {}).await;
-                if let Ok(cluster) = answer
+                let response = admin.get_cluster(client::v1::GetClusterRequest {}).await;
+                if let Ok(cluster) = response
                     && cluster.leader != 0
                 {
                     return cluster.leader;
@@ -131,9 +128,9 @@ impl Nodes {
             }
         };
         tokio::select! {
-            leader = asking => Ok(leader),
+            leader = poll_leader => Ok(leader),
             () = tokio::time::sleep(FORMED_WITHIN) => bail!("no leader after {} s; run with --log to see why", FORMED_WITHIN.as_secs()),
-            ended = self.running.ended() => Err(ended),
+            error = self.running.ended() => Err(error),
         }
     }
 
@@ -147,7 +144,7 @@ impl Nodes {
                 for mut process in processes {
                     drop(process._tether.take());
                     if let Err(error) = process.child.wait().await {
-                        tracing::warn!(%error, "a node could not be waited for");
+                        tracing::warn!(%error, "failed to wait for a node process");
                     }
                 }
             }
@@ -156,7 +153,7 @@ impl Nodes {
 }
 
 impl NodeHandle {
-    /// Waits for a node in this process to fail, or for a node process to end before the cluster has formed.
+    /// Waits until the in-process node fails or a node process exits. Used while the cluster is forming.
     async fn ended(&mut self) -> anyhow::Error {
         match self {
             Self::Here { server, .. } => match server.ended().await {
@@ -165,25 +162,25 @@ impl NodeHandle {
             },
             Self::Processes(processes) => {
                 let waits = processes.iter_mut().map(|process| Box::pin(process.child.wait()));
-                let (ended, place, _) = futures::future::select_all(waits).await;
-                let status = ended.map_or_else(|error| error.to_string(), |status| status.to_string());
-                anyhow::anyhow!("node {} ended ({status}); run with --log to see why", place + 1)
+                let (result, index, _) = futures::future::select_all(waits).await;
+                let status = result.map_or_else(|error| error.to_string(), |status| status.to_string());
+                anyhow::anyhow!("node {} exited ({status}); run with --log to see why", index + 1)
             }
         }
     }
 }
 
-/// Lets webhooks be on this machine, unless the configuration says where they may be.
-fn allow_webhooks_here(configuration: &Path) -> anyhow::Result<()> {
-    let text = fs::read_to_string(configuration)?;
+/// Allows webhooks to loopback addresses, unless the configuration already has a `[webhooks]` section.
+fn allow_webhooks_here(config_path: &Path) -> anyhow::Result<()> {
+    let text = fs::read_to_string(config_path)?;
     if !text.contains("[webhooks]") {
-        fs::write(configuration, text + WEBHOOKS_HERE)?;
+        fs::write(config_path, text + WEBHOOKS_HERE)?;
     }
     Ok(())
 }
 
-fn configuration(folder: &Path, number: usize) -> PathBuf {
-    folder.join(format!("node-{number}.toml"))
+fn configuration(dir: &Path, number: usize) -> PathBuf {
+    dir.join(format!("node-{number}.toml"))
 }
 
 async fn here(config: Config) -> anyhow::Result<NodeHandle> {
@@ -195,18 +192,18 @@ async fn here(config: Config) -> anyhow::Result<NodeHandle> {
     Ok(NodeHandle::Here { server, shutdown })
 }
 
-fn process(folder: &Path, number: u16, log: bool) -> anyhow::Result<Process> {
-    let binary = std::env::current_exe().context("cannot find this program")?;
+fn process(dir: &Path, number: u16, log: bool) -> anyhow::Result<Process> {
+    let binary = std::env::current_exe().context("failed to find the current executable")?;
     let mut command = Command::new(binary);
-    command.args(["server", "--until-stdin-closes", "--config"]).arg(configuration(folder, number.into()));
+    command.args(["server", "--until-stdin-closes", "--config"]).arg(configuration(dir, number.into()));
     command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
-    // The terminal's Ctrl-C goes to every process of the group; the nodes are ended by this one, in order.
+    // Ctrl-C goes to the whole foreground group. A separate group lets this process stop the nodes in order.
     command.process_group(0);
     command.stderr(if log { Stdio::inherit() } else { Stdio::null() });
     if log {
         command.env("REVOLVE_LOG", std::env::var("REVOLVE_LOG").unwrap_or_else(|_| "info".to_owned()));
     }
     let mut child = command.spawn().with_context(|| format!("cannot start node {number}"))?;
-    let tether = child.stdin.take();
-    Ok(Process { child, _tether: tether })
+    let stdin = child.stdin.take();
+    Ok(Process { child, _tether: stdin })
 }

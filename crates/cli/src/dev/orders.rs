@@ -18,17 +18,17 @@ pub async fn serve(listener: TcpListener, target_port: u16) {
     while let Ok((stream, _)) = listener.accept().await {
         tokio::spawn(async move {
             if !matches!(timeout(ANSWER_WITHIN, answer(stream, target_port)).await, Ok(Ok(()))) {
-                tracing::debug!("a request to the demo service was not answered");
+                tracing::debug!("the demo service failed to respond to a request");
             }
         });
     }
 }
 
 async fn answer(mut stream: TcpStream, target_port: u16) -> std::io::Result<()> {
-    let (reading, mut writing) = stream.split();
-    let mut reading = BufReader::new(reading.take(REQUEST_BYTES));
+    let (reader, mut writer) = stream.split();
+    let mut reader = BufReader::new(reader.take(REQUEST_BYTES));
     let (mut line, mut user, mut password) = (String::new(), String::new(), String::new());
-    while reading.read_line(&mut line).await? > 2 {
+    while reader.read_line(&mut line).await? > 2 {
         match line.trim_end().split_once(": ") {
             Some(("x-user", value)) => value.clone_into(&mut user),
             Some(("x-password", value)) => value.clone_into(&mut password),
@@ -36,7 +36,7 @@ async fn answer(mut stream: TcpStream, target_port: u16) -> std::io::Result<()> 
         }
         line.clear();
     }
-    // It gives the password away, to show that the gate does not.
+    // The response leaks the password on purpose, to show that the gate redacts it.
     let (status, body) = match Session::open(target_port, &user, &password.as_str().into()).await {
         Ok(_) => {
             let hash = hex::encode(&Sha256::digest(&password)[..4]);
@@ -45,8 +45,9 @@ async fn answer(mut stream: TcpStream, target_port: u16) -> std::io::Result<()> 
         Err(error) => ("401 Unauthorized", format!("{error}\n")),
     };
     let length = body.len();
-    let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
-    writing.write_all(answer.as_bytes()).await?;
-    // Closing with an unread body would reset the connection before the answer is read.
-    tokio::io::copy(&mut reading, &mut tokio::io::sink()).await.map(drop)
+    let response =
+        format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
+    writer.write_all(response.as_bytes()).await?;
+    // Closing with an unread body would reset the connection before the client reads the response.
+    tokio::io::copy(&mut reader, &mut tokio::io::sink()).await.map(drop)
 }

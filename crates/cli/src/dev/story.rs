@@ -41,7 +41,7 @@ pub struct Story {
 }
 
 impl Story {
-    /// A story of these nodes and this target; `kept` says whether their state outlives the run.
+    /// `kept` is whether the nodes' state persists after the run.
     pub const fn new(nodes: Nodes, target: DemoTarget, kept: bool) -> Self {
         Self {
             nodes: Some(nodes),
@@ -59,7 +59,7 @@ impl Story {
         let admin = self.nodes().admin()?;
         self.title()?;
         self.leader =
-            self.nodes.as_mut().context("the nodes run until the story ends")?.formed(&admin).await?;
+            self.nodes.as_mut().context("the nodes run until the demo ends")?.formed(&admin).await?;
         self.line(&format!(
             "cluster formed    {}, leader node-{}",
             nodes_text(self.nodes().count()),
@@ -70,11 +70,11 @@ impl Story {
         }
         self.declare(&admin).await?;
 
-        let (sender, mut deeds) = mpsc::channel(64);
+        let (sender, mut actions) = mpsc::channel(64);
         let token = consumer_token(&admin, CONSUMER).await?;
         let follower = tokio::spawn(consumer::run(self.nodes().client(token)?, self.target.port(), sender));
-        let first = self.first_version(&admin, &mut deeds).await?;
-        self.rotate(&admin, &mut deeds, first).await?;
+        let first = self.first_version(&admin, &mut actions).await?;
+        self.rotate(&admin, &mut actions, first).await?;
         let line = |text: &str| self.line(text);
         lease::live_and_die(&admin, self.target.port(), CONSUMER, CREDENTIAL, line).await?;
         waiting::begin(self.nodes(), &admin).await?;
@@ -84,7 +84,7 @@ impl Story {
             self.line("gate opened       takes a fixed password, and puts in the one that rotates")?;
         }
         self.next_commands(&self.link().await?)?;
-        let result = self.follow(&admin, &mut deeds).await;
+        let result = self.follow(&admin, &mut actions).await;
         follower.abort();
         result
     }
@@ -99,7 +99,7 @@ impl Story {
     }
 
     fn nodes(&self) -> &Nodes {
-        self.nodes.as_ref().expect("the nodes run until the story ends")
+        self.nodes.as_ref().expect("the nodes run until the demo ends")
     }
 
     fn title(&self) -> anyhow::Result<()> {
@@ -110,8 +110,8 @@ impl Story {
 
     /// Declares the demo resources. The target's port and admin password are new in every run.
     async fn declare(&self, admin: &Client) -> anyhow::Result<()> {
-        let known = admin.get_secret(v1::GetSecretRequest { credential: CREDENTIAL.into() }).await;
-        if let Ok(secret) = known {
+        let existing = admin.get_secret(v1::GetSecretRequest { credential: CREDENTIAL.into() }).await;
+        if let Ok(secret) = existing {
             self.target.honour(&secret.username, &secret.password.into());
         }
         let resources = demo_resources(self.target.port(), self.target.admin_password());
@@ -128,7 +128,7 @@ impl Story {
             Ok(_) => {}
             // Below feature level 4 no old server is remembered.
             Err(client::Error::Refused(refused)) if refused.code == "unsupported" => {}
-            Err(error) => return Err(error).context("cannot forget the demo target of the last run"),
+            Err(error) => return Err(error).context("failed to remove the previous run's demo target"),
         }
         self.line(
             "declared          target demo, credential demo (rotates every minute), consumer demo-app",
@@ -136,19 +136,19 @@ impl Story {
         Ok(())
     }
 
-    /// Makes sure that there is a version in use, as there would be in any real system.
+    /// Ensures that a version is active, as it would be in a real system, and returns it.
     async fn first_version(
         &mut self,
         admin: &Client,
-        deeds: &mut mpsc::Receiver<ConsumerAction>,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
     ) -> anyhow::Result<u32> {
         if let Some(current) = current_version(admin).await? {
             return Ok(current);
         }
         let rotation = self.trigger(admin).await?;
-        self.settled(admin, &rotation, deeds, false).await?;
+        self.settled(admin, &rotation, actions, false).await?;
         let first = current_version(admin).await?.context("the first version was not published")?;
-        self.moved(deeds, first).await?;
+        self.moved(actions, first).await?;
         Ok(first)
     }
 
@@ -156,7 +156,7 @@ impl Story {
     async fn rotate(
         &mut self,
         admin: &Client,
-        deeds: &mut mpsc::Receiver<ConsumerAction>,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
         from: u32,
     ) -> anyhow::Result<()> {
         let secret = admin.get_secret(v1::GetSecretRequest { credential: CREDENTIAL.into() }).await?;
@@ -164,18 +164,18 @@ impl Story {
         self.line(&format!("session opened    with v{from} at the demo target; it must be cut"))?;
         let cut = tokio::spawn(session.cut());
         let rotation = self.trigger(admin).await?;
-        self.settled(admin, &rotation, deeds, true).await?;
-        cut.await.context("the session on the old version was not watched to its end")?;
+        self.settled(admin, &rotation, actions, true).await?;
+        cut.await.context("failed to wait for the old version's session to close")?;
         self.line(&format!(
             "session ended     the one opened with v{from}: seen from the application's side"
         ))?;
-        self.acknowledged(deeds, from).await
+        self.acknowledged(actions, from).await
     }
 
     async fn trigger(&self, admin: &Client) -> anyhow::Result<String> {
         match admin.trigger_schedule(v1::TriggerScheduleRequest { name: CREDENTIAL.into() }).await {
             Ok(started) => Ok(started.rotation),
-            // The schedule has just fired by itself: that rotation does as well.
+            // The schedule has just fired on its own, so use that rotation.
             Err(client::Error::Refused(refused)) if refused.code == "rotation_in_flight" => {
                 let open = v1::ListRotationsRequest {
                     credential: CREDENTIAL.into(),
@@ -184,36 +184,36 @@ impl Story {
                     ..Default::default()
                 };
                 let open = admin.rotations(open).await?.rotations;
-                open.into_iter().next().map(|rotation| rotation.id).context("no rotation is under way")
+                open.into_iter().next().map(|rotation| rotation.id).context("no rotation is in progress")
             }
             Err(error) => Err(error).context("cannot start a rotation"),
         }
     }
 
-    /// Waits for a rotation to end. With `aloud`, prints each stage.
+    /// Waits for a rotation to settle. With `print_stages`, prints each stage.
     async fn settled(
         &mut self,
         admin: &Client,
         id: &str,
-        deeds: &mut mpsc::Receiver<ConsumerAction>,
-        aloud: bool,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
+        print_stages: bool,
     ) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + SETTLED_WITHIN;
-        let (mut passed, mut has_moved) = (0, false);
+        let (mut seen_entries, mut has_moved) = (0, false);
         loop {
             let request = v1::GetRotationRequest { id: id.to_owned() };
-            if let Ok(answer) = admin.get_rotation(request).await
-                && let Some(rotation) = answer.rotation
+            if let Ok(response) = admin.get_rotation(request).await
+                && let Some(rotation) = response.rotation
             {
-                for passage in rotation.history.iter().skip(passed).filter(|_| aloud) {
-                    if passage.stage == "drain" && !std::mem::replace(&mut has_moved, true) {
-                        self.moved(deeds, rotation.to_version).await?;
+                for entry in rotation.history.iter().skip(seen_entries).filter(|_| print_stages) {
+                    if entry.stage == "drain" && !std::mem::replace(&mut has_moved, true) {
+                        self.moved(actions, rotation.to_version).await?;
                     }
-                    if let Some(text) = stage_text(&rotation, passage) {
+                    if let Some(text) = stage_text(&rotation, entry) {
                         self.line(&text)?;
                     }
                 }
-                passed = rotation.history.len();
+                seen_entries = rotation.history.len();
                 match rotation.stage.as_str() {
                     "settled" => {
                         self.printed.insert(rotation.id);
@@ -232,47 +232,47 @@ impl Story {
 
     async fn moved(
         &mut self,
-        deeds: &mut mpsc::Receiver<ConsumerAction>,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
         version: u32,
     ) -> anyhow::Result<()> {
-        self.hear(deeds, ConsumerAction::Moved { version }).await?;
+        self.hear(actions, ConsumerAction::Moved { version }).await?;
         self.line(&format!("{CONSUMER:<17} {}", ConsumerAction::Moved { version }))
     }
 
     async fn acknowledged(
         &mut self,
-        deeds: &mut mpsc::Receiver<ConsumerAction>,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
         version: u32,
     ) -> anyhow::Result<()> {
-        self.hear(deeds, ConsumerAction::Dropped { version }).await?;
+        self.hear(actions, ConsumerAction::Dropped { version }).await?;
         self.line(&format!("{CONSUMER:<17} {}", ConsumerAction::Dropped { version }))
     }
 
-    /// Waits until the consumer has done `awaited`, which it may have done already.
+    /// Waits until the consumer reports `expected`, unless it already has.
     async fn hear(
         &mut self,
-        deeds: &mut mpsc::Receiver<ConsumerAction>,
-        awaited: ConsumerAction,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
+        expected: ConsumerAction,
     ) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + SETTLED_WITHIN;
-        while !self.heard.contains(&awaited) {
-            match tokio::time::timeout_at(deadline, deeds.recv()).await {
+        while !self.heard.contains(&expected) {
+            match tokio::time::timeout_at(deadline, actions.recv()).await {
                 Ok(Some(failed @ ConsumerAction::Failed(_))) => {
                     self.line(&format!("{CONSUMER:<17} {failed}"))?
                 }
-                Ok(Some(deed)) => drop(self.heard.insert(deed)),
-                Ok(None) | Err(_) => bail!("{CONSUMER} has not answered: {awaited:?}"),
+                Ok(Some(action)) => drop(self.heard.insert(action)),
+                Ok(None) | Err(_) => bail!("{CONSUMER} did not report {expected:?}"),
             }
         }
         Ok(())
     }
 
-    /// Where the dashboard opens, signed in.
+    /// Returns a one-time sign-in link for the dashboard.
     async fn link(&self) -> anyhow::Result<String> {
         let http = Http::new(None, SETTLED_WITHIN).map_err(|fault| anyhow!("{fault}"))?;
         let addresses = self.nodes().addresses();
         let first = addresses.split(',').next().unwrap_or_default();
-        ui::link(&http, first, &self.nodes().token()?).await?.map_err(|refused| anyhow!("{refused}"))
+        Ok(ui::link(&http, first, &self.nodes().token()?).await?)
     }
 
     fn next_commands(&self, link: &str) -> anyhow::Result<()> {
@@ -297,7 +297,7 @@ impl Story {
                 say("Start with --gate to try a gate, which lets a caller use the login without having it.")?
             }
         }
-        // With one killed already, the next one would take the majority.
+        // If one node is already dead, killing another could lose the majority.
         let alive = (1..).take(self.nodes().count()).filter(|id| self.nodes().pid(*id).is_some()).count();
         if alive > 1 && alive == self.nodes().count() {
             self.kill_hint()?;
@@ -318,11 +318,11 @@ impl Story {
     async fn follow(
         &mut self,
         admin: &Client,
-        deeds: &mut mpsc::Receiver<ConsumerAction>,
+        actions: &mut mpsc::Receiver<ConsumerAction>,
     ) -> anyhow::Result<()> {
         loop {
-            while let Ok(deed) = deeds.try_recv() {
-                self.line(&format!("{CONSUMER:<17} {deed}"))?;
+            while let Ok(action) = actions.try_recv() {
+                self.line(&format!("{CONSUMER:<17} {action}"))?;
             }
             if let Some(gate) = &mut self.gate {
                 gate.check().await?;
@@ -333,8 +333,8 @@ impl Story {
                 limit: 5,
                 ..Default::default()
             };
-            if let Ok(answer) = admin.rotations(recent).await {
-                for rotation in answer.rotations.iter().rev() {
+            if let Ok(response) = admin.rotations(recent).await {
+                for rotation in response.rotations.iter().rev() {
                     let ended = rotation.ended_ms > 0 || rotation.stage == "quarantined";
                     if ended && self.printed.insert(rotation.id.clone()) {
                         self.line(&ended_text(rotation))?;
@@ -359,8 +359,8 @@ impl Story {
 }
 
 pub async fn consumer_token(admin: &Client, consumer: &str) -> anyhow::Result<secrecy::SecretString> {
-    let held = admin.tokens(v1::ListTokensRequest::default()).await?.tokens;
-    let name = format!("{consumer}-{}", held.len() + 1);
+    let tokens = admin.tokens(v1::ListTokensRequest::default()).await?.tokens;
+    let name = format!("{consumer}-{}", tokens.len() + 1);
     let request = v1::IssueTokenRequest {
         name,
         role: "consumer".into(),
@@ -383,8 +383,8 @@ fn nodes_text(count: usize) -> String {
 
 async fn current_version(admin: &Client) -> anyhow::Result<Option<u32>> {
     let kind = v1::ResourceKind::Credential.into();
-    let answer = admin.resource(v1::GetResourceRequest { kind, name: CREDENTIAL.into() }).await?;
-    match answer.resource.and_then(|resource| resource.kind) {
+    let response = admin.resource(v1::GetResourceRequest { kind, name: CREDENTIAL.into() }).await?;
+    match response.resource.and_then(|resource| resource.kind) {
         Some(Kind::Credential(credential)) => {
             Ok(Some(credential.current_version).filter(|version| *version > 0))
         }
@@ -392,18 +392,18 @@ async fn current_version(admin: &Client) -> anyhow::Result<Option<u32>> {
     }
 }
 
-/// What a passage in a rotation's history means to a person, if it is worth a line.
-fn stage_text(rotation: &v1::Rotation, passage: &v1::Passage) -> Option<String> {
+/// Describes an entry of a rotation's history. Returns `None` for entries that are not worth printing.
+fn stage_text(rotation: &v1::Rotation, entry: &v1::Passage) -> Option<String> {
     let (from, to) = (rotation.from_version, rotation.to_version);
-    let done = passage.note.strip_prefix("done: ");
-    match (passage.stage.as_str(), done) {
+    let done = entry.note.strip_prefix("done: ");
+    match (entry.stage.as_str(), done) {
         ("prepare", None) => Some(format!("candidate sealed  v{to}, committed before the target is touched")),
         ("install", Some(_)) => Some(format!("installed         v{to} at the demo target")),
         ("verify", Some(_)) => Some(format!("verified          v{to} logs in")),
         ("publish", Some(_)) => {
             Some(format!("rotated           v{from} → v{to}, credential-rotated sent to consumers"))
         }
-        ("drain", None) => Some(format!("drained           {}", passage.note)),
+        ("drain", None) => Some(format!("drained           {}", entry.note)),
         ("retire", Some(_)) => Some(format!("retired           v{from} at the demo target")),
         ("sever", Some(note)) => Some(format!("severed           {note}")),
         ("prove-refused", Some(note)) if note.contains(": not reached") => {

@@ -1,4 +1,4 @@
-//! The demo target, and a login at it as an application would make one.
+//! The demo target, and a client that logs in to it as an application would.
 
 use anyhow::{Context, bail};
 use provider_demo::Service;
@@ -9,7 +9,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-/// The one user that may change others.
+/// The only user that may modify other users.
 pub const ADMIN: &str = "admin";
 
 /// The demo target: a TCP service in this process that checks credentials and keeps sessions.
@@ -44,20 +44,20 @@ impl DemoTarget {
 pub struct Session(BufReader<TcpStream>);
 
 impl Session {
-    /// Logs in; refused is an error.
+    /// Logs in. Fails if the target refuses the login.
     pub async fn open(port: u16, username: &str, password: &SecretString) -> anyhow::Result<Self> {
         let stream =
-            TcpStream::connect(("127.0.0.1", port)).await.context("the demo target cannot be reached")?;
+            TcpStream::connect(("127.0.0.1", port)).await.context("failed to connect to the demo target")?;
         let mut session = Self(BufReader::new(stream));
         let line = zeroize_line(format!("LOGIN {username} {}\n", password.expose_secret()));
         session.0.write_all(line.expose_secret().as_bytes()).await?;
         match session.answer().await?.as_deref() {
             Some("OK") => Ok(session),
-            _ => bail!("the demo target refuses `{username}`"),
+            _ => bail!("the demo target refused the login of `{username}`"),
         }
     }
 
-    /// Waits until the other side cuts the session.
+    /// Waits until the target closes the session.
     pub async fn cut(mut self) {
         while let Ok(Some(_)) = self.answer().await {}
     }

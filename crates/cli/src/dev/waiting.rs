@@ -1,5 +1,5 @@
-//! Sets up pending work for the demo's dashboard: an access request, and a rotation whose consumer sleeps until its events are
-//! replayed.
+//! Sets up pending work for the demo's dashboard: an access request, and a rotation whose consumer sleeps until its
+//! events are replayed.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ const NAME: &str = "demo-reports";
 /// The credential that signs webhooks.
 const SIGNING: &str = "demo-signing";
 const TARGET: &str = "demo";
-/// Who asks for access.
+/// The user who requests access.
 const PERSON: &str = "sam";
 const DAY_MS: u64 = Span::days(1).0;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -31,7 +31,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// Replayed events arrive just before the consumer learns of the replay.
 const WAKES_WITHIN: Duration = Duration::from_secs(1);
 
-/// With saved state, only restarts the consumer.
+/// Creates the pending work. If it exists in the saved state, only restarts the consumer.
 pub async fn begin(nodes: &Nodes, admin: &Client) -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("cannot open a port for the demo")?;
     let url = format!("http://{}/", listener.local_addr()?);
@@ -41,7 +41,7 @@ pub async fn begin(nodes: &Nodes, admin: &Client) -> anyhow::Result<()> {
 
     let declare = async |resource: v1::Resource| {
         let request = v1::ApplyRequest { resources: vec![resource], ..Default::default() };
-        admin.apply_resources(request).await.context("cannot declare what waits in the demo")
+        admin.apply_resources(request).await.context("failed to declare the demo's pending work")
     };
     let is_new = !exists(admin).await?;
     if is_new {
@@ -51,11 +51,11 @@ pub async fn begin(nodes: &Nodes, admin: &Client) -> anyhow::Result<()> {
             declare(resource).await?;
         }
         trigger(admin).await?;
-        let begun = Instant::now();
+        let started = Instant::now();
         while open_rotations(admin).await? > 0 {
             ensure!(
-                begun.elapsed() < WITHIN,
-                "the first login of {NAME} is not there; run with --log to see why"
+                started.elapsed() < WITHIN,
+                "the first rotation of {NAME} timed out; run with --log to see why"
             );
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -91,7 +91,7 @@ fn credential() -> v1::Credential {
     }
 }
 
-/// Where people change the key that signs what the consumer is sent.
+/// A manual target for the key that signs the consumer's webhooks.
 fn partner() -> v1::Target {
     let params =
         [("assignee", PERSON), ("install", "hand the new key over"), ("retire", "have the old key dropped")];
@@ -137,14 +137,14 @@ fn consumer(url: String) -> v1::Consumer {
 async fn exists(admin: &Client) -> anyhow::Result<bool> {
     let all = v1::ListResourcesRequest { kind: v1::ResourceKind::Consumer.into(), ..Default::default() };
     let all = admin.resources(all).await?.resources;
-    let is_it =
+    let is_demo_consumer =
         |it: &v1::Resource| matches!(&it.kind, Some(v1::resource::Kind::Consumer(row)) if row.name == NAME);
-    Ok(all.iter().any(is_it))
+    Ok(all.iter().any(is_demo_consumer))
 }
 
 async fn trigger(admin: &Client) -> anyhow::Result<()> {
     let request = v1::TriggerScheduleRequest { name: NAME.into() };
-    admin.trigger_schedule(request).await.map(drop).context("cannot start the rotation that waits")
+    admin.trigger_schedule(request).await.map(drop).context("failed to start the pending rotation")
 }
 
 async fn open_rotations(admin: &Client) -> anyhow::Result<usize> {
@@ -153,7 +153,7 @@ async fn open_rotations(admin: &Client) -> anyhow::Result<usize> {
     Ok(admin.rotations(request).await?.rotations.len())
 }
 
-/// Somebody else asks: nobody approves their own request.
+/// Requests access as another user, because users cannot approve their own requests.
 async fn ask(nodes: &Nodes, admin: &Client) -> anyhow::Result<()> {
     let token = v1::IssueTokenRequest {
         name: format!("demo-{PERSON}"),
@@ -170,10 +170,10 @@ async fn ask(nodes: &Nodes, admin: &Client) -> anyhow::Result<()> {
         ticket: "DEMO-1".into(),
         reason: "see why the nightly report is empty".into(),
     };
-    nodes.client(token.into())?.request_grant(request).await.map(drop).context("nobody could ask for access")
+    nodes.client(token.into())?.request_grant(request).await.map(drop).context("failed to request access")
 }
 
-/// Wakes the consumer when somebody has its events posted again.
+/// Wakes the consumer when a user replays its events.
 async fn wake(admin: Client, awake: watch::Sender<bool>) {
     // Start at the last record, and resume after a node fails.
     let mut request = v1::WatchAuditRequest { after_sequence: 0, last: 1, follow: true };
@@ -183,7 +183,7 @@ async fn wake(admin: Client, awake: watch::Sender<bool>) {
                 request = v1::WatchAuditRequest { after_sequence: record.sequence, last: 0, follow: true };
                 if record.action == "consumer.replay" && record.object.ends_with(NAME) {
                     awake.send_replace(true);
-                    // This fails only when the reader is gone.
+                    // This fails only if stdout is closed.
                     drop(say(&format!("              {NAME} woke up: its events were posted again")));
                     return;
                 }
@@ -195,8 +195,8 @@ async fn wake(admin: Client, awake: watch::Sender<bool>) {
 
 async fn answer(listener: TcpListener, mut awake: watch::Receiver<bool>) {
     while let Ok((stream, _)) = listener.accept().await {
-        // A sender that has gone away sends it again.
         let is_awake = matches!(timeout(WAKES_WITHIN, awake.wait_for(|awake| *awake)).await, Ok(Ok(_)));
+        // Errors are ignored, because the sender retries.
         drop(answer_one(stream, is_awake).await);
     }
 }
@@ -217,7 +217,8 @@ async fn answer_one(stream: TcpStream, awake: bool) -> std::io::Result<()> {
         false => ("503 Service Unavailable", "asleep: post its events again to wake it"),
     };
     let length = body.len();
-    let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
-    stream.write_all(answer.as_bytes()).await?;
+    let response =
+        format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
+    stream.write_all(response.as_bytes()).await?;
     stream.flush().await
 }

@@ -1,4 +1,4 @@
-//! Checks of what only the nodes themselves know. A new one is a function and a line.
+//! Checks of state that only the individual nodes know. To add one, write a function and list it in `CHECKS`.
 
 mod restored;
 
@@ -11,14 +11,15 @@ use super::Examination;
 
 /// A follower this many entries behind cannot take over soon.
 const LAG_ENTRIES: u64 = 5_000;
-/// A certificate with less left than this, and than a quarter of its lifetime, was not renewed in time; as the alert has it.
+/// A certificate is overdue for renewal when less than this, and less than a quarter of its lifetime, remains.
+/// The alert uses the same thresholds.
 const CERTIFICATE_LEFT: Span = Span::days(3);
-/// Names shown of a longer list.
+/// How many items of a long list are shown.
 const SHOWN: usize = 5;
 
 type Check = fn(&Examination) -> Vec<Problem>;
 
-/// Every check by its name, which is stable.
+/// All checks with their names. The names are stable.
 pub(super) const CHECKS: &[(&str, Check)] = &[
     ("nodes", nodes),
     ("leader", leader),
@@ -71,9 +72,10 @@ fn problem(
     Problem { severity, what: what.into(), why, next: next.into() }
 }
 
-fn nodes(seen: &Examination) -> Vec<Problem> {
-    let silent = seen.nodes.iter().filter_map(|node| Some((&node.address, node.answer.as_ref().err()?)));
-    silent
+fn nodes(state: &Examination) -> Vec<Problem> {
+    let unreachable_nodes =
+        state.nodes.iter().filter_map(|node| Some((&node.address, node.answer.as_ref().err()?)));
+    unreachable_nodes
         .map(|(address, error)| {
             problem(
                 Severity::Warning,
@@ -85,10 +87,10 @@ fn nodes(seen: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn leader(seen: &Examination) -> Vec<Problem> {
-    let leaders: BTreeSet<u64> = seen.answers().map(|answer| answer.leader).collect();
-    let known = leaders.iter().filter(|leader| **leader != 0).count();
-    match (seen.answers().count(), known) {
+fn leader(state: &Examination) -> Vec<Problem> {
+    let leaders: BTreeSet<u64> = state.answers().map(|view| view.leader).collect();
+    let leader_count = leaders.iter().filter(|leader| **leader != 0).count();
+    match (state.answers().count(), leader_count) {
         (0, _) => vec![problem(
             Severity::Critical,
             "no node answers",
@@ -114,11 +116,11 @@ fn leader(seen: &Examination) -> Vec<Problem> {
     }
 }
 
-fn quorum(seen: &Examination) -> Vec<Problem> {
-    let voters: Vec<_> = seen.members().iter().filter(|member| member.voter).collect();
-    let up = voters.iter().filter(|member| seen.is_up(member)).count();
-    let away = voters.iter().filter(|member| !seen.is_up(member)).map(|member| node(member.id));
-    let away = list(away);
+fn quorum(state: &Examination) -> Vec<Problem> {
+    let voters: Vec<_> = state.members().iter().filter(|member| member.voter).collect();
+    let up = voters.iter().filter(|member| state.is_up(member)).count();
+    let down = voters.iter().filter(|member| !state.is_up(member)).map(|member| node(member.id));
+    let down = list(down);
     if voters.is_empty() || up == voters.len() {
         return Vec::new();
     }
@@ -126,7 +128,7 @@ fn quorum(seen: &Examination) -> Vec<Problem> {
     if up < majority {
         return vec![problem(
             Severity::Critical,
-            format!("{up} of {count} voters are up, and {majority} are needed; away: {away}"),
+            format!("{up} of {count} voters are up, and {majority} are needed; away: {down}"),
             "nothing can be committed",
             "start them or repair the network; do not remove or wipe any node: `revolve help do-not-panic`",
         )];
@@ -134,21 +136,21 @@ fn quorum(seen: &Examination) -> Vec<Problem> {
     let severity = if up == majority { Severity::Critical } else { Severity::Warning };
     vec![problem(
         severity,
-        format!("{up} of {count} voters are up; away: {away}"),
+        format!("{up} of {count} voters are up; away: {down}"),
         if up == majority {
             "the next fault stops the cluster"
         } else {
             "the cluster tolerates fewer failures"
         },
         format!(
-            "start {away} again, or repair its network; replace it only if its machine is permanently lost"
+            "start {down} again, or repair its network; replace it only if its machine is permanently lost"
         ),
     )]
 }
 
-fn learners(seen: &Examination) -> Vec<Problem> {
+fn learners(state: &Examination) -> Vec<Problem> {
     const WHY: &str = "it does not count for the quorum";
-    let learners = seen.members().iter().filter(|member| !member.voter);
+    let learners = state.members().iter().filter(|member| !member.voter);
     learners
         .map(|member| {
             let name = node(member.id);
@@ -161,7 +163,7 @@ fn learners(seen: &Examination) -> Vec<Problem> {
                     next,
                 );
             }
-            if !seen.is_up(member) {
+            if !state.is_up(member) {
                 let what = format!("{name} is a learner and does not answer");
                 return problem(Severity::Warning, what, WHY, "start it, or repair its network");
             }
@@ -180,8 +182,8 @@ fn learners(seen: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn lag(seen: &Examination) -> Vec<Problem> {
-    let lagging = seen.members().iter().filter(|member| member.lag.is_some_and(|lag| lag > LAG_ENTRIES));
+fn lag(state: &Examination) -> Vec<Problem> {
+    let lagging = state.members().iter().filter(|member| member.lag.is_some_and(|lag| lag > LAG_ENTRIES));
     lagging
         .map(|member| {
             problem(
@@ -194,12 +196,11 @@ fn lag(seen: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn readiness(seen: &Examination) -> Vec<Problem> {
-    let unready =
-        seen.answers().flat_map(|answer| answer.unready.iter().map(move |reason| (answer.node, reason)));
+fn readiness(state: &Examination) -> Vec<Problem> {
+    let unready = state.answers().flat_map(|view| view.unready.iter().map(move |reason| (view.node, reason)));
     unready
         .map(|(id, reason)| {
-            let next = if seen.leader().is_some() {
+            let next = if state.leader().is_some() {
                 format!(
                     "read its log; if it waits for an operator: `revolve cluster rejoin {} --reason …`",
                     node(id)
@@ -217,12 +218,12 @@ fn readiness(seen: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn disk(seen: &Examination) -> Vec<Problem> {
-    let full = seen.answers().filter(|answer| answer.disk_full);
-    full.map(|answer| {
+fn disk(state: &Examination) -> Vec<Problem> {
+    let full = state.answers().filter(|view| view.disk_full);
+    full.map(|view| {
         problem(
             Severity::Critical,
-            format!("the disk of {} is full", node(answer.node)),
+            format!("the disk of {} is full", node(view.node)),
             "the node refuses writes and gives up leadership; if most disks are full, the cluster refuses everything",
             "free space on that disk: the node resumes automatically",
         )
@@ -230,16 +231,16 @@ fn disk(seen: &Examination) -> Vec<Problem> {
     .collect()
 }
 
-fn clock(seen: &Examination) -> Vec<Problem> {
-    let off = seen.answers().filter_map(|answer| Some((answer.node, answer.clock_off_ms?)));
-    off.map(|(id, off)| {
-        let direction = if off > 0 { "ahead" } else { "behind" };
+fn clock(state: &Examination) -> Vec<Problem> {
+    let offsets = state.answers().filter_map(|view| Some((view.node, view.clock_off_ms?)));
+    offsets.map(|(id, offset)| {
+        let direction = if offset > 0 { "ahead" } else { "behind" };
         problem(
             Severity::Warning,
             format!(
                 "the wall clock of {} is {} {direction}, and is not followed",
                 node(id),
-                Span(off.unsigned_abs())
+                Span(offset.unsigned_abs())
             ),
             "the node gives up leadership; if most clocks are wrong, schedules follow the last agreed time",
             "correct that machine's clock; if it is already right, restart the nodes one by one",
@@ -248,17 +249,16 @@ fn clock(seen: &Examination) -> Vec<Problem> {
     .collect()
 }
 
-/// Only states at the same entry can be compared. The nodes do so themselves all the time.
-fn digest(seen: &Examination) -> Vec<Problem> {
+/// Compares digests, which is only possible at the same log entry. The nodes also do this continuously.
+fn digest(state: &Examination) -> Vec<Problem> {
     let mut by_entry: BTreeMap<u64, BTreeSet<&str>> = BTreeMap::new();
-    for answer in seen.answers() {
-        by_entry.entry(answer.applied).or_default().insert(&answer.digest);
+    for view in state.answers() {
+        by_entry.entry(view.applied).or_default().insert(&view.digest);
     }
     let differing = by_entry.into_iter().filter(|(_, digests)| digests.len() > 1);
     differing
         .map(|(entry, _)| {
-            let nodes =
-                seen.answers().filter(|answer| answer.applied == entry).map(|answer| node(answer.node));
+            let nodes = state.answers().filter(|view| view.applied == entry).map(|view| node(view.node));
             problem(
                 Severity::Critical,
                 format!("the states of {} differ at entry {entry}", list(nodes)),
@@ -269,9 +269,9 @@ fn digest(seen: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-fn versions(seen: &Examination) -> Vec<Problem> {
+fn versions(state: &Examination) -> Vec<Problem> {
     let versions: BTreeSet<&str> =
-        seen.members().iter().map(|member| member.version.as_str()).filter(|it| !it.is_empty()).collect();
+        state.members().iter().map(|member| member.version.as_str()).filter(|it| !it.is_empty()).collect();
     if versions.len() < 2 {
         return Vec::new();
     }
@@ -283,32 +283,33 @@ fn versions(seen: &Examination) -> Vec<Problem> {
     )]
 }
 
-/// A node renews its certificates by itself; 0 is that of a port that shows none.
-fn certificates(seen: &Examination) -> Vec<Problem> {
-    let Some(status) = &seen.status else { return Vec::new() };
-    let ends = seen.answers().flat_map(|answer| {
-        let ends =
-            [("peer", answer.peer_certificate_expires_ms), ("client", answer.client_certificate_expires_ms)];
-        let quarter = Some(answer.certificate_lifetime_ms / 4).filter(|quarter| *quarter > 0);
-        let least = quarter.map_or(CERTIFICATE_LEFT.0, |quarter| quarter.min(CERTIFICATE_LEFT.0));
-        ends.map(|(port, end)| (answer.node, port, end, status.now_ms.saturating_add(least)))
+/// Nodes renew their certificates automatically. An expiry of 0 means that the port has no certificate.
+fn certificates(state: &Examination) -> Vec<Problem> {
+    let Some(status) = &state.status else { return Vec::new() };
+    let expiries = state.answers().flat_map(|view| {
+        let expiries =
+            [("peer", view.peer_certificate_expires_ms), ("client", view.client_certificate_expires_ms)];
+        let quarter = Some(view.certificate_lifetime_ms / 4).filter(|quarter| *quarter > 0);
+        let margin = quarter.map_or(CERTIFICATE_LEFT.0, |quarter| quarter.min(CERTIFICATE_LEFT.0));
+        expiries.map(|(port, expiry)| (view.node, port, expiry, status.now_ms.saturating_add(margin)))
     });
-    let near = ends.filter(|(_, _, end, least)| *end > 0 && end < least);
-    near.map(|(id, port, end, _)| {
-        let left = Span(end.saturating_sub(status.now_ms));
-        problem(
-            Severity::Warning,
-            format!("the certificate of the {port} port of {} ends in {left}", node(id)),
-            "connections to that port fail once it expires",
-            "the node's log says why renewal fails; you must renew files under `[tls]` yourself",
-        )
-    })
-    .collect()
+    let overdue = expiries.filter(|(_, _, expiry, threshold)| *expiry > 0 && expiry < threshold);
+    overdue
+        .map(|(id, port, expiry, _)| {
+            let remaining = Span(expiry.saturating_sub(status.now_ms));
+            problem(
+                Severity::Warning,
+                format!("the certificate of the {port} port of {} ends in {remaining}", node(id)),
+                "connections to that port fail once it expires",
+                "the node's log says why renewal fails; you must renew files under `[tls]` yourself",
+            )
+        })
+        .collect()
 }
 
-/// While there are two root keys that count, each node must get hold of the newer one.
-fn root_key(seen: &Examination) -> Vec<Problem> {
-    let Some(keys) = &seen.keys else { return Vec::new() };
+/// While two root keys are live, every node must obtain the newer one.
+fn root_key(state: &Examination) -> Vec<Problem> {
+    let Some(keys) = &state.keys else { return Vec::new() };
     let live: Vec<_> = keys.root_keys.iter().filter(|key| key.state != "retired").collect();
     if live.len() < 2 {
         return Vec::new();
@@ -330,22 +331,22 @@ fn root_key(seen: &Examination) -> Vec<Problem> {
         .collect()
 }
 
-/// The cluster does not know certificates that were made from the root key, such as the first admin's.
-fn own_certificate(seen: &Examination) -> Vec<Problem> {
-    let left = seen.own_certificate_left.filter(|left| *left <= caps::ACCESS_ENDS_SOON);
-    let expiring = |left| {
+/// The cluster does not track certificates that were created directly from the root key, such as the first admin's.
+fn own_certificate(state: &Examination) -> Vec<Problem> {
+    let remaining = state.own_certificate_left.filter(|remaining| *remaining <= caps::ACCESS_ENDS_SOON);
+    let expiring = |remaining| {
         problem(
             Severity::Warning,
-            format!("your own certificate expires in {left}"),
+            format!("your own certificate expires in {remaining}"),
             Kind::AccessEnding.impact(),
             "revolve certificate renew",
         )
     };
-    left.map(expiring).into_iter().collect()
+    remaining.map(expiring).into_iter().collect()
 }
 
-fn incomplete_status(seen: &Examination) -> Vec<Problem> {
-    if seen.status.is_none() && seen.leader().is_some() {
+fn incomplete_status(state: &Examination) -> Vec<Problem> {
+    if state.status.is_none() && state.leader().is_some() {
         let why = "rotations, revocations and the other findings were not checked";
         return vec![problem(
             Severity::Warning,
@@ -354,7 +355,7 @@ fn incomplete_status(seen: &Examination) -> Vec<Problem> {
             "revolve status",
         )];
     }
-    let older = seen.status.iter().filter(|it| !it.has_all_findings && Status::from(*it).needs_attention());
+    let older = state.status.iter().filter(|it| !it.has_all_findings && Status::from(*it).needs_attention());
     let why = "Nodes of older versions do not list every finding.";
     older.map(|_| problem(Severity::Warning, "the status needs attention", why, "revolve status")).collect()
 }
@@ -367,7 +368,7 @@ fn node_or_none(id: u64) -> String {
     if id == 0 { "none".to_owned() } else { node(id) }
 }
 
-/// The first few, and how many more there are.
+/// Joins the first few items, followed by a count of the rest.
 fn list<T: ToString>(items: impl Iterator<Item = T>) -> String {
     let all: Vec<String> = items.map(|item| item.to_string()).collect();
     let mut text = all.iter().take(SHOWN).cloned().collect::<Vec<_>>().join(", ");

@@ -1,4 +1,4 @@
-//! Turns the nodes' answers into a report of problems, consequences and next steps. Does no I/O.
+//! Turns the nodes' responses into a report of problems, consequences and next steps. Does no I/O.
 
 mod checks;
 #[cfg(test)]
@@ -16,11 +16,11 @@ use crate::nodes::NodeQuery;
 
 #[derive(Debug, Default)]
 pub struct Examination {
-    /// Every node that was asked.
+    /// Every node that was queried.
     pub nodes: Vec<Node>,
-    /// What needs attention, from the first node that said so.
+    /// The cluster's status, from the first node that returned it.
     pub status: Option<GetStatusResponse>,
-    /// Which keys there are and who holds them, from the same node.
+    /// The keys and the nodes that hold them, from the same node.
     pub keys: Option<GetKeyStatusResponse>,
     pub own_certificate_left: Option<Span>,
 }
@@ -28,14 +28,13 @@ pub struct Examination {
 #[derive(Debug)]
 pub struct Node {
     pub address: String,
-    /// How it sees the cluster, or why it did not say.
-    pub answer: Result<GetClusterResponse, String>,
+    /// The node's view of the cluster.
+    pub answer: Result<GetClusterResponse, client::Error>,
 }
 
 impl From<NodeQuery> for Node {
-    fn from(asked: NodeQuery) -> Self {
-        let answer = asked.answer.map(|answered| answered.cluster).map_err(|error| error.to_string());
-        Self { address: asked.address, answer }
+    fn from(query: NodeQuery) -> Self {
+        Self { address: query.address, answer: query.answer.map(|response| response.cluster) }
     }
 }
 
@@ -44,67 +43,67 @@ impl Examination {
         self.nodes.iter().filter_map(|node| node.answer.as_ref().ok())
     }
 
-    /// The leader that the nodes speak of, when they agree.
+    /// Returns the leader, if all nodes that know one agree.
     fn leader(&self) -> Option<u64> {
-        let mut leaders = self.answers().map(|answer| answer.leader).filter(|leader| *leader != 0);
+        let mut leaders = self.answers().map(|view| view.leader).filter(|leader| *leader != 0);
         let first = leaders.next()?;
         leaders.all(|leader| leader == first).then_some(first)
     }
 
-    /// The members according to the leader, or else to any node that answered.
+    /// Returns the members according to the leader, or else to any node that responded.
     fn members(&self) -> &[Member] {
-        let leader = self.answers().find(|answer| answer.leader == answer.node);
-        leader.or_else(|| self.answers().next()).map_or(&[], |answer| &answer.members)
+        let leader = self.answers().find(|view| view.leader == view.node);
+        leader.or_else(|| self.answers().next()).map_or(&[], |view| &view.members)
     }
 
-    /// Whether a node has answered, or the leader hears it.
+    /// Whether the member responded, or the leader can reach it.
     fn is_up(&self, member: &Member) -> bool {
-        let answers = self.answers().any(|answer| answer.node == member.id);
-        answers || (self.leader().is_some() && member.reachable)
+        let responded = self.answers().any(|view| view.node == member.id);
+        responded || (self.leader().is_some() && member.reachable)
     }
 }
 
 /// Runs all checks and sorts the worst first.
-pub fn examine(seen: &Examination) -> Report {
+pub fn examine(state: &Examination) -> Report {
     let mut findings: Vec<Diagnosis> = checks::CHECKS
         .iter()
-        .flat_map(|(name, check)| check(seen).into_iter().map(|it| it.of(name)))
+        .flat_map(|(name, check)| check(state).into_iter().map(|it| it.of(name)))
         .collect();
-    findings.extend(seen.status.iter().flat_map(|status| &status.findings).map(|it| to_entry(&it.into())));
+    findings.extend(state.status.iter().flat_map(|status| &status.findings).map(|it| to_entry(&it.into())));
     let names: BTreeSet<_> =
         checks::CHECKS.iter().map(|(name, _)| *name).chain(Kind::ALL.map(check_name)).collect();
     findings.sort_by_key(|finding| finding.severity);
     Report {
-        answered: seen.answers().count(),
-        asked: seen.nodes.len(),
-        leader: seen.leader(),
+        answered: state.answers().count(),
+        asked: state.nodes.len(),
+        leader: state.leader(),
         checks: names.into_iter().collect(),
         findings,
     }
 }
 
-/// A finding of the cluster as an entry of the report.
-pub fn to_entry(found: &Finding) -> Diagnosis {
-    let kind = found.kind.parse::<Kind>().ok();
-    let is_grant_review = kind == Some(Kind::ReviewOverdue) && found.object.starts_with("grant/");
+/// Converts a cluster finding to a report entry.
+pub fn to_entry(finding: &Finding) -> Diagnosis {
+    let kind = finding.kind.parse::<Kind>().ok();
+    let is_grant_review = kind == Some(Kind::ReviewOverdue) && finding.object.starts_with("grant/");
     Diagnosis {
-        severity: found.severity,
+        severity: finding.severity,
         check: if is_grant_review {
             check_name(Kind::GrantUnreviewed)
         } else {
             kind.map_or("status", check_name)
         },
-        what: found.text.clone(),
+        what: finding.text.clone(),
         why: kind.map_or("A newer node reports it.", Kind::impact),
-        next: found.next.clone(),
-        kind: Some(found.kind.clone()),
-        cause: Some(found.cause.clone()).filter(|cause| !cause.is_empty()),
-        since: Some(found.since),
-        owners: found.owners.clone(),
+        next: finding.next.clone(),
+        kind: Some(finding.kind.clone()),
+        cause: Some(finding.cause.clone()).filter(|cause| !cause.is_empty()),
+        since: Some(finding.since),
+        owners: finding.owners.clone(),
     }
 }
 
-/// Scripts know some kinds by the name of a check.
+/// Some kinds of finding are reported under a check name, which scripts depend on.
 #[expect(clippy::wildcard_enum_match_arm, reason = "new kinds keep their own name")]
 const fn check_name(kind: Kind) -> &'static str {
     match kind {

@@ -36,7 +36,8 @@ fn node(answer: GetClusterResponse) -> Node {
 }
 
 fn silent(id: u64) -> Node {
-    Node { address: format!("http://node-{id}:7800"), answer: Err("connection refused".into()) }
+    let tried = vec![(format!("node-{id}"), "connection refused".to_owned())];
+    Node { address: format!("http://node-{id}:7800"), answer: Err(client::Error::Unreachable { tried }) }
 }
 
 fn healthy() -> Examination {
@@ -44,20 +45,20 @@ fn healthy() -> Examination {
     Examination { nodes, status: Some(GetStatusResponse::default()), keys: None, own_certificate_left: None }
 }
 
-/// The checks that have found something, with how bad it is.
-fn found(seen: &Examination) -> Vec<(&'static str, Severity)> {
-    let report = examine(seen);
+/// Returns the check name and severity of each finding.
+fn found(state: &Examination) -> Vec<(&'static str, Severity)> {
+    let report = examine(state);
     assert!(
         report.findings.iter().all(|it| !it.why.is_empty() && !it.next.is_empty() && !it.what.is_empty())
     );
     report.findings.iter().map(|finding| (finding.check, finding.severity)).collect()
 }
 
-/// What a healthy cluster becomes when one answer is changed.
+/// Returns the findings for a healthy cluster after changing the first node's response.
 fn with(change: impl FnOnce(&mut GetClusterResponse)) -> Vec<(&'static str, Severity)> {
-    let mut seen = healthy();
-    change(seen.nodes[0].answer.as_mut().unwrap());
-    found(&seen)
+    let mut state = healthy();
+    change(state.nodes[0].answer.as_mut().unwrap());
+    found(&state)
 }
 
 fn with_status(status: GetStatusResponse) -> Vec<(&'static str, Severity)> {
@@ -65,9 +66,9 @@ fn with_status(status: GetStatusResponse) -> Vec<(&'static str, Severity)> {
 }
 
 #[test]
-fn an_own_certificate_that_expires_is_found() {
-    let seen = Examination { own_certificate_left: Some(Span::days(3)), ..healthy() };
-    assert_eq!(found(&seen), [("ending-access", Severity::Warning)]);
+fn reports_expiring_own_certificate() {
+    let state = Examination { own_certificate_left: Some(Span::days(3)), ..healthy() };
+    assert_eq!(found(&state), [("ending-access", Severity::Warning)]);
 }
 
 #[test]
@@ -79,12 +80,16 @@ fn a_healthy_cluster_has_no_findings() {
 }
 
 #[test]
-fn each_thing_that_can_be_wrong_with_a_node_is_found_by_its_check() {
+fn each_node_problem_is_reported_by_its_check() {
     use Severity::{Critical, Notice, Warning};
     assert_eq!(with(|it| it.disk_full = true), [("disk", Critical)]);
     assert_eq!(with(|it| it.clock_off_ms = Some(-60_000)), [("clock", Warning)]);
     assert_eq!(with(|it| it.digest = "bb".into()), [("digest", Critical)]);
-    assert_eq!(with(|it| (it.digest, it.applied) = ("bb".into(), 8)), [], "another entry is another state");
+    assert_eq!(
+        with(|it| (it.digest, it.applied) = ("bb".into(), 8)),
+        [],
+        "digests at different entries may differ"
+    );
     assert_eq!(with(|it| it.unready = vec!["no leader is known".into()]), [("readiness", Warning)]);
     assert_eq!(with(|it| it.members[1].lag = Some(20_000)), [("lag", Warning)]);
     assert_eq!(with(|it| it.members[1].lag = Some(20)), []);
@@ -96,31 +101,32 @@ fn each_thing_that_can_be_wrong_with_a_node_is_found_by_its_check() {
 }
 
 #[test]
-fn one_node_that_is_left_says_that_there_is_no_leader_and_who_is_away() {
+fn last_remaining_node_reports_no_leader_and_the_missing_voters() {
     let mut last = answer(2);
     last.leader = 0;
     last.unready = vec!["no leader is known".into()];
-    let seen = Examination { nodes: vec![silent(1), node(last), silent(3)], ..Examination::default() };
-    let names: Vec<_> = found(&seen).into_iter().map(|(check, _)| check).collect();
+    let state = Examination { nodes: vec![silent(1), node(last), silent(3)], ..Examination::default() };
+    let names: Vec<_> = found(&state).into_iter().map(|(check, _)| check).collect();
     assert_eq!(names, ["leader", "quorum", "nodes", "nodes", "readiness"]);
-    let screen = screen(&examine(&seen));
+    let screen = screen(&examine(&state));
     assert!(screen.contains("1 of 3 voters are up, and 2 are needed; away: node-1, node-3"), "{screen}");
     assert!(!screen.contains("cluster rejoin"), "that is for a node that lost its data: {screen}");
-    assert!(screen.contains("`http://node-3:7800` does not answer: connection refused"), "{screen}");
+    assert!(screen.contains("`http://node-3:7800` does not answer: "), "{screen}");
+    assert!(screen.contains("connection refused"), "{screen}");
     assert!(screen.contains("do not remove or wipe any node") && !screen.contains("replace"), "{screen}");
 
-    let nobody = Examination { nodes: vec![silent(1)], ..Examination::default() };
-    assert_eq!(found(&nobody)[0], ("leader", Severity::Critical));
+    let all_down = Examination { nodes: vec![silent(1)], ..Examination::default() };
+    assert_eq!(found(&all_down)[0], ("leader", Severity::Critical));
 }
 
 #[test]
-fn the_next_fault_is_worse_when_it_would_stop_the_cluster() {
-    let mut seen = healthy();
-    seen.nodes[2] = silent(3);
-    for node in seen.nodes.iter_mut().filter_map(|node| node.answer.as_mut().ok()) {
+fn quorum_is_critical_when_one_more_failure_would_stop_the_cluster() {
+    let mut state = healthy();
+    state.nodes[2] = silent(3);
+    for node in state.nodes.iter_mut().filter_map(|node| node.answer.as_mut().ok()) {
         node.members[2].reachable = false;
     }
-    assert_eq!(found(&seen), [("quorum", Severity::Critical), ("nodes", Severity::Warning)]);
+    assert_eq!(found(&state), [("quorum", Severity::Critical), ("nodes", Severity::Warning)]);
 }
 
 #[test]
@@ -135,16 +141,16 @@ fn findings_keep_their_check_names_and_are_grouped_by_cause() {
     };
     let status =
         GetStatusResponse { findings: vec![finding; 7], has_all_findings: true, ..Default::default() };
-    let seen = Examination { status: Some(status), ..healthy() };
-    assert_eq!(found(&seen), [("quarantined-rotations", Severity::Critical); 7]);
-    let text = screen(&examine(&seen));
+    let state = Examination { status: Some(status), ..healthy() };
+    assert_eq!(found(&state), [("quarantined-rotations", Severity::Critical); 7]);
+    let text = screen(&examine(&state));
     assert!(text.contains("7 rotations have stopped") && text.contains("and 2 more"), "{text}");
     let older = GetStatusResponse { quarantined: vec![Rotation::default()], ..Default::default() };
     assert_eq!(with_status(older), [("status", Severity::Warning)]);
 }
 
 #[test]
-fn a_root_key_that_a_node_lacks_is_found_while_it_is_replaced() {
+fn reports_nodes_without_the_new_root_key() {
     let key = |id: &str, state: &str, holders: &[u64]| RootKey {
         id: id.into(),
         state: state.into(),
@@ -168,16 +174,16 @@ fn a_root_key_that_a_node_lacks_is_found_while_it_is_replaced() {
 fn a_certificate_that_was_not_renewed_is_found() {
     const DAY_MS: u64 = 24 * 3_600 * 1_000;
     let ends_of = |lifetime, peer, client| {
-        let mut seen = healthy();
-        seen.status.as_mut().unwrap().now_ms = 100 * DAY_MS;
-        let first = seen.nodes[0].answer.as_mut().unwrap();
+        let mut state = healthy();
+        state.status.as_mut().unwrap().now_ms = 100 * DAY_MS;
+        let first = state.nodes[0].answer.as_mut().unwrap();
         (first.peer_certificate_expires_ms, first.client_certificate_expires_ms) = (peer, client);
         first.certificate_lifetime_ms = lifetime;
-        found(&seen)
+        found(&state)
     };
     let ends = |peer, client| ends_of(0, peer, client);
     let near = ("certificates", Severity::Warning);
-    assert_eq!(ends(104 * DAY_MS, 0), [], "plain text shows none");
+    assert_eq!(ends(104 * DAY_MS, 0), [], "a plaintext port has no certificate");
     assert_eq!(ends(102 * DAY_MS, 104 * DAY_MS), [near]);
     assert_eq!(ends(102 * DAY_MS, 99 * DAY_MS), [near, near]);
     assert_eq!(ends_of(3 * DAY_MS, 101 * DAY_MS, 101 * DAY_MS), [], "short lifetimes are renewed in time");
@@ -185,7 +191,7 @@ fn a_certificate_that_was_not_renewed_is_found() {
 }
 
 #[test]
-fn what_a_restored_cluster_finds_at_its_targets_is_told_of() {
+fn reports_unexpected_probe_results_after_a_restore() {
     use Severity::{Critical, Warning};
     let odd = |found: &str| OddVersion {
         credential: format!("c-{found}"),
@@ -197,16 +203,16 @@ fn what_a_restored_cluster_finds_at_its_targets_is_told_of() {
     let observing = Some(Restoration { odd, ..Default::default() });
     let findings = with_status(GetStatusResponse { observing, ..Default::default() });
     let logins: Vec<_> =
-        findings.into_iter().filter(|(check, _)| *check == "logins").map(|(_, how)| how).collect();
+        findings.into_iter().filter(|(check, _)| *check == "logins").map(|(_, severity)| severity).collect();
     assert_eq!(logins, [Critical, Warning, Warning]);
 }
 
 #[test]
 fn a_learner_that_never_connected_or_is_down_needs_attention() {
     let report = |learner: Member| {
-        let mut seen = healthy();
-        seen.nodes[0].answer.as_mut().unwrap().members.push(learner);
-        let report = examine(&seen);
+        let mut state = healthy();
+        state.nodes[0].answer.as_mut().unwrap().members.push(learner);
+        let report = examine(&state);
         assert!(report.needs_attention());
         screen(&report)
     };

@@ -1,4 +1,4 @@
-//! `revolve gate check`: what a gate would do with its configuration, without listening.
+//! `revolve gate check`: validates and describes a gate's configuration without opening its listeners.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use crate::{
 };
 
 pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
-    gate::config::find_programs(&config.listeners).map_err(|problem| CommandError::usage(problem, ""))?;
+    gate::config::find_programs(&config.listeners)
+        .map_err(|error| CommandError::usage(error.to_string(), ""))?;
     let client = app.client()?;
     let listeners = || config.listeners.iter().map(|(listener, _)| listener);
     let (mut consumer, mut verified) = (None, BTreeMap::new());
@@ -29,9 +30,9 @@ pub async fn run(app: &App, config: &Config, offline: bool) -> Outcome {
     for (listener, protocol) in &config.listeners {
         let (name, protocol, login, callers) =
             (&listener.name, protocol.name(), login(listener), callers(listener));
-        let place =
+        let endpoint =
             listener.listen.map_or_else(|| "standard input".to_owned(), |address| address.to_string());
-        text.push_str(&format!("{name}: {protocol} on {place}, for {callers}, with {login}\n"));
+        text.push_str(&format!("{name}: {protocol} on {endpoint}, for {callers}, with {login}\n"));
         text.push_str(&format!("  limits: {}\n", describe_limits(listener.limits)));
         let databases = verified.get(name);
         match databases.map(Vec::as_slice) {
@@ -87,7 +88,7 @@ async fn check_with_cluster(app: &App, client: &Client, config: &Config) -> Resu
     if let Some((listener, revocation)) = review.ended_passwords.first_key_value() {
         return Err(CommandError::refused(
             format!("the fixed password of listener `{listener}` was revoked as compromised ({revocation})"),
-            "give the application and the listener's `password.file` a new password",
+            "set a new password in the application and in the listener's `password.file`",
         ));
     }
     if has_passwords && !review.tracks_passwords {
@@ -96,12 +97,13 @@ async fn check_with_cluster(app: &App, client: &Client, config: &Config) -> Resu
     Ok(review.gate)
 }
 
-/// By listener, the databases at which the current login works; none if there is no such login.
+/// Returns, per listener, the databases at which the current login works. The list is empty if the credential has no
+/// active version.
 async fn verify_logins(
     client: &Client,
     config: &Config,
 ) -> Result<BTreeMap<String, Vec<String>>, CommandError> {
-    let verifier = LoginVerifier::load(config).map_err(|problem| CommandError::usage(problem, ""))?;
+    let verifier = LoginVerifier::load(config).map_err(|error| CommandError::usage(error.to_string(), ""))?;
     let (mut databases, mut credentials) = (BTreeMap::new(), BTreeSet::new());
     for (listener, protocol) in &config.listeners {
         if let (Protocol::Postgres(_), Some(credential)) = (protocol, listener.credential()) {

@@ -5,8 +5,9 @@ use std::{
     time::Duration,
 };
 
+use anyhow::ensure;
 use api::document::Span;
-use gate::config::{Config, Drain, KEEP, WrittenListener, parse_address};
+use gate::config::{BoxError, Config, Drain, KEEP, WrittenListener, parse_address};
 use model::caps::INSTANCE_BYTES;
 use serde::Deserialize;
 use serde_json::Value;
@@ -43,41 +44,44 @@ struct Monitoring {
 
 /// Reads the file and fills in the connection settings that `flags` lack. Paths are relative to the file.
 pub fn load(path: &Path, flags: &mut Flags) -> Result<Config, CommandError> {
-    let called = path.display().to_string();
-    let unreadable = |error| CommandError::usage(format!("`{called}` cannot be read: {error}"), "");
+    let file_name = path.display().to_string();
+    let unreadable = |error| CommandError::usage(format!("failed to read `{file_name}`: {error}"), "");
     let text = text::read(path).map_err(unreadable)?;
-    let words = Words { page: PAGE, variant: "word" };
+    let hints = Words { page: PAGE, variant: "word" };
     let ConfigFile { cluster, instance, state, keep, monitoring, drain_min, drain_max, listeners } =
-        parse_one(&text, &called, &words)?;
-    // The programs of MCP listeners may be started in another folder.
+        parse_one(&text, &file_name, &hints)?;
+    // Make the path absolute, because MCP servers may be started in another working directory.
     let path = std::path::absolute(path).map_err(unreadable)?;
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    cluster.fill(flags, folder);
-    let wrong = |problem: String| CommandError::usage(format!("{called}: {problem}"), PAGE);
-    if let Some(field) = find_empty(&parse_one(&text, &called, &words)?, "") {
-        return Err(wrong(format!("`{field}` has no value; write one, or leave the field out")));
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    cluster.fill(flags, dir);
+    let invalid = |problem: String| CommandError::usage(format!("{file_name}: {problem}"), PAGE);
+    if let Some(field) = find_empty(&parse_one(&text, &file_name, &hints)?, "") {
+        return Err(invalid(format!("`{field}` has no value; set one, or omit the field")));
     }
     let instance = instance.map_or_else(host_name, Ok)?;
     if !(1..=INSTANCE_BYTES).contains(&instance.len()) || !instance.chars().all(|c| c.is_ascii_graphic()) {
-        return Err(wrong(format!(
-            "write an `instance` of up to {INSTANCE_BYTES} ASCII characters, without spaces"
+        return Err(invalid(format!(
+            "`instance` must be 1 to {INSTANCE_BYTES} ASCII characters, without spaces"
         )));
     }
     let keep = keep.map_or(KEEP, |span| Duration::from_millis(span.0));
     if keep.is_zero() {
-        return Err(wrong("`keep` is no time at all; leave it out, or write one such as `30d`".to_owned()));
+        return Err(invalid("`keep` must not be zero; omit it, or set a duration such as `30d`".to_owned()));
     }
-    let listeners = WrittenListener::check_all(listeners, folder, &read_secret).map_err(wrong)?;
-    let monitoring =
-        monitoring.map(|it| parse_address("monitoring.listen", &it.listen)).transpose().map_err(wrong)?;
-    let drain = drain(drain_min, drain_max).map_err(wrong)?;
-    Ok(Config { instance, state: folder.join(state), keep, monitoring, drain, listeners })
+    let listeners = WrittenListener::check_all(listeners, dir, &read_secret)
+        .map_err(|error| invalid(error.to_string()))?;
+    let monitoring = monitoring
+        .map(|it| parse_address("monitoring.listen", &it.listen))
+        .transpose()
+        .map_err(|error| invalid(error.to_string()))?;
+    let drain = drain(drain_min, drain_max).map_err(|error| invalid(error.to_string()))?;
+    Ok(Config { instance, state: dir.join(state), keep, monitoring, drain, listeners })
 }
 
-/// The path of the first field without a value, as a template with an unset variable leaves it. It would pass for a field
-/// that is left out, and so lift a limit or turn off TLS.
+/// Returns the path of the first field without a value, such as a template produces for an unset variable. Such a
+/// field would be treated as omitted, which could lift a limit or turn off TLS.
 fn find_empty(value: &Value, path: &str) -> Option<String> {
-    // A server may be given empty arguments, variables and headers, and not every protocol has a user name.
+    // An MCP server may have empty arguments, variables and headers, and not every protocol has a user name.
     let may_be_empty_text =
         [".command[", ".env.", ".headers.", ".password.username"].iter().any(|it| path.contains(it));
     match value {
@@ -99,21 +103,19 @@ fn find_empty(value: &Value, path: &str) -> Option<String> {
     }
 }
 
-fn drain(min: Option<Span>, max: Option<Span>) -> Result<Drain, String> {
+fn drain(min: Option<Span>, max: Option<Span>) -> anyhow::Result<Drain> {
     let (default, duration) = (Drain::default(), |span: Span| Duration::from_millis(span.0));
     let min = min.map_or(default.min, duration);
     let max = max.map_or(default.max.max(min), duration);
-    if min > max {
-        return Err("`drainMin` is longer than `drainMax`".to_owned());
-    }
+    ensure!(min <= max, "`drainMin` is longer than `drainMax`");
     Ok(Drain { min, max })
 }
 
-fn read_secret(path: &Path) -> Result<secrecy::SecretString, String> {
-    settings::read_secret(path).map_err(in_one_line)
+fn read_secret(path: &Path) -> Result<secrecy::SecretString, BoxError> {
+    settings::read_secret(path).map_err(|error| in_one_line(error).into())
 }
 
-/// With its next step.
+/// Formats the error and its next step as one line.
 pub fn in_one_line(error: CommandError) -> String {
     match error {
         CommandError::Said { message, next, .. } if !next.is_empty() => format!("{message}; {next}"),
@@ -150,10 +152,10 @@ listeners:
 ";
 
     fn load_bytes(bytes: impl AsRef<[u8]>) -> Result<Config, CommandError> {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, bytes: &[u8], mode| {
-            fs::write(folder.path().join(name), bytes).unwrap();
-            fs::set_permissions(folder.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
+            fs::write(dir.path().join(name), bytes).unwrap();
+            fs::set_permissions(dir.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
         };
         let pair = || rcgen::generate_simple_self_signed(["gate.example".to_owned()]).unwrap();
         let (own, other) = (pair(), pair());
@@ -163,11 +165,11 @@ listeners:
         write("old.password", "\u{feff}in the code\r\n".as_bytes(), 0o600);
         write("open.password", b"in the code", 0o644);
         write("gate.yaml", bytes.as_ref(), 0o644);
-        load(&folder.path().join("gate.yaml"), &mut Flags::default())
+        load(&dir.path().join("gate.yaml"), &mut Flags::default())
     }
 
     #[test]
-    fn a_file_means_the_same_however_it_was_saved() {
+    fn accepts_bom_crlf_and_utf16() {
         let windows = format!("\u{feff}{}", TEXT.replace('\n', "\r\n"));
         let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [TEXT.as_bytes(), windows.as_bytes(), &utf16] {
@@ -189,7 +191,7 @@ listeners:
     }
 
     #[test]
-    fn empty_values_that_mean_what_they_say_are_accepted() {
+    fn accepts_meaningful_empty_values() {
         let mcp = "mcp: {command: [sh, ''], env: {PAGER: ''}, callers: {origins: []}}";
         let text = format!(
             "{}drainMax: 0s\n",
@@ -204,13 +206,13 @@ listeners:
     }
 
     #[test]
-    fn the_example_is_understood() {
+    fn example_parses() {
         let config = load_bytes(include_str!("../../../../deploy/gate/gate.yaml")).unwrap();
         assert_eq!(config.listeners.len(), 2);
     }
 
     #[test]
-    fn the_listeners_and_policies_of_the_guide_are_understood() {
+    fn listeners_and_policies_in_the_guide_parse() {
         let guide = include_str!("../../../../docs/guides/gate.md");
         let blocks = || guide.split("```yaml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
         let listeners = blocks().filter(|block| block.contains("listeners:")).map(|block| {
@@ -223,16 +225,16 @@ listeners:
     }
 
     #[test]
-    fn what_would_do_harm_or_nothing_is_refused_by_file_listener_and_field() {
+    fn invalid_settings_are_rejected_with_file_listener_and_field() {
         let limits = "limits: {rows: 100, bytes: 10MiB}";
-        for (from, to, said) in [
+        for (from, to, expected) in [
             ("lease:", "leese:", ":11:5: unknown field `leese`; did you mean `lease`?"),
             ("state: state\n", "", "`state` is missing"),
-            ("state: state", "state: state\nkeep: 0s", "`keep` is no time"),
+            ("state: state", "state: state\nkeep: 0s", "`keep` must not be zero"),
             ("state: state", "state: state\ninstance: tür", "`instance`"),
-            ("name: agents", "name: orders", "listener `orders`: another one has this `name`"),
-            ("name: agents", "name: My Agents", "small letters"),
-            ("localhost:5433", "127.0.0.1:5432", "`listen` is that of listener `orders`"),
+            ("name: agents", "name: orders", "listener `orders`: another listener has the same `name`"),
+            ("name: agents", "name: My Agents", "lowercase letters"),
+            ("localhost:5433", "127.0.0.1:5432", "`listen` is already used by listener `orders`"),
             ("localhost:5433", "5433", "write an IP address and a port"),
             ("localhost:5433", "0.0.0.0:5433", "add `tls`, or `insecurePlaintext: true`"),
             ("    listen: localhost:5433\n", "", "`listen` is missing"),
@@ -242,10 +244,10 @@ listeners:
             (
                 "credential: orders-db",
                 "credential: orders-db\n    identities: [a]",
-                "a listener of their own",
+                "`password` cannot be combined with `identities`",
             ),
-            (limits, "credential: orders-db", "keep one of `credential` and `lease`"),
-            ("old.password", "open.password", "everyone on this machine may read it; "),
+            (limits, "credential: orders-db", "set only one of `credential` and `lease`"),
+            ("old.password", "open.password", "is accessible to all users; "),
             ("old.password", "lost.password", "listener `orders`: `password.file`"),
             ("    postgres:\n", "", "exactly one of `postgres`, `http` and `mcp`"),
             ("10MiB", "1.5GB", "`limits.bytes` is `1.5GB`"),
@@ -279,8 +281,8 @@ listeners:
             ("judge: true", "upstream: 'localhost:5433'", "itself"),
         ] {
             assert!(TEXT.contains(from), "{from}");
-            let fault = in_one_line(load_bytes(TEXT.replace(from, to)).unwrap_err());
-            assert!(fault.contains("gate.yaml") && fault.contains(said), "{to}: {fault}");
+            let message = in_one_line(load_bytes(TEXT.replace(from, to)).unwrap_err());
+            assert!(message.contains("gate.yaml") && message.contains(expected), "{to}: {message}");
         }
     }
 }

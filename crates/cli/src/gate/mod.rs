@@ -1,4 +1,4 @@
-//! `revolve gate`: the process around the crate `gate`, with its configuration, its signals and its access to the cluster.
+//! `revolve gate`: runs the `gate` crate as a process, and handles its configuration, signals and cluster access.
 
 mod check;
 pub mod config;
@@ -14,7 +14,7 @@ use clap::Subcommand;
 use futures::{FutureExt as _, future::Fuse};
 use gate::{
     Cause, Gate, GateError,
-    config::{Callers, Config},
+    config::{BoxError, Callers, Config},
     session::Proof,
 };
 use model::refusal::Code;
@@ -32,13 +32,13 @@ use crate::{
     systemd,
 };
 
-/// Let applications and agents use a login that they never see; `revolve help gate` has the configuration
+/// Let applications and agents use a login that they never see; see `revolve help gate` for the configuration
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Args {
     #[command(subcommand)]
     verb: Option<Verb>,
-    /// The configuration of the gate
+    /// The gate's configuration file
     #[arg(long, value_name = "FILE", required = true)]
     config: Option<PathBuf>,
     /// Serve only this MCP listener, on standard input and output
@@ -54,9 +54,9 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Check a configuration, that the cluster accepts the gate, and that its logins work at its callers' databases
+    /// Check the configuration, that the cluster accepts the gate, and that its logins work at the callers' databases
     Check {
-        /// The configuration of the gate
+        /// The gate's configuration file
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
         /// Check only the files
@@ -79,12 +79,12 @@ pub async fn run(flags: &Flags, args: Args) -> Outcome {
     }
     prepare_process()?;
     let (config, app) = read(flags, &args.config.unwrap_or_default())?;
-    // A mistake in the token's file keeps its own exit code.
+    // Create a client early, so that a bad token file keeps its own exit code.
     app.client()?;
     let (app, state, stop) = (Arc::new(app), config.state.clone(), CancellationToken::new());
     let options = {
         let app = Arc::clone(&app);
-        move || app.options(&app.settings.addresses).map_err(in_one_line)
+        move || app.options(&app.settings.addresses).map_err(|error| BoxError::from(in_one_line(error)))
     };
     let signals = Signals::listen()?;
     let (gate, proof) = match &args.stdio {
@@ -101,21 +101,21 @@ pub async fn run(flags: &Flags, args: Args) -> Outcome {
             None => gate.run(stop.clone()).await,
         }
     };
-    let attending = async {
-        let announcing = async {
+    let background = async {
+        let notify_ready = async {
             gate.ready().await;
-            systemd::ready("letting callers in");
+            systemd::ready("accepting connections");
         };
         tokio::join!(
             signals.obey(&gate, &stop, drains),
-            announcing,
+            notify_ready,
             systemd::feed_watchdog(),
             keep_access(&app, &state)
         );
     };
     tokio::select! {
         served = serving => served.map(|()| Exit::Done).map_err(explain),
-        () = attending => Ok(Exit::Done),
+        () = background => Ok(Exit::Done),
     }
 }
 
@@ -129,18 +129,19 @@ fn read(flags: &Flags, path: &Path) -> Result<(Config, App), CommandError> {
 
 /// Keeps logins out of core dumps and away from other processes of the same user. Each connection needs two descriptors.
 fn prepare_process() -> anyhow::Result<()> {
-    setrlimit(Resource::RLIMIT_CORE, 0, 0).context("core dumps cannot be switched off")?;
+    setrlimit(Resource::RLIMIT_CORE, 0, 0).context("failed to disable core dumps")?;
     #[cfg(target_os = "linux")]
-    nix::sys::prctl::set_dumpable(false).context("the memory of the gate cannot be closed to others")?;
+    nix::sys::prctl::set_dumpable(false)
+        .context("failed to protect the gate's memory from other processes")?;
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
-        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
+        .and_then(|(_, hard_limit)| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit));
     if let Err(error) = raised {
-        tracing::warn!(%error, "the limit of open files cannot be raised");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
     Ok(())
 }
 
-/// What the caller on standard input shows. It needs no password, because it can read the configuration.
+/// Returns the proof for the caller on stdin. No password is required, because that caller can read the configuration.
 fn proof(config: &Config, listener: &str, file: Option<&Path>) -> Result<Proof, CommandError> {
     let has_password = |(it, _): &(gate::config::Listener, _)| {
         it.name == listener && matches!(it.callers, Callers::Password { .. })
@@ -149,11 +150,14 @@ fn proof(config: &Config, listener: &str, file: Option<&Path>) -> Result<Proof, 
         return Ok(Proof::Password);
     }
     let Some(file) = file else {
-        return Err(CommandError::usage("`--stdio` needs the caller's token", "name its file in `--proof`"));
+        return Err(CommandError::usage(
+            "`--stdio` needs the caller's token",
+            "pass its file with `--proof`",
+        ));
     };
-    // Kubernetes lets everyone in the pod read it.
+    // The file's mode is not checked, because Kubernetes makes it readable by everyone in the pod.
     let token = server::text::read(file)
-        .map_err(|error| CommandError::usage(format!("`{}` cannot be read: {error}", file.display()), ""))?;
+        .map_err(|error| CommandError::usage(format!("failed to read `{}`: {error}", file.display()), ""))?;
     Ok(Proof::Token(token.trim().into()))
 }
 
@@ -169,14 +173,17 @@ fn explain(error: GateError) -> CommandError {
             };
             CommandError::Said { exit, message: refusal.message, next: refusal.remedy }
         }
-        GateError::Listen { ref source, .. } => {
-            CommandError::failed(format!("{error}: {source}"), "stop what listens there, or change `listen`")
-        }
+        GateError::Listen { ref source, .. } => CommandError::failed(
+            format!("{error}: {source}"),
+            "stop the process that uses the address, or change `listen`",
+        ),
         GateError::State { ref source, .. } => CommandError::failed(
             format!("{error}: {source}"),
-            "name a folder in `state` that this user may write",
+            "set `state` to a directory that this user can write to",
         ),
-        GateError::Broken(_) => CommandError::failed(error.to_string(), "read the log, and start it again"),
+        GateError::Broken(_) => {
+            CommandError::failed(error.to_string(), "check the log, and restart the gate")
+        }
     }
 }
 
@@ -201,7 +208,7 @@ impl Signals {
         })
     }
 
-    /// Runs until dropped. If the gate `drains`, the first SIGTERM lets it serve for its drain time.
+    /// Handles signals until dropped. If `drains` is set, the gate keeps serving for its drain time after the first SIGTERM.
     async fn obey(mut self, gate: &Gate, stop: &CancellationToken, mut drains: bool) {
         let mut draining = pin!(Fuse::terminated());
         loop {
@@ -217,7 +224,7 @@ impl Signals {
                 _ = self.interrupt.recv() => {}
                 _ = self.hangup.recv() => {
                     gate.reload();
-                    tracing::info!("the token and the certificates were read again; other changes need a restart");
+                    tracing::info!("reloaded the token and the certificates; other changes need a restart");
                     continue;
                 }
             }

@@ -1,4 +1,4 @@
-//! Gathers the evidence of one identity from the cluster, and lays it out.
+//! Collects the audit evidence for one identity from the cluster, and renders it.
 
 use anyhow::Context as _;
 use api::{
@@ -50,8 +50,8 @@ pub async fn gather(client: &Client, name: &str, from: Time, now: Time) -> Resul
     add_receipts(client, &mut evidence).await?;
     let request = v1::WatchAuditRequest { after_sequence: 0, last: 0, follow: false };
     let mut stream = client.watch_audit(request).await?;
-    while let Some(answer) = stream.message().await.map_err(|status| client::Error::of_stream(&status))? {
-        let record = answer.record.filter(|it| evidence.covers(Time(it.at_ms), &it.actor, &it.object));
+    while let Some(response) = stream.message().await.map_err(|status| client::Error::of_stream(&status))? {
+        let record = response.record.filter(|it| evidence.covers(Time(it.at_ms), &it.actor, &it.object));
         evidence.records.extend(record.as_ref().map(AuditRecord::from));
     }
     Ok(evidence)
@@ -66,16 +66,16 @@ async fn add_receipts(client: &Client, evidence: &mut Evidence) -> Result<(), Co
     };
     loop {
         let page = match client.list_task_receipts(request.clone()).await {
-            // A node says nothing more of a call that it does not know.
+            // A node returns an empty message for a call that it does not implement.
             Err(client::Error::Failed { message }) if message.is_empty() => {
-                complain("the evidence has no receipts: this node runs an older program");
+                complain("the evidence has no receipts: this node runs an older version");
                 return Ok(());
             }
             page => page?,
         };
         evidence.receipts_forgotten_until = Timestamp(page.forgotten_until_ms);
         for receipt in page.receipts {
-            evidence.add_receipt(receipt.jws).context("a receipt cannot be read")?;
+            evidence.add_receipt(receipt.jws).context("failed to parse a receipt")?;
         }
         if page.next_page_token.is_empty() {
             return Ok(());
@@ -105,7 +105,7 @@ impl Screen for Evidence {
             "May lease",
             self.templates.iter().map(|it| format!("{}: {}", it.metadata.name, it.summary.about)),
         );
-        for (head, table) in [
+        for (heading, table) in [
             ("Rotations", output.table(&self.rotations)),
             ("Revocations", output.table(&self.revocations)),
             ("Leases", output.table(&self.leases)),
@@ -114,7 +114,7 @@ impl Screen for Evidence {
             ("Audit log", output.table(&self.records)),
         ] {
             text.push_str(&format!(
-                "\n## {head}\n\n{}",
+                "\n## {heading}\n\n{}",
                 if table.lines().count() > 1 { table } else { "none\n".to_owned() }
             ));
         }
@@ -127,8 +127,8 @@ impl Screen for Evidence {
     }
 }
 
-fn section(text: &mut String, head: &str, lines: impl Iterator<Item = String>) {
+fn section(text: &mut String, heading: &str, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.map(|line| format!("- {line}\n")).collect();
     let body = if lines.is_empty() { "none\n".to_owned() } else { lines.concat() };
-    text.push_str(&format!("\n## {head}\n\n{body}"));
+    text.push_str(&format!("\n## {heading}\n\n{body}"));
 }

@@ -1,4 +1,4 @@
-//! The measure of legacy keys.
+//! The compliance measure for legacy keys.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use server::evidence::legacy::{describe, is_legacy};
 use super::measures::Measure;
 use crate::{command::list, exit::CommandError};
 
-/// Most keys that a measure describes.
+/// Maximum number of keys that the measure describes.
 const DESCRIBED: usize = 20;
 
 /// The names of the credentials that have a schedule.
@@ -28,9 +28,9 @@ pub(super) fn measure(
 ) -> Measure {
     let keys = credentials.iter().filter(|it| is_legacy(it, scheduled));
     let mut keys: Vec<_> = keys.map(|key| describe(key, findings)).collect();
-    keys.sort_by_key(|(is_in_order, _)| *is_in_order);
-    let wanting = keys.iter().filter(|(is_in_order, _)| !is_in_order).count();
-    let mut lines = vec![format!("{} legacy keys, {wanting} out of order", keys.len())];
+    keys.sort_by_key(|(is_compliant, _)| *is_compliant);
+    let noncompliant = keys.iter().filter(|(is_compliant, _)| !is_compliant).count();
+    let mut lines = vec![format!("{} legacy keys, {noncompliant} out of order", keys.len())];
     lines.extend(keys.into_iter().take(DESCRIBED).map(|(_, text)| text));
-    Measure { good: wanting == 0, found: lines.join(". "), evidence: "revolve credential list -o json" }
+    Measure { good: noncompliant == 0, found: lines.join(". "), evidence: "revolve credential list -o json" }
 }

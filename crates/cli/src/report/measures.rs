@@ -1,4 +1,4 @@
-//! What is measured of the estate. Each measure names the command that shows what it rests on.
+//! Compliance measures over the cluster's resources. Each names the command that shows the underlying data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +15,13 @@ use api::resource::Kind;
 const LOOKED_AT: u32 = 1_000;
 const MONTH: Span = Span::days(30);
 
-/// What was found, in a sentence.
+/// The result of one compliance measure.
 #[derive(Clone, Debug, Serialize)]
 pub struct Measure {
-    /// Whether nothing is out of order.
+    /// Whether the measure passes.
     pub good: bool,
     pub found: String,
-    /// The command that shows it.
+    /// The command that shows the underlying data.
     pub evidence: &'static str,
 }
 
@@ -46,7 +46,7 @@ pub const NAMES: [&str; 17] = [
     "unused",
 ];
 
-/// Everything that is declared, and what was found.
+/// The resources, findings and history that the measures are computed from.
 #[derive(Default)]
 struct Inventory {
     identities: Vec<v1::Identity>,
@@ -79,7 +79,7 @@ pub async fn of(client: &Client, now: Time) -> Result<BTreeMap<&'static str, Mea
     let consumer = |it| if let Wire::Consumer(it) = it { Some(it) } else { None };
     let grants = v1::ListGrantsRequest { limit: LOOKED_AT, ..Default::default() };
     let leases = v1::ListLeasesRequest { limit: LOOKED_AT, ..Default::default() };
-    let estate = Inventory {
+    let inventory = Inventory {
         identities: listed(Kind::Identity).await?.filter_map(identity).collect(),
         credentials: listed(Kind::Credential).await?.filter_map(credential).collect(),
         scheduled: legacy::scheduled(client).await?,
@@ -98,7 +98,7 @@ pub async fn of(client: &Client, now: Time) -> Result<BTreeMap<&'static str, Mea
         audit: client.verify_audit(v1::VerifyAuditRequest {}).await?,
         now,
     };
-    Ok(estate.measures())
+    Ok(inventory.measures())
 }
 
 impl Inventory {
@@ -144,11 +144,11 @@ impl Inventory {
             ("environments", {
                 let environments: BTreeSet<_> =
                     self.identities.iter().map(|it| it.environment.to_lowercase()).collect();
-                let mut places: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+                let mut by_workload: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
                 for it in &self.identities {
-                    places.entry(&it.workload).or_default().insert(it.environment.to_lowercase());
+                    by_workload.entry(&it.workload).or_default().insert(it.environment.to_lowercase());
                 }
-                let spread = places.values().filter(|its| its.len() > 1).count();
+                let spread = by_workload.values().filter(|environments| environments.len() > 1).count();
                 let mixed = self.count(&["environments-mixed"]);
                 let found = format!(
                     "each identity belongs to one of {} environments; {mixed} consumers read logins of several, and {spread} workloads \
@@ -184,15 +184,16 @@ impl Inventory {
             ),
             ("breakglass", self.breakglass()),
             ("anomalies", {
-                let odd = self.count(&[
+                let anomalies = self.count(&[
                     "credential-reused",
                     "lease-off-schedule",
                     "lease-burst",
                     "use-off-hours",
                     "use-unusual",
                 ]);
-                let found = format!("{odd} times a login was used twice, at the wrong time or too often");
-                measure(odd == 0, found, "revolve finding list")
+                let found =
+                    format!("{anomalies} times a login was used twice, at the wrong time or too often");
+                measure(anomalies == 0, found, "revolve finding list")
             }),
         ]
     }
@@ -265,12 +266,12 @@ mod tests {
 
     use super::*;
 
-    fn names(estate: &Inventory, good: bool) -> Vec<&'static str> {
-        estate.measures().into_iter().filter(|(_, it)| it.good == good).map(|(name, _)| name).collect()
+    fn names(inventory: &Inventory, good: bool) -> Vec<&'static str> {
+        inventory.measures().into_iter().filter(|(_, it)| it.good == good).map(|(name, _)| name).collect()
     }
 
     #[test]
-    fn every_measure_can_fail_and_can_hold() {
+    fn every_measure_can_pass_and_fail() {
         let audit = v1::VerifyAuditResponse { intact: true, ..Default::default() };
         assert_eq!(names(&Inventory { policies: 1, leases: 1, audit, ..Inventory::default() }, true), NAMES);
         let finding = |kind: finding::Kind| v1::Finding { kind: kind.to_string(), ..Default::default() };

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::output::{Output, Screen};
 use measures::Measure;
 
-/// Frameworks, their controls, and what is measured for each.
+/// Frameworks, their controls, and the measures for each control.
 const CONTROLS: &str = include_str!("controls.toml");
 
 #[derive(Debug, Deserialize)]
@@ -35,7 +35,7 @@ struct Control {
     measures: Vec<String>,
 }
 
-/// What is measured, by the controls of frameworks.
+/// Measures grouped by framework and control.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Controls {
@@ -53,7 +53,7 @@ pub struct ControlResult {
 struct MeasuredControl {
     id: String,
     title: String,
-    /// Whether nothing is out of order in any of them
+    /// Whether all of its measures pass.
     good: bool,
     measures: BTreeMap<String, Measure>,
 }
@@ -61,11 +61,11 @@ struct MeasuredControl {
 pub const FRAMEWORKS: [&str; 4] = ["owasp-nhi-2025", "nist-csf-2.0", "nist-sp-800-207", "owasp-agentic-2026"];
 
 fn book() -> Book {
-    toml::from_str(CONTROLS).expect("a test reads it")
+    toml::from_str(CONTROLS).expect("the embedded controls.toml is valid")
 }
 
 impl Controls {
-    /// The measures under the controls that ask for them.
+    /// Groups `measures` by control, for the framework `only` or for all.
     pub fn new(only: Option<&str>, measures: &BTreeMap<&'static str, Measure>) -> Self {
         let chosen = book().framework.into_iter().filter(|it| only.is_none_or(|only| only == it.id));
         let control = |control: Control| {
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_control_has_measures_that_there_are() {
+    fn every_control_refers_to_known_measures() {
         let known = measures::NAMES;
         assert_eq!(book().framework.iter().map(|it| it.id.clone()).collect::<Vec<_>>(), FRAMEWORKS);
         for framework in book().framework {

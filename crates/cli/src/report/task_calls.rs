@@ -1,4 +1,4 @@
-//! What a task has asked at gates, for people.
+//! Renders a task's calls through gates as text.
 
 use model::time::Time;
 use server::evidence::task_calls::{CallGroup, GateCalls, TaskCalls};
@@ -16,17 +16,17 @@ impl Screen for TaskCalls {
 
 impl Screen for GateCalls {
     fn screen(&self, output: &Output) -> String {
-        let all = &self.totals;
-        if all.calls() == 0 {
+        let totals = &self.totals;
+        if totals.calls() == 0 {
             return "No call at a gate is on record.\n".to_owned();
         }
         let counts = [
-            (all.done, "done"),
-            (all.failed, "failed"),
-            (all.refused, "refused"),
-            (all.cut, "cut"),
-            (all.passed, "passed unjudged"),
-            (all.approved, "approved by a person"),
+            (totals.done, "done"),
+            (totals.failed, "failed"),
+            (totals.refused, "refused"),
+            (totals.cut, "cut"),
+            (totals.passed, "passed unjudged"),
+            (totals.approved, "approved by a person"),
         ];
         let counts: Vec<String> = counts
             .iter()
@@ -34,7 +34,7 @@ impl Screen for GateCalls {
             .map(|(count, word)| format!("{count} {word}"))
             .collect();
         let mut text =
-            format!("Calls at gates: {}; {} rows, {} bytes\n", counts.join(", "), all.rows, all.bytes);
+            format!("Calls at gates: {}; {} rows, {} bytes\n", counts.join(", "), totals.rows, totals.bytes);
         output.table(&self.requests).lines().for_each(|line| text.push_str(&format!("  {line}\n")));
         if self.unlisted > 0 {
             text.push_str(&format!(
@@ -92,7 +92,7 @@ mod tests {
     use crate::output::Format;
 
     #[test]
-    fn what_a_caller_wrote_stays_text() {
+    fn caller_supplied_text_is_escaped() {
         let text = || "a\nb\u{1b}[2K\u{202e}".to_owned();
         let group = v1::CallGroup { what: text(), reason: text(), count: 1, ..Default::default() };
         let calls = TaskCalls::from(v1::GetTaskCallsResponse {

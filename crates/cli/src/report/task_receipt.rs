@@ -1,4 +1,4 @@
-//! The receipt of a task, for people.
+//! Renders a task receipt as text.
 
 use api::document::Date;
 use model::{
@@ -13,7 +13,7 @@ use server::evidence::task_receipt::{
 
 use crate::output::{Cell, Output, Screen, Show, in_line, when};
 
-/// Granted beside used.
+/// A table row that compares a granted right with its use.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct RightUse {
     right: String,
@@ -27,15 +27,15 @@ impl Screen for TaskReceipt {
         text.line(&format!("Task {} of {}: {}", self.task, self.identity, self.verdict()));
         self.gaps.iter().for_each(|gap| text.line(&format!("  - {gap}")));
         text.line("");
-        // In full, because `--started` takes it.
+        // Print the full timestamp, because `--started` accepts it.
         text.field("started", &Time(self.started.0).to_string());
         text.field("ended", &self.ended.map_or_else(|| "not yet".to_owned(), instant));
         text.field("as of", &instant(self.made));
-        let namers = if self.logins.is_empty() { "calls" } else { "leases" };
+        let sources = if self.logins.is_empty() { "calls" } else { "leases" };
         match (self.declared, &self.origin) {
             (true, Some(origin)) => text.origin("declared by", origin, "its declaration"),
             (true, None) => text.field("declared by", "not on record"),
-            (false, _) => text.field("declared", &format!("no: {namers} only name it, and more may follow")),
+            (false, _) => text.field("declared", &format!("no: {sources} only name it, and more may follow")),
         }
         text.field("for", self.on_behalf_of.as_deref().unwrap_or_default());
         text.field("steps", &self.steps.join(", "));
@@ -83,7 +83,7 @@ impl Show for RightUse {
     }
 }
 
-/// Lines in which what users wrote cannot begin another.
+/// A text buffer that escapes each line, so that user-supplied text cannot forge another line.
 #[derive(Default)]
 struct Text(String);
 
@@ -93,19 +93,19 @@ impl Text {
         self.0.push('\n');
     }
 
-    /// Leaves out what is empty.
+    /// Skips the field if `value` is empty.
     fn field(&mut self, name: &str, value: &str) {
         if !value.is_empty() {
             self.line(&format!("  {name:<13}{value}"));
         }
     }
 
-    fn origin(&mut self, name: &str, origin: &ReceiptOrigin, decided: &str) {
+    fn origin(&mut self, name: &str, origin: &ReceiptOrigin, decision: &str) {
         self.field(name, &origin.by);
         self.field("proof", &origin.proof);
         self.field("claims", &pairs(&origin.claims));
         let policies = origin.policies.join(", ");
-        let none = format!("none decided on {decided}");
+        let none = format!("none decided on {decision}");
         self.field("policies", if policies.is_empty() { &none } else { &policies });
     }
 
@@ -132,7 +132,7 @@ impl Text {
         let ended = login.ended.zip(login.end_reason.as_ref());
         self.field(
             "ended",
-            &ended.map_or_else(|| "not yet".to_owned(), |(at, why)| format!("{}, {why}", instant(at))),
+            &ended.map_or_else(|| "not yet".to_owned(), |(at, reason)| format!("{}, {reason}", instant(at))),
         );
         let tried = login.tried.map(instant).unwrap_or_default();
         for place in &login.places {
@@ -168,22 +168,22 @@ fn rights(granted: &[ReceiptRight], usage: &ReceiptUsage) -> Vec<RightUse> {
         granted,
         used,
     };
-    let idle = match usage.coverage {
+    let unused_text = match usage.coverage {
         ReceiptCoverage::Unmeasured => "not measured",
         ReceiptCoverage::Partial => "not seen",
         ReceiptCoverage::Whole => "no",
     };
-    let own = granted.iter().map(|right| {
+    let granted_rows = granted.iter().map(|right| {
         let uses = usage.used.iter().filter(|it| covers(right, &it.right));
         let count = uses.map(|it| it.count).reduce(u64::saturating_add);
-        row(right, "yes", count.map_or_else(|| idle.to_owned(), times))
+        row(right, "yes", count.map_or_else(|| unused_text.to_owned(), times))
     });
-    let others = usage.used.iter().filter(|it| !granted.contains(&it.right)).map(|it| {
+    let other_rows = usage.used.iter().filter(|it| !granted.contains(&it.right)).map(|it| {
         let is_covered = granted.iter().any(|right| covers(right, &it.right));
         row(&it.right, if is_covered { "as part of the above" } else { "not listed" }, times(it.count))
     });
     let refused = |it: &ReceiptCount| row(&it.right, "no", format!("refused {}", times(it.count)));
-    own.chain(others).chain(usage.refused.iter().map(refused)).collect()
+    granted_rows.chain(other_rows).chain(usage.refused.iter().map(refused)).collect()
 }
 
 fn covers(granted: &ReceiptRight, used: &ReceiptRight) -> bool {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_workload_wrote_begins_no_line() {
+    fn workload_supplied_text_cannot_forge_a_line() {
         let mut text = Text::default();
         text.field("steps", "a\n  place        db: refused\u{1b}[2K");
         assert_eq!(text.0, "  steps        a\\n  place        db: refused\\u{1b}[2K\n");

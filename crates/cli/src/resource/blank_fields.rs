@@ -1,5 +1,5 @@
-//! Finds YAML fields that have no value, such as `atOnce:`. Serde reads them as omitted, so a template variable that expanded to
-//! nothing would silently lift a limit.
+//! Finds YAML fields that have no value, such as `atOnce:`. Serde treats them as omitted, so a template variable that
+//! expanded to nothing would silently lift a limit.
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
@@ -11,7 +11,7 @@ const UNCHECKED: [&str; 2] = ["metadata", "status"];
 /// A collection that is being read.
 enum Collection {
     List,
-    /// With the field whose value comes next.
+    /// Holds the field whose value comes next, once its key has been read.
     Map(Option<Field>),
 }
 
@@ -23,10 +23,7 @@ struct Field {
 /// Refuses the first field without a value. Call it after parsing, which reports syntax errors.
 pub fn refuse_blank_fields(text: &str, file: &str) -> Result<(), CommandError> {
     let Some(Field { name, line }) = first_blank_field(text) else { return Ok(()) };
-    Err(CommandError::usage(
-        format!("{file}:{line}: `{name}` has no value"),
-        "give it one, or remove the field",
-    ))
+    Err(CommandError::usage(format!("{file}:{line}: `{name}` has no value"), "set one, or remove the field"))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is open")]

@@ -7,18 +7,18 @@ use serde_saphyr::{Spanned, budget::BudgetBreach};
 use super::{DECLARED, blank_fields::refuse_blank_fields};
 use crate::exit::CommandError;
 
-/// Most YAML nodes of a declared resource on average, with the `status` that is read over.
+/// Average budget of YAML nodes per resource, including its `status`, which is parsed but ignored.
 const NODES: usize = 400;
-/// How alike a word must be to be suggested, from 0 to 1.
+/// Minimum similarity, from 0 to 1, for a word to be suggested.
 const LIKENESS: f32 = 0.6;
-const QUOTE: &str = "put quotes around a text with a placeholder, as in \"{{password}}\"";
+const QUOTE: &str = "put quotes around a string that contains a placeholder, as in \"{{password}}\"";
 
-/// A declared resource whose name knows its line.
+/// A declared resource whose name carries its source location.
 pub type Document = Declaration<Spanned<String>>;
 
-/// What messages about a file say of it.
+/// The parts of error messages that depend on the type of file.
 pub struct Words {
-    /// Where to read on.
+    /// The hint that points to the manual.
     pub page: &'static str,
     /// The noun for an enum variant in messages.
     pub variant: &'static str,
@@ -31,36 +31,36 @@ pub fn parse(text: &str, file: &str) -> Result<Vec<Document>, CommandError> {
     parse_at_most(DECLARED, text, file)
 }
 
-pub fn parse_one<T: DeserializeOwned>(text: &str, file: &str, words: &Words) -> Result<T, CommandError> {
+pub fn parse_one<T: DeserializeOwned>(text: &str, file: &str, hints: &Words) -> Result<T, CommandError> {
     let options = serde_saphyr::options! { with_snippet: false };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| explain(&error, text, file, 1, words))
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| explain(&error, text, file, 1, hints))
 }
 
-fn parse_at_most(most: usize, text: &str, file: &str) -> Result<Vec<Document>, CommandError> {
-    // Without snippets: a line of the file may hold what should have been a reference to a secret.
-    let nodes = most * NODES;
-    // A separator at the end begins one more, which is empty.
-    let budget = serde_saphyr::budget! { max_documents: most + 1, max_nodes: nodes, max_events: 2 * nodes };
+fn parse_at_most(max: usize, text: &str, file: &str) -> Result<Vec<Document>, CommandError> {
+    // Disable snippets, because a line may contain a literal secret where a reference was expected.
+    let nodes = max * NODES;
+    // A trailing separator starts one more, empty document.
+    let budget = serde_saphyr::budget! { max_documents: max + 1, max_nodes: nodes, max_events: 2 * nodes };
     let options = serde_saphyr::options! { with_snippet: false, budget: budget };
     let documents = serde_saphyr::from_multiple_with_options::<Document>(text, options);
-    let documents = documents.map_err(|error| explain(&error, text, file, most, &DECLARATIONS))?;
-    if documents.len() > most {
-        return Err(too_many(file, most));
+    let documents = documents.map_err(|error| explain(&error, text, file, max, &DECLARATIONS))?;
+    if documents.len() > max {
+        return Err(too_many(file, max));
     }
     refuse_blank_fields(text, file)?;
     Ok(documents)
 }
 
-/// What is said of a file, or of all together, when it declares more than is taken at once.
-pub fn too_many(file: &str, most: usize) -> CommandError {
-    let message = format!("{file}: more than {most} resources are declared at once");
-    CommandError::usage(message, "declare them in several files, and apply one after the other")
+/// Returns the error for declaring more than `max` resources, in one file or in total.
+pub fn too_many(file: &str, max: usize) -> CommandError {
+    let message = format!("{file}: more than {max} resources are declared at once");
+    CommandError::usage(message, "split them into several files, and apply those separately")
 }
 
-fn explain(error: &serde_saphyr::Error, text: &str, file: &str, most: usize, words: &Words) -> CommandError {
+fn explain(error: &serde_saphyr::Error, text: &str, file: &str, max: usize, hints: &Words) -> CommandError {
     use serde_saphyr::Error as E;
 
-    let place = match error.location() {
+    let location = match error.location() {
         Some(at) if at.line() > 0 => format!("{file}:{}:{}", at.line(), at.column()),
         Some(_) | None => file.to_owned(),
     };
@@ -73,60 +73,60 @@ fn explain(error: &serde_saphyr::Error, text: &str, file: &str, most: usize, wor
         (!field.is_empty()).then(|| format!("`{field}`: "))
     };
     let field = || field().unwrap_or_default();
-    let unknown = |what: &str, word: &str, known: &[&'static str]| {
+    let unknown = |noun: &str, word: &str, known: &[&'static str]| {
         let next = similar::get_close_matches(word, known, 1, LIKENESS).first().map_or_else(
             || format!("use one of {}", known.join(", ")),
             |near| format!("did you mean `{near}`?"),
         );
-        CommandError::usage(format!("{place}: unknown {what} `{word}`"), next)
+        CommandError::usage(format!("{location}: unknown {noun} `{word}`"), next)
     };
     #[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is open")]
     match error.without_snippet() {
         E::SerdeUnknownField { field, expected, .. } => unknown("field", field, expected),
-        E::SerdeUnknownVariant { variant, expected, .. } => unknown(words.variant, variant, expected),
+        E::SerdeUnknownVariant { variant, expected, .. } => unknown(hints.variant, variant, expected),
         E::SerdeMissingField { field, .. } => {
-            CommandError::usage(format!("{place}: `{field}` is missing"), words.page)
+            CommandError::usage(format!("{location}: `{field}` is missing"), hints.page)
         }
-        E::Budget { breach: BudgetBreach::Documents { .. }, .. } => too_many(file, most),
-        E::Message { msg, .. } => CommandError::usage(format!("{place}: {}{msg}", field()), words.page),
+        E::Budget { breach: BudgetBreach::Documents { .. }, .. } => too_many(file, max),
+        E::Message { msg, .. } => CommandError::usage(format!("{location}: {}{msg}", field()), hints.page),
         other => {
             let message = in_words(&other.to_string());
-            // The library names the line before.
+            // The library reports the previous line, so search for the right one.
             if message.contains(" tab")
                 && let Some(line) =
                     text.lines().position(|line| line.trim_start_matches(' ').starts_with('\t'))
             {
                 let message = format!("{file}:{}: the line is indented with a tab", line + 1);
-                return CommandError::usage(message, "write spaces: YAML takes no tabs there");
+                return CommandError::usage(message, "use spaces: YAML does not allow tabs for indentation");
             }
-            let next = if line().is_some_and(has_bare_placeholder) { QUOTE } else { words.page };
-            CommandError::usage(format!("{place}: {}{message}", field()), next)
+            let next = if line().is_some_and(has_bare_placeholder) { QUOTE } else { hints.page };
+            CommandError::usage(format!("{location}: {}{message}", field()), next)
         }
     }
 }
 
-/// YAML takes braces outside of quotes for a mapping.
+/// YAML parses unquoted braces as a mapping.
 fn has_bare_placeholder(line: &str) -> bool {
     line.match_indices("{{").any(|(at, _)| line[..at].matches(['"', '\'']).count().is_multiple_of(2))
 }
 
 /// Maps the YAML library's messages to plain ones.
 const WORDS: [(&str, &str); 8] = [
-    ("invalid u32", "a whole number is wanted here"),
-    ("invalid u64", "a whole number is wanted here"),
+    ("invalid u32", "expected a whole number"),
+    ("invalid u64", "expected a whole number"),
     ("cannot deserialize null", "a value is missing here"),
-    ("expected sequence", "a list is wanted here, such as `[a, b]`"),
-    ("expected mapping", "fields are wanted here, such as `name: value`"),
-    ("expected string scalar", "a text is wanted here"),
-    ("invalid boolean", "`true` or `false` is wanted here"),
+    ("expected sequence", "expected a list, such as `[a, b]`"),
+    ("expected mapping", "expected fields, such as `name: value`"),
+    ("expected string scalar", "expected a string"),
+    ("invalid boolean", "expected `true` or `false`"),
     ("duplicate mapping key", "this field appears twice"),
 ];
 
 fn in_words(message: &str) -> String {
-    let known = WORDS.iter().find(|(theirs, _)| message.contains(theirs));
-    // The place stands before the message.
+    let known = WORDS.iter().find(|(pattern, _)| message.contains(pattern));
+    // Strip the location, which the caller puts before the message.
     let plain = || message.lines().next().unwrap_or_default().split(" at line ").next().unwrap_or_default();
-    known.map_or_else(|| plain().to_owned(), |(_, ours)| (*ours).to_owned())
+    known.map_or_else(|| plain().to_owned(), |(_, replacement)| (*replacement).to_owned())
 }
 
 #[cfg(test)]
@@ -135,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    fn fault(text: &str) -> String {
+    fn error_text(text: &str) -> String {
         let failure = parse(text, "f.yaml").unwrap_err();
         let CommandError::Said { message, next, .. } = failure else { panic!("{failure}") };
         format!("{message} | {next}")
@@ -146,10 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_field_is_named_with_its_line_and_the_right_word() {
+    fn typo_is_reported_with_line_and_suggestion() {
         let text = target("  provider: postgres\n  breakGlasRoles: [dba]\n");
         assert_eq!(
-            fault(&text),
+            error_text(&text),
             "f.yaml:6:3: unknown field `breakGlasRoles` | did you mean `breakGlassRoles`?"
         );
     }
@@ -157,15 +157,15 @@ mod tests {
     #[test]
     fn a_literal_secret_is_refused_and_never_repeated() {
         for literal in ["hunter2", "'hunter2'", "12345", "true", "1.5"] {
-            let fault = fault(&target(&format!("  provider: postgres\n  adminPassword: {literal}\n")));
-            assert!(fault.starts_with("f.yaml:6:"), "{fault}");
-            assert!(fault.contains("must not stand in the file"), "{fault}");
-            assert!(!fault.contains(literal.trim_matches('\'')), "{fault}");
+            let message = error_text(&target(&format!("  provider: postgres\n  adminPassword: {literal}\n")));
+            assert!(message.starts_with("f.yaml:6:"), "{message}");
+            assert!(message.contains("is not allowed in the file"), "{message}");
+            assert!(!message.contains(literal.trim_matches('\'')), "{message}");
         }
     }
 
     #[test]
-    fn numbers_are_taken_as_text_where_text_is_asked_for() {
+    fn scalars_are_accepted_as_strings() {
         let text = target("  provider: postgres\n  params: {port: 5432, tls: true}\n");
         let documents = parse(&text, "f.yaml").unwrap();
         let Spec::Target(target) = &documents[0].spec else { panic!("{documents:?}") };
@@ -184,7 +184,7 @@ mod tests {
         let Spec::LeaseTemplate(spec) = &documents[0].spec else { panic!("no template") };
         let may = spec.may.as_ref().unwrap();
         assert_eq!((&*may.columns["s.t"][0], &*may.rows["s.t"]["tenant"]), ("id", "007"));
-        assert!(fault(&text("{reed: [s.t]}")).contains("unknown field `reed`"));
+        assert!(error_text(&text("{reed: [s.t]}")).contains("unknown field `reed`"));
     }
 
     #[test]
@@ -208,19 +208,19 @@ mod tests {
         ] {
             let head = format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: n}}\nspec:");
             parse(&format!("{head} {{{valid}}}"), "f.yaml").unwrap();
-            let fault = fault(&format!("{head} {{{valid}, {wrong}}}"));
-            assert!(fault.starts_with("f.yaml:4:") && fault.contains(expected), "{wrong}: {fault}");
+            let message = error_text(&format!("{head} {{{valid}, {wrong}}}"));
+            assert!(message.starts_with("f.yaml:4:") && message.contains(expected), "{wrong}: {message}");
         }
     }
 
     #[test]
     fn several_documents_in_one_file_keep_their_lines() {
         let text = target("  provider: demo\n") + "---\napiVersion: revolve/v1\nkind: Taget\n";
-        assert_eq!(fault(&text), "f.yaml:8:7: unknown kind `Taget` | did you mean `Target`?");
+        assert_eq!(error_text(&text), "f.yaml:8:7: unknown kind `Taget` | did you mean `Target`?");
     }
 
     #[test]
-    fn a_long_list_is_read_and_one_that_is_too_long_is_refused_in_words() {
+    fn accepts_many_documents_up_to_the_limit() {
         let lines: String = (0..40).map(|i| format!("    param_{i}: value\n")).collect();
         let one = target(&format!("  provider: demo\n  params:\n{lines}---\n"));
         assert_eq!(parse(&one.repeat(2_000), "f.yaml").unwrap().len(), 2_000);
@@ -231,23 +231,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_words_of_the_file() {
-        for (spec, said) in [
+    fn errors_hide_parser_jargon() {
+        for (spec, prefix) in [
             ("  provider:\n", "f.yaml:5:"),
             ("  provider: demo\n  breakGlassRoles: dba\n", "f.yaml:6:"),
             ("  provider: demo\n  params: {a: b, a: c}\n", "f.yaml:6:"),
             ("  provider: demo\n  secrets: {length: 0}\n", "f.yaml:6:21: `length`: 0 has no meaning here"),
         ] {
-            let fault = fault(&target(spec));
-            assert!(fault.starts_with(said), "{fault}");
-            for theirs in ["deserialize", "Option", "sequence", "DuplicateKey", " at line "] {
-                assert!(!fault.contains(theirs), "{fault}");
+            let message = error_text(&target(spec));
+            assert!(message.starts_with(prefix), "{message}");
+            for jargon in ["deserialize", "Option", "sequence", "DuplicateKey", " at line "] {
+                assert!(!message.contains(jargon), "{message}");
             }
         }
     }
 
     #[test]
-    fn the_examples_are_understood() {
+    fn examples_parse() {
         let postgres = parse(include_str!("../../../../examples/postgres.yaml"), "postgres.yaml").unwrap();
         assert!(postgres.iter().any(|document| document.kind == Kind::Schedule));
         parse(include_str!("../../../../examples/aws-secrets-manager.yaml"), "aws.yaml").unwrap();
@@ -261,13 +261,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
-        assert!(fault("kind: Target\n").contains("`apiVersion` is missing"));
+    fn missing_fields_are_named() {
+        assert!(error_text("kind: Target\n").contains("`apiVersion` is missing"));
         let spec_first = "apiVersion: revolve/v1\nspec: {}\nkind: Target\n";
-        assert!(fault(spec_first).contains("`kind` must stand before `spec`"));
-        assert!(fault(&target("  params: {}\n")).contains("`provider` is missing"));
+        assert!(error_text(spec_first).contains("`kind` must come before `spec`"));
+        assert!(error_text(&target("  params: {}\n")).contains("`provider` is missing"));
         assert!(
-            fault("apiVersion: revolve/v2\nkind: Store\nmetadata: {name: x}\nspec: {kind: builtin}\n")
+            error_text("apiVersion: revolve/v2\nkind: Store\nmetadata: {name: x}\nspec: {kind: builtin}\n")
                 .contains("write `revolve/v1`")
         );
     }

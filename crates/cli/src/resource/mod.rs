@@ -1,4 +1,4 @@
-//! Resources as they are declared in YAML: reading files, and the secrets that they refer to.
+//! Reads resources from YAML files, and the secrets that they refer to.
 
 pub mod blank_fields;
 pub mod document;
@@ -6,5 +6,5 @@ pub mod document;
 mod fuzz;
 pub mod source;
 
-/// Most resources that are declared at once.
+/// Maximum number of resources declared at once.
 pub const DECLARED: usize = 100_000;

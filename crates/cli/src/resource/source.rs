@@ -1,4 +1,4 @@
-//! Where documents come from: files, folders with all that is below them, standard input.
+//! Reads documents from files, directory trees and standard input.
 
 use std::{
     collections::BTreeSet,
@@ -27,14 +27,14 @@ pub struct LocatedResource {
 
 /// Reads all `paths` in dependency order; `-` is stdin. Fails if they declare nothing.
 pub fn read_all(paths: &[PathBuf]) -> Result<Vec<LocatedResource>, CommandError> {
-    let (mut declared, mut known) = (Vec::new(), BTreeSet::new());
+    let (mut declared, mut seen) = (Vec::new(), BTreeSet::new());
     for path in paths {
         for file in files(path)? {
-            read(&file, &mut declared, &mut known)?;
+            read(&file, &mut declared, &mut seen)?;
         }
     }
     if declared.is_empty() {
-        return Err(CommandError::usage("no resource is declared there", "see `revolve help resources`"));
+        return Err(CommandError::usage("the input declares no resources", "see `revolve help resources`"));
     }
     declared.sort_by_key(|found| found.document.kind);
     let read = declared.into_iter().map(|LocatedDocument { document, file, folder }| {
@@ -54,9 +54,9 @@ struct LocatedDocument {
 fn read(
     file: &Path,
     declared: &mut Vec<LocatedDocument>,
-    known: &mut BTreeSet<(Kind, String)>,
+    seen: &mut BTreeSet<(Kind, String)>,
 ) -> Result<(), CommandError> {
-    let (text, called, folder) = if file == Path::new("-") {
+    let (text, file_name, folder) = if file == Path::new("-") {
         let mut bytes = Vec::new();
         let read = io::stdin().read_to_end(&mut bytes).and_then(|_| text::decode(bytes));
         (read.map_err(|error| unreadable(file, &error))?, "<stdin>".to_owned(), PathBuf::from("."))
@@ -64,25 +64,25 @@ fn read(
         let text = text::read(file).map_err(|error| unreadable(file, &error))?;
         (text, file.display().to_string(), file.parent().unwrap_or(Path::new(".")).to_owned())
     };
-    let (name, folder): (Rc<str>, Rc<Path>) = (called.as_str().into(), folder.into());
-    for document in document::parse(&text, &called)? {
+    let (name, folder): (Rc<str>, Rc<Path>) = (file_name.as_str().into(), folder.into());
+    for document in document::parse(&text, &file_name)? {
         let (kind, resource) = (document.kind, &document.name.value);
-        if !known.insert((kind, resource.clone())) {
-            let message = format!("{called}: {kind} `{resource}` is declared twice");
+        if !seen.insert((kind, resource.clone())) {
+            let message = format!("{file_name}: {kind} `{resource}` is declared twice");
             return Err(CommandError::usage(message, "keep one of them"));
         }
         if declared.len() == DECLARED {
-            return Err(document::too_many(&called, DECLARED));
+            return Err(document::too_many(&file_name, DECLARED));
         }
         declared.push(LocatedDocument { document, file: Rc::clone(&name), folder: Rc::clone(&folder) });
     }
     Ok(())
 }
 
-/// Reads the secret behind a reference; a relative path starts at `folder`.
-fn read_secret(reference: &SecretRef, folder: &Path) -> Result<SecretString, CommandError> {
+/// Reads the secret that `reference` points to. Relative paths start at `dir`.
+fn read_secret(reference: &SecretRef, dir: &Path) -> Result<SecretString, CommandError> {
     match reference {
-        SecretRef::File(path) => settings::read_secret(&folder.join(path)),
+        SecretRef::File(path) => settings::read_secret(&dir.join(path)),
         SecretRef::Env(name) => settings::variable(name).map(Into::into).ok_or_else(|| {
             CommandError::usage(
                 format!("the environment variable `{name}` is not set"),
@@ -92,19 +92,19 @@ fn read_secret(reference: &SecretRef, folder: &Path) -> Result<SecretString, Com
     }
 }
 
-/// The file itself, or all YAML files below the folder, sorted by path.
+/// Returns the file itself, or all YAML files below the directory, sorted by path.
 fn files(path: &Path) -> Result<Vec<PathBuf>, CommandError> {
     if path == Path::new("-") || !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
     let mut found = Vec::new();
-    let mut folders = vec![path.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).map_err(|error| unreadable(&folder, &error))? {
-            let entry = entry.map_err(|error| unreadable(&folder, &error))?.path();
+    let mut dirs = vec![path.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).map_err(|error| unreadable(&dir, &error))? {
+            let entry = entry.map_err(|error| unreadable(&dir, &error))?.path();
             if entry.is_dir() {
-                folders.push(entry);
-            } else if entry.extension().is_some_and(|end| end == "yaml" || end == "yml") {
+                dirs.push(entry);
+            } else if entry.extension().is_some_and(|extension| extension == "yaml" || extension == "yml") {
                 found.push(entry);
             }
         }
@@ -114,5 +114,5 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, CommandError> {
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> CommandError {
-    CommandError::usage(format!("`{}` cannot be read: {error}", path.display()), "")
+    CommandError::usage(format!("failed to read `{}`: {error}", path.display()), "")
 }

@@ -1,5 +1,5 @@
-//! Keeps one connection to each node, because each takes a share of the steps. An address may be that of a load balancer, so all of
-//! them are dialled again for as long as a node is missing.
+//! Maintains one connection to each node, because each node runs a share of the steps. An address may belong to a
+//! load balancer, so all addresses are redialled as long as any node is not connected.
 
 use std::{
     cell::RefCell,
@@ -29,7 +29,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(4);
 struct Connections<'a> {
     app: &'a App,
     tools: Arc<dyn Tools>,
-    /// The address that each node gives for itself.
+    /// The address that each node advertises.
     nodes: RefCell<BTreeMap<u64, String>>,
     connected: RefCell<BTreeSet<u64>>,
 }
@@ -54,14 +54,14 @@ pub(super) async fn keep(app: &App, tools: Arc<dyn Tools>) -> client::Refused {
                 }
                 next = Instant::now() + pause;
             }
-            Some((ended, address)) = dialled.next() => {
-                let Err(error) = ended else { continue };
+            Some((result, address)) = dialled.next() => {
+                let Err(error) = result else { continue };
                 if let CommandError::Client(client::Error::Unauthenticated(refusal)) = error {
                     return refusal;
                 }
-                let why = error.to_string();
-                if failures.insert(address.clone(), why.clone()).as_ref() != Some(&why) {
-                    tracing::warn!(address, "no connection, trying on: {why}");
+                let cause = error.to_string();
+                if failures.insert(address.clone(), cause.clone()).as_ref() != Some(&cause) {
+                    tracing::warn!(address, "failed to connect, retrying: {cause}");
                 }
             }
         }
@@ -74,24 +74,27 @@ impl Connections<'_> {
         !connected.is_empty() && self.nodes.borrow().keys().all(|node| connected.contains(node))
     }
 
-    /// Those that were given, and those of the missing nodes.
+    /// Returns the configured addresses, and those of the nodes that are not connected.
     fn addresses(&self) -> BTreeSet<String> {
-        let given = &self.app.settings.addresses;
+        let configured = &self.app.settings.addresses;
         let scheme =
-            if given.iter().all(|address| address.starts_with("http://")) { "http" } else { "https" };
+            if configured.iter().all(|address| address.starts_with("http://")) { "http" } else { "https" };
         let (nodes, connected) = (self.nodes.borrow(), self.connected.borrow());
         let missing = nodes.iter().filter(|(node, _)| !connected.contains(node));
-        missing.map(|(_, address)| format!("{scheme}://{address}")).chain(given.iter().cloned()).collect()
+        missing
+            .map(|(_, address)| format!("{scheme}://{address}"))
+            .chain(configured.iter().cloned())
+            .collect()
     }
 
-    /// Serves the node at `address` until the connection ends, unless another connection does.
+    /// Serves the node at `address` until the connection closes. Returns at once if that node is already connected.
     async fn serve(&self, address: &str) -> Result<(), CommandError> {
         let client = Client::connect(self.app.options(&[address.to_owned()])?)?;
         let (sender, mut messages) = client.attach_worker().await?;
         let Ok(Ok(Some(v1::NodeMessage { message: Some(FromNode::Greeting(greeting)) }))) =
             timeout(SILENCE, messages.message()).await
         else {
-            return Err(CommandError::failed("the node has not said who it is", ""));
+            return Err(CommandError::failed("the node did not send its greeting", ""));
         };
         let node = greeting.node;
         self.nodes.replace(greeting.nodes);
@@ -104,13 +107,13 @@ impl Connections<'_> {
                 message.inspect_err(|status| tracing::info!(node, "{}", status.message())).ok()
             })
             .filter_map(|message| self.read(message));
-        let (outgoing, waiting) = mpsc::channel(QUEUE);
+        let (outgoing, queue) = mpsc::channel(QUEUE);
         tokio::select! {
             () = serve_node(Arc::clone(&self.tools), incoming, outgoing) => {}
-            () = send(waiting, sender) => {}
+            () = send(queue, sender) => {}
         }
         self.connected.borrow_mut().remove(&node);
-        tracing::warn!(node, address, "the connection has ended");
+        tracing::warn!(node, address, "disconnected");
         Ok(())
     }
 
@@ -128,8 +131,8 @@ impl Connections<'_> {
     }
 }
 
-async fn send(mut waiting: mpsc::Receiver<ToNode>, sender: mpsc::Sender<v1::WorkerMessage>) {
-    while let Some(message) = waiting.recv().await {
+async fn send(mut queue: mpsc::Receiver<ToNode>, sender: mpsc::Sender<v1::WorkerMessage>) {
+    while let Some(message) = queue.recv().await {
         let message = match message {
             ToNode::Heartbeat { clock_ms } => FromWorker::ClockMs(clock_ms),
             ToNode::Answer { id, payload } => {

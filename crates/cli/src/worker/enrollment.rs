@@ -1,4 +1,4 @@
-//! A worker exchanges its invitation for a token and a certificate of its own, and keeps them in its directory.
+//! Exchanges a worker's invitation for its own token and certificate, and stores them in its directory.
 
 use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::Path};
 
@@ -27,7 +27,7 @@ const KEY: &str = "worker.key";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Enrollment {
-    /// The invitation's name. A worker that enrolled with a reusable one has a suffix to it.
+    /// The invitation's name. The name of a worker that enrolled with a reusable invitation has an added suffix.
     pub name: String,
     pub addresses: Vec<String>,
     /// The fingerprint of the invitation that was used. Earlier releases did not record it.
@@ -40,7 +40,7 @@ impl Enrollment {
         read(&dir.join(ENROLLMENT))
     }
 
-    /// Enrolls, and replaces what `dir` holds of an earlier enrollment.
+    /// Enrolls, and replaces any previous enrollment in `dir`.
     pub async fn create(
         flags: &Flags,
         proxy: &ProxyFlags,
@@ -51,8 +51,8 @@ impl Enrollment {
         let Invitation { worker, token, ca, certificate, reusable } = invitation;
         let addresses = if flags.addr.is_empty() { &worker.addresses } else { &flags.addr };
         proxy.check_addresses(addresses)?;
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        made.with_context(|| format!("cannot make `{}`", dir.display()))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        created.with_context(|| format!("failed to create `{}`", dir.display()))?;
         write::check(&dir.join(TOKEN))?;
         let (request_pem, key) = certificate.as_ref().map(|_| new_key()).transpose()?.unzip();
         let options = Options {
@@ -84,7 +84,7 @@ impl Enrollment {
         if reusable {
             tracing::info!(worker = response.name, "enrolled");
         } else {
-            tracing::info!(worker = worker.name, "enrolled; the invitation is spent");
+            tracing::info!(worker = worker.name, "enrolled; the invitation cannot be used again");
         }
         Ok(worker)
     }
@@ -96,22 +96,22 @@ impl Enrollment {
         }
     }
 
-    /// Whether the invitation is known to be of no further use.
+    /// Whether this enrollment is known to have used up the invitation.
     pub fn has_spent(&self, invitation: &Invitation) -> bool {
         !invitation.reusable && self.invitation == Some(invitation.fingerprint())
     }
 
     /// The flags with which the worker reaches the cluster.
-    pub fn flags(&self, given: &Flags, dir: &Path) -> Flags {
-        let kept = |name: &str| Some(dir.join(name)).filter(|path| path.exists());
-        let mut flags = given.clone();
+    pub fn flags(&self, base: &Flags, dir: &Path) -> Flags {
+        let existing = |name: &str| Some(dir.join(name)).filter(|path| path.exists());
+        let mut flags = base.clone();
         if flags.addr.is_empty() {
             flags.addr.clone_from(&self.addresses);
         }
         flags.token_file = Some(dir.join(TOKEN));
-        flags.cacert = flags.cacert.take().or_else(|| kept(CA));
-        flags.client_cert = flags.client_cert.take().or_else(|| kept(CERTIFICATE));
-        flags.client_key = flags.client_key.take().or_else(|| kept(KEY));
+        flags.cacert = flags.cacert.take().or_else(|| existing(CA));
+        flags.client_cert = flags.client_cert.take().or_else(|| existing(CERTIFICATE));
+        flags.client_key = flags.client_key.take().or_else(|| existing(KEY));
         flags
     }
 
@@ -124,8 +124,8 @@ impl Enrollment {
         if let client::Error::Unauthenticated(_)
         | client::Error::Certificate { problem: CertificateProblem::Expired, .. } = error
         {
-            let spent = if reusable { "replaced" } else { "used" };
-            let message = format!("the invitation of `{}` was {spent} or revoked, or has expired", self.name);
+            let verb = if reusable { "replaced" } else { "used" };
+            let message = format!("the invitation of `{}` was {verb} or revoked, or has expired", self.name);
             return CommandError::Said { exit: Exit::Denied, message, next: self.invite_again(reusable) };
         }
         if let client::Error::Unreachable { .. } = error {

@@ -1,4 +1,4 @@
-//! `revolve worker invite`. An invitation is one file with all that a worker needs to reach the cluster and enroll.
+//! `revolve worker invite`. An invitation is a file with everything a worker needs to reach the cluster and enroll.
 
 use std::{
     fs,
@@ -39,19 +39,19 @@ pub struct Invite {
     /// Name of the worker, and of its token; an earlier worker of this name is revoked
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: String,
-    /// The network that its targets name
+    /// The network that the worker serves, as named by its targets
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     network: String,
     /// New file for the invitation
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Where the worker reaches the cluster [default: your addresses]
+    /// Addresses at which the worker reaches the cluster [default: your addresses]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     via: Vec<String>,
     /// Lifetime of the invitation [default: 1h, at most 24h; with --reusable 90d, at most 365d]
     #[arg(long, value_name = "SPAN", value_parser = Span::parse_nonzero)]
     ttl: Option<Span>,
-    /// Let many workers enroll with it, each under a name of its own
+    /// Let many workers enroll with it, each under its own name
     #[arg(long)]
     reusable: bool,
     /// How many workers a reusable invitation admits at a time
@@ -78,7 +78,7 @@ pub(super) struct Invitation {
 }
 
 impl Invitation {
-    /// Tells invitations of the same name apart, without revealing their tokens.
+    /// Distinguishes invitations with the same name, without revealing their tokens.
     pub fn fingerprint(&self) -> String {
         hex::encode(&Sha256::digest(&self.token)[..8])
     }
@@ -90,12 +90,12 @@ pub(super) async fn write(app: &App, invite: Invite) -> Outcome {
         let message = format!("`{}` exists", out.display());
         return Err(CommandError::usage(
             message,
-            "name a file that does not exist yet; nothing is overwritten",
+            "choose a new file name; existing files are never overwritten",
         ));
     }
     write::check(&out)?;
     let addresses = if via.is_empty() { app.settings.addresses.clone() } else { via };
-    // Refuses addresses that the worker could not use, before its name is taken.
+    // Reject addresses that the worker could not use, before its name is reserved.
     Client::connect(app.options(&addresses)?)?;
     let client = app.client()?;
     if reusable {
@@ -132,7 +132,7 @@ async fn check_reusable_supported(client: &Client) -> Result<(), CommandError> {
     if members
         .iter()
         .filter_map(|member| member.known_feature_level)
-        .all(|known| Level(known) >= Level::FOURTH)
+        .all(|level| Level(level) >= Level::FOURTH)
     {
         return Ok(());
     }
@@ -141,20 +141,20 @@ async fn check_reusable_supported(client: &Client) -> Result<(), CommandError> {
             "reusable invitations need feature level {}, and some nodes run an older version",
             Level::FOURTH
         ),
-        "upgrade the nodes that `revolve cluster status` names, or invite each worker by itself",
+        "upgrade the nodes that `revolve cluster status` names, or invite each worker separately",
     ))
 }
 
-/// `None` for a file that is missing or empty, as a spent invitation may be.
+/// Returns `None` if the file is missing or empty, as a used invitation may be.
 pub(super) fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, CommandError> {
     let is_blank = fs::metadata(path)
-        .map_or_else(|error| error.kind() == std::io::ErrorKind::NotFound, |found| found.len() <= 1);
+        .map_or_else(|error| error.kind() == std::io::ErrorKind::NotFound, |metadata| metadata.len() <= 1);
     if is_blank {
         return Ok(None);
     }
     // The parser's message may quote a secret.
     let unreadable = |_| {
-        let message = format!("`{}` is damaged, or of another kind", path.display());
+        let message = format!("`{}` is damaged, or has the wrong format", path.display());
         CommandError::usage(message, "ask an admin for a new invitation: `revolve worker invite`")
     };
     serde_json::from_str(read_secret(path)?.expose_secret()).map(Some).map_err(unreadable)
@@ -166,7 +166,7 @@ pub(super) fn json(value: &impl Serialize) -> anyhow::Result<Zeroizing<String>> 
 
 /// A certificate signing request and its key.
 pub(super) fn new_key() -> anyhow::Result<(String, Zeroizing<String>)> {
-    let key = KeyPair::generate().context("cannot make a key")?;
+    let key = KeyPair::generate().context("failed to generate a key")?;
     let request = CertificateParams::default().serialize_request(&key)?.pem()?;
     Ok((request, Zeroizing::new(key.serialize_pem())))
 }

@@ -1,4 +1,5 @@
-//! `revolve worker`: makes the cluster's calls to targets in a private network. It listens nowhere, and keeps no secret of a target.
+//! `revolve worker`: calls targets in a private network on behalf of the cluster. It opens no listening port and
+//! stores no target secrets.
 
 mod connections;
 mod enrollment;
@@ -31,7 +32,7 @@ use crate::{
     systemd,
 };
 
-/// Least time between two enrollments of one process, in case the cluster keeps refusing its new tokens.
+/// Minimum time between enrollments, in case the cluster keeps refusing the new tokens.
 const ENROLLMENT_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
@@ -39,13 +40,13 @@ const ENROLLMENT_PAUSE: Duration = Duration::from_secs(5);
 pub struct Args {
     #[command(subcommand)]
     verb: Option<Verb>,
-    /// Folder for the worker's token and certificate; created if missing
+    /// Directory for the worker's token and certificate; created if missing
     #[arg(long, value_name = "DIR", required = true)]
     dir: Option<PathBuf>,
     /// File from `revolve worker invite`; needed at the first start
     #[arg(long, value_name = "FILE")]
     invitation: Option<PathBuf>,
-    /// Folder of the programs that targets of kind `exec` may run
+    /// Directory of the programs that targets of kind `exec` may run
     #[arg(long, value_name = "DIR")]
     exec_folder: Option<PathBuf>,
     #[command(flatten)]
@@ -87,7 +88,7 @@ pub async fn run(flags: &Flags, mut args: Args) -> Outcome {
                 format!("no worker has enrolled in `{}`, and there is no invitation", dir.display());
             return Err(CommandError::usage(
                 message,
-                "give --invitation the file of `revolve worker invite`",
+                "set --invitation to the file from `revolve worker invite`",
             ));
         }
     };
@@ -107,7 +108,7 @@ pub async fn run(flags: &Flags, mut args: Args) -> Outcome {
     }
 }
 
-/// Works until the cluster refuses the worker's token, and returns that refusal.
+/// Runs until the cluster refuses the worker's token, and returns that refusal.
 async fn serve(flags: Flags, args: &Args, dir: &Path) -> Result<client::Refused, CommandError> {
     let mut app = app_of(&flags)?;
     app.settings.replacements = Some(dir.to_owned());

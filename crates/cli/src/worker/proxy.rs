@@ -10,7 +10,7 @@ use crate::exit::CommandError;
 
 #[derive(Debug, clap::Args)]
 pub struct ProxyFlags {
-    /// HTTP proxy for the connections to the cluster, without a login [HTTPS_PROXY]
+    /// HTTP proxy for connections to the cluster, without credentials [HTTPS_PROXY]
     #[arg(long, value_name = "URL")]
     proxy: Option<String>,
     /// User name for the proxy
@@ -25,12 +25,12 @@ impl ProxyFlags {
     /// Applies to every connection to the cluster that this process opens.
     pub(super) fn install(&self) -> Result<(), CommandError> {
         let proxy = Arc::new(self.read()?);
-        Options::install_proxy(move |host, port, within| {
+        Options::install_proxy(move |host, port, limit| {
             let (proxy, host) = (Arc::clone(&proxy), host.to_owned());
             proxy.carries(&host).then(|| {
                 async move {
                     proxy
-                        .tunnel(&host, port, None, within)
+                        .tunnel(&host, port, None, limit)
                         .await
                         .map_err(|fault| io::Error::other(fault.message))
                 }
@@ -45,7 +45,7 @@ impl ProxyFlags {
         match addresses.iter().find(|address| address.starts_with("http://")) {
             Some(plain) if self.proxy.is_some() => Err(CommandError::usage(
                 format!("`{plain}` is not encrypted, so a proxy could read the worker's secrets"),
-                "give the cluster's https:// address in --addr, or leave out --proxy",
+                "set the cluster's https:// address in --addr, or omit --proxy",
             )),
             Some(_) | None => Ok(()),
         }
@@ -57,7 +57,7 @@ impl ProxyFlags {
             Some(url) => Proxy::with_no_proxy_variable(url).map_err(|_| {
                 CommandError::usage(
                     "--proxy must have the form http://HOST:PORT",
-                    "give a login in --proxy-user and --proxy-password-file, or the whole URL in HTTPS_PROXY",
+                    "pass credentials with --proxy-user and --proxy-password-file, or set the whole URL in HTTPS_PROXY",
                 )
             })?,
         };

@@ -1,20 +1,21 @@
-//! Checks the logins that a restored cluster has tried.
+//! Checks the results of a restored cluster's login probes.
 
 use api::document::Severity;
 
 use super::{Problem, list, problem};
 use crate::doctor::Examination;
 
-/// What a restored cluster has found when it logged in with what it holds.
-pub(super) fn logins(seen: &Examination) -> Vec<Problem> {
-    let odd = seen.status.iter().filter_map(|status| status.observing.as_ref()).flat_map(|it| &it.odd);
-    let of = |wanted: fn(&str) -> bool| {
-        let odd = odd.clone().filter(|it| it.look.as_ref().is_some_and(|look| wanted(&look.found)));
-        odd.map(|it| format!("{}@{}", it.credential, it.version)).collect::<Vec<_>>()
+pub(super) fn logins(state: &Examination) -> Vec<Problem> {
+    let unexpected =
+        state.status.iter().filter_map(|status| status.observing.as_ref()).flat_map(|it| &it.odd);
+    let with_result = |matches: fn(&str) -> bool| {
+        let versions =
+            unexpected.clone().filter(|it| it.look.as_ref().is_some_and(|probe| matches(&probe.found)));
+        versions.map(|it| format!("{}@{}", it.credential, it.version)).collect::<Vec<_>>()
     };
-    let refused = of(|found| found == "refused" || found == "absent");
-    let live = of(|found| found == "live");
-    let unknown = of(|found| found == "unknown");
+    let refused = with_result(|result| result == "refused" || result == "absent");
+    let live = with_result(|result| result == "live");
+    let unknown = with_result(|result| result == "unknown");
     let mut problems = Vec::new();
     if !refused.is_empty() {
         problems.push(problem(
