@@ -1,4 +1,5 @@
-//! The folder of a chain: its key, its sealed segments and at most one open segment. Whoever has locked the key may change it.
+//! A chain's directory: its signing key, its sealed segments and at most one open segment. Only the process that holds
+//! the lock on the key file may modify it.
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
@@ -16,32 +17,33 @@ use super::segment::{self, Header, Line, NO_HASH, Seal, Segment};
 const KEY: &str = "key";
 const SEALED: &str = "jsonl";
 const OPEN: &str = "open";
-/// So many hex digits of its key name the folder of a chain.
+/// A chain's directory is named after this many hex digits of its public key.
 const NAME_DIGITS: usize = 16;
-/// No more of a file is read. A segment is sealed long before.
+/// Read limit for one file. Segments are sealed long before they reach it.
 const FILE_BYTES: u64 = 64 << 20;
 
 pub(super) struct Chain {
     folder: PathBuf,
     key: Ed25519KeyPair,
     id: String,
-    /// Of the last sealed segment.
+    /// The number of the last sealed segment.
     last: u64,
     hash: String,
     lock: File,
 }
 
-/// A child that is just being started has a copy of the file, and would keep the lock.
+/// Unlocks explicitly, because a child process that is being spawned has a copy of the descriptor and would keep the
+/// lock.
 impl Drop for Chain {
     fn drop(&mut self) {
         if let Err(error) = self.lock.unlock() {
-            tracing::debug!("the key of a chain is unlocked when it is closed: {error}");
+            tracing::debug!("failed to unlock a chain's key; closing the file will release it: {error}");
         }
     }
 }
 
 impl Chain {
-    /// One that is free and has segments, or else a new one.
+    /// Claims an unlocked chain that has segments, or creates a new one.
     pub(super) fn claim_or_begin(records: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(records)?;
         for folder in folders(records)? {
@@ -50,7 +52,10 @@ impl Chain {
                 Ok(Some(unused)) => unused.remove()?,
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::warn!("the records in `{}` are left as they are: {error}", folder.display())
+                    tracing::warn!(
+                        "failed to open the records in `{}`; skipping them: {error}",
+                        folder.display()
+                    )
                 }
             }
         }
@@ -59,9 +64,9 @@ impl Chain {
 
     pub(super) fn begin(records: &Path) -> io::Result<Self> {
         let mut seed = [0; 32];
-        aws_lc_rs::rand::fill(&mut seed).map_err(|_| io::Error::other("there is no randomness for a key"))?;
+        aws_lc_rs::rand::fill(&mut seed).map_err(|_| io::Error::other("failed to generate a random key"))?;
         let (key, id) = key_of(&seed)?;
-        // Other processes see the folder only with its key locked.
+        // Build the directory under a temporary name, so that other processes only see it with its key locked.
         let folder = folder_of(records, &id);
         let unfinished = folder.with_extension("new");
         DirBuilder::new().mode(0o700).create(&unfinished)?;
@@ -75,7 +80,8 @@ impl Chain {
         Ok(Self { folder, key, id, last: 0, hash: NO_HASH.to_owned(), lock })
     }
 
-    /// Takes over a chain, and seals what a killed process has left open. None if it is in use or retired.
+    /// Takes over a chain, and seals any segment that a killed process left open. Returns `None` if the chain is in use
+    /// or retired.
     pub(super) fn claim(folder: &Path) -> io::Result<Option<Self>> {
         let Some(lock) = found(File::open(folder.join(KEY)))? else { return Ok(None) };
         match lock.try_lock() {
@@ -91,7 +97,7 @@ impl Chain {
             chain.recover(number)?;
         }
         if let Some(&last) = sealed_numbers(folder)?.last() {
-            // If it is damaged, the cluster does not take the next one, and a new chain begins.
+            // If this segment is damaged, the cluster rejects the next one, and a new chain is started.
             let hash = Segment::verify(&read(folder, last)?, &chain.id, last).map(|it| it.seal.hash);
             (chain.last, chain.hash) = (last, hash.unwrap_or_else(|_| NO_HASH.to_owned()));
         }
@@ -124,7 +130,7 @@ impl Chain {
         Seal { signature: hex::encode(self.key.sign(signed.as_bytes())), hash }
     }
 
-    /// Puts bytes of an open segment on the disk. After a failure, it may be repeated.
+    /// Writes and syncs bytes of an open segment. Safe to retry after a failure.
     pub(super) fn write(&self, number: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut options = File::options();
         let options = options.write(true).create(offset == 0).truncate(offset == 0).mode(0o600);
@@ -134,14 +140,15 @@ impl Chain {
         if offset == 0 { sync_folder(&self.folder) } else { Ok(()) }
     }
 
-    /// For an open segment whose seal is written. If a crash undoes it, it is recovered with the same hash.
+    /// Marks an open segment as sealed, once its seal is written. If a crash undoes the rename, recovery yields the
+    /// same hash.
     pub(super) fn close(&mut self, number: u64, hash: String) -> io::Result<()> {
         fs::rename(named(&self.folder, number, OPEN), path_of(&self.folder, number))?;
         (self.last, self.hash) = (number, hash);
         Ok(())
     }
 
-    /// Adds a whole segment with these lines.
+    /// Appends a complete, sealed segment with this body.
     pub(super) fn append(&mut self, body: &[u8]) -> io::Result<()> {
         let (header, mut bytes) = (self.next_header(), Vec::new());
         Line::Segment(header.clone()).append_to(&mut bytes);
@@ -152,12 +159,12 @@ impl Chain {
         self.close(header.number, seal.hash)
     }
 
-    /// Nothing is added to it or committed of it any more; its segments stay for their time.
+    /// Deletes the key, so that nothing more is appended or committed. The segments stay until they expire.
     pub(super) fn retire(&self) -> io::Result<()> {
         fs::remove_file(self.folder.join(KEY))
     }
 
-    /// For one without segments.
+    /// Removes a chain that has no segments.
     pub(super) fn remove(self) -> io::Result<()> {
         self.retire()?;
         remove_if_empty(&self.folder)
@@ -173,18 +180,18 @@ impl Chain {
             return fs::remove_file(&path);
         }
         let own = segment::unsealed(&bytes).filter(|(it, _)| it.chain == self.id && it.number == number);
-        let Some((header, good)) = own else {
-            tracing::warn!("`{}` has no header, and is set aside", path.display());
+        let Some((header, valid_len)) = own else {
+            tracing::warn!("`{}` has no valid header; renaming it to `.damaged`", path.display());
             return fs::rename(&path, path.with_extension("damaged"));
         };
         tracing::warn!(
-            cut_bytes = bytes.len() - good,
-            "sealing `{}`, which a gate has left open: its very last calls may be missing",
+            cut_bytes = bytes.len() - valid_len,
+            "sealing `{}`, which a gate left open: its last calls may be missing",
             path.display()
         );
-        let seal = self.seal_of(&header, Sha256::new_with_prefix(&bytes[..good]));
-        File::options().write(true).open(&path)?.set_len(good as u64)?;
-        self.write(number, good as u64, &seal.line())?;
+        let seal = self.seal_of(&header, Sha256::new_with_prefix(&bytes[..valid_len]));
+        File::options().write(true).open(&path)?.set_len(valid_len as u64)?;
+        self.write(number, valid_len as u64, &seal.line())?;
         self.close(number, seal.hash)
     }
 }
@@ -222,7 +229,7 @@ pub(super) fn sealed_numbers(folder: &Path) -> io::Result<Vec<u64>> {
     numbers(folder, SEALED)
 }
 
-/// Removes the segments up to `upto` that are older than `keep`, and says whether none is left.
+/// Removes the segments up to `upto` that are older than `keep`. Returns whether no segment remains.
 pub(super) fn expire(folder: &Path, upto: u64, keep: Duration) -> io::Result<bool> {
     for number in sealed_numbers(folder)? {
         let path = path_of(folder, number);
@@ -242,7 +249,7 @@ pub(super) fn remove_if_empty(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// None if there is no such file.
+/// Maps a `NotFound` error to `None`.
 pub(super) fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

@@ -1,5 +1,5 @@
-//! Commits sealed segments. The cluster says how far it has a chain, so nothing about that is kept here, and a cluster that was
-//! restored gets again what it has lost.
+//! Commits sealed segments to the cluster. The cluster reports the head of each chain, so no progress is stored here,
+//! and a restored cluster receives the segments it lost again.
 
 use std::{
     io,
@@ -20,7 +20,7 @@ use super::{
     summary::summaries,
 };
 
-/// How often old segments are removed, and the chains of ended processes are looked after.
+/// How often old segments are removed and the chains of exited processes are committed.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 const LAST_COMMIT_WITHIN: Duration = Duration::from_secs(4);
@@ -37,27 +37,29 @@ pub(super) trait Cluster: Sync {
 pub(super) enum CommitError {
     #[error(transparent)]
     Cluster(#[from] client::Error),
-    #[error("the disk: {0}")]
+    #[error("disk error: {0}")]
     Disk(#[from] io::Error),
-    #[error("the cluster has other segments of this chain, so the folder was copied, put back or damaged")]
+    #[error(
+        "the cluster has different segments for this chain, so the directory was copied, restored or damaged"
+    )]
     Forked,
-    #[error("the cluster has not answered in time")]
+    #[error("the cluster did not respond in time")]
     Late,
 }
 
 pub(super) struct Committer<'a> {
     shared: &'a Arc<Shared>,
-    /// The segments of this process's chain after this one are known to no cluster.
+    /// The last segment of this process's chain that a cluster may have. Later segments were never committed.
     known: u64,
 }
 
-/// A chain at one moment.
+/// A snapshot of a chain's sealed segments.
 struct Sealed {
     folder: PathBuf,
     id: String,
     last: u64,
     hash: String,
-    /// Those of the last segment, if the writer still had them.
+    /// The summaries of the last segment, if the writer still had them.
     summaries: Option<Vec<v1::CallSummary>>,
 }
 
@@ -82,7 +84,7 @@ pub(super) async fn run(
             .map(drop)
     };
     if let Err::<(), CommitError>(error) = last.await {
-        tracing::warn!("the last records are committed at the next start: {error}");
+        tracing::warn!("failed to commit the last records; retrying at the next start: {error}");
     }
 }
 
@@ -102,7 +104,9 @@ impl<'a> Committer<'a> {
                 Ok(committed) => committed,
                 Err(error) => {
                     if !std::mem::replace(&mut has_failed, true) {
-                        tracing::warn!("records are kept here until they can be committed: {error}");
+                        tracing::warn!(
+                            "failed to commit records; keeping them on disk and retrying: {error}"
+                        );
                     }
                     sleep(RETRY_AFTER).await;
                     continue;
@@ -114,7 +118,7 @@ impl<'a> Committer<'a> {
             if sweep_at <= Instant::now() {
                 if let Err(error) = self.sweep(&client, committed).await {
                     tracing::warn!(
-                        "the records in `{}` were not looked after: {error}",
+                        "failed to clean up the records in `{}`: {error}",
                         self.shared.folder.display()
                     );
                 }
@@ -127,17 +131,17 @@ impl<'a> Committer<'a> {
         }
     }
 
-    /// Returns how far the chain is committed.
+    /// Commits this process's chain, and returns the number of the last committed segment.
     pub(super) async fn commit_own(&mut self, cluster: &impl Cluster) -> Result<u64, CommitError> {
         let mut own = self.own().await?;
         match own.commit(cluster, &mut self.known).await {
             Err(error @ CommitError::Forked) => {
                 tracing::error!(
-                    "a new chain of records takes the place of `{}`: {error}",
+                    "starting a new chain of records to replace `{}`: {error}",
                     own.folder.display()
                 );
-                let (shared, known) = (Arc::clone(self.shared), self.known);
-                blocking(move || lock(&shared.writer).begin_anew(&shared.folder, known)).await?;
+                let (shared, last_committed) = (Arc::clone(self.shared), self.known);
+                blocking(move || lock(&shared.writer).begin_anew(&shared.folder, last_committed)).await?;
                 self.known = 0;
                 self.own().await?.commit(cluster, &mut self.known).await
             }
@@ -145,7 +149,7 @@ impl<'a> Committer<'a> {
         }
     }
 
-    /// Removes old segments, and commits those that other processes have left.
+    /// Removes old segments, and commits the segments that other processes left behind.
     pub(super) async fn sweep(&self, cluster: &impl Cluster, committed: u64) -> Result<(), CommitError> {
         let (own, records, keep) = (self.own().await?.folder, self.shared.folder.clone(), self.shared.keep);
         let mut outcome = Ok(());
@@ -187,7 +191,7 @@ async fn sweep_other(cluster: &impl Cluster, folder: PathBuf, keep: Duration) ->
         Ok(committed) => committed,
         Err(error @ CommitError::Forked) => {
             if chain.last() > 0 {
-                tracing::error!("no more is committed of `{}`: {error}", chain.folder().display());
+                tracing::error!("stopped committing the records in `{}`: {error}", chain.folder().display());
             }
             return Ok(blocking(move || chain.retire()).await?);
         }
@@ -205,8 +209,8 @@ impl Sealed {
         Self { folder: chain.folder().to_owned(), id, last: chain.last(), hash, summaries: None }
     }
 
-    /// Returns how far it is committed, and raises `known` on the way.
-    async fn commit(&mut self, cluster: &impl Cluster, known: &mut u64) -> Result<u64, CommitError> {
+    /// Returns the number of the last committed segment. Advances `last_committed` after each one.
+    async fn commit(&mut self, cluster: &impl Cluster, last_committed: &mut u64) -> Result<u64, CommitError> {
         let v1::GetChainResponse { mut number, mut hash } = cluster.head(&self.id).await?;
         if number == 0 {
             NO_HASH.clone_into(&mut hash);
@@ -220,11 +224,11 @@ impl Sealed {
             1 => vec![self.last],
             _ => blocking(move || chain::sealed_numbers(&folder)).await?,
         };
-        let owed = number + 1..=self.last;
-        for next in numbers.into_iter().filter(|it| owed.contains(it)) {
+        let uncommitted = number + 1..=self.last;
+        for next in numbers.into_iter().filter(|it| uncommitted.contains(it)) {
             let (folder, id) = (self.folder.clone(), self.id.clone());
-            let ready = self.summaries.take_if(|_| next == self.last).map(|it| (self.hash.clone(), it));
-            let Some(mut request) = blocking(move || request_for(&folder, &id, next, ready)).await? else {
+            let cached = self.summaries.take_if(|_| next == self.last).map(|it| (self.hash.clone(), it));
+            let Some(mut request) = blocking(move || request_for(&folder, &id, next, cached)).await? else {
                 continue;
             };
             (request.after_loss, request.sent_ms) = (next > number + 1, now_ms());
@@ -235,29 +239,30 @@ impl Sealed {
             for identity in cluster.commit(request).await?.foreign {
                 tracing::warn!(
                     identity,
-                    "the cluster does not know this caller at this gate, and leaves out its calls"
+                    "the cluster does not know this caller at this gate, and ignores its calls"
                 );
             }
-            (number, *known) = (next, next.max(*known));
+            (number, *last_committed) = (next, next.max(*last_committed));
         }
-        *known = number.max(*known);
+        *last_committed = number.max(*last_committed);
         Ok(number)
     }
 }
 
-/// None if the segment is lost. `ready` are summaries that were made while writing, with the hash of their segment.
+/// Builds the commit request, or returns `None` if the segment is missing or damaged. `cached` holds the summaries
+/// computed while writing, with the hash of their segment.
 fn request_for(
     folder: &Path,
     id: &str,
     number: u64,
-    ready: Option<(String, Vec<v1::CallSummary>)>,
+    cached: Option<(String, Vec<v1::CallSummary>)>,
 ) -> io::Result<Option<v1::CommitSegmentRequest>> {
     let path = chain::path_of(folder, number);
     let Some(bytes) = chain::found(chain::read(folder, number))? else { return Ok(None) };
     let sealed = path.metadata()?.modified()?.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let read = || {
         let Segment { header, seal, body } = Segment::verify(&bytes, id, number)?;
-        let ready = ready.filter(|(hash, _)| *hash == seal.hash);
+        let cached = cached.filter(|(hash, _)| *hash == seal.hash);
         Ok::<_, Damage>(v1::CommitSegmentRequest {
             chain: header.chain,
             number,
@@ -265,11 +270,11 @@ fn request_for(
             hash: seal.hash,
             signature: seal.signature,
             sealed_ms: millis(sealed),
-            summaries: ready.map_or_else(|| summaries(body), |(_, summaries)| Ok(summaries))?,
+            summaries: cached.map_or_else(|| summaries(body), |(_, summaries)| Ok(summaries))?,
             ..Default::default()
         })
     };
-    Ok(read().inspect_err(|damage| tracing::error!("`{}` is not committed: {damage}", path.display())).ok())
+    Ok(read().inspect_err(|damage| tracing::error!("cannot commit `{}`: {damage}", path.display())).ok())
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {

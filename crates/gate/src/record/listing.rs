@@ -1,4 +1,4 @@
-//! Lists the calls of a task from the segments, as far as these agree with a head that the cluster has.
+//! Lists a task's calls from the segments on disk, verifying them against a hash that the cluster has committed.
 
 use std::{
     io,
@@ -18,7 +18,7 @@ pub struct Wanted<'a> {
     pub task: &'a str,
     pub chain: &'a str,
     pub segments: RangeInclusive<u64>,
-    /// Of the last segment.
+    /// The hash of the last segment.
     pub hash: &'a str,
     pub began_ms: RangeInclusive<u64>,
 }
@@ -40,18 +40,18 @@ pub enum ListingError {
     Unreadable { path: PathBuf, error: io::Error },
 }
 
-/// Gives `each` the calls in their order. `folders` are state folders of gates, or their `records`. Where a segment is missing
-/// or changed, only the calls after it are listed, because only those are proven.
+/// Passes the calls to `each`, in order. `folders` are gate state directories or their `records` subdirectories. If a
+/// segment is missing or modified, only the calls after it are listed, because only those can be verified.
 pub fn list<E: From<ListingError>>(
     folders: &[PathBuf],
-    wanted: &Wanted<'_>,
+    query: &Wanted<'_>,
     mut each: impl FnMut(ListedCall<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let folder = folder_of(folders, wanted.chain);
-    let (mut proven, mut hash, mut fault) = (Vec::new(), wanted.hash.to_owned(), None);
-    for number in wanted.segments.clone().rev() {
+    let folder = folder_of(folders, query.chain);
+    let (mut proven, mut hash, mut fault) = (Vec::new(), query.hash.to_owned(), None);
+    for number in query.segments.clone().rev() {
         let previous = read(&folder, number)
-            .and_then(|bytes| Ok(verified(&bytes, &folder, wanted, number, &hash)?.header.previous));
+            .and_then(|bytes| Ok(verified(&bytes, &folder, query, number, &hash)?.header.previous));
         match previous {
             Ok(previous) => proven.push((number, std::mem::replace(&mut hash, previous))),
             Err(error) => {
@@ -62,13 +62,13 @@ pub fn list<E: From<ListingError>>(
     }
     for (number, hash) in proven.into_iter().rev() {
         let bytes = read(&folder, number)?;
-        let mut entries = Entries::of(verified(&bytes, &folder, wanted, number, &hash)?.body);
+        let mut entries = Entries::of(verified(&bytes, &folder, query, number, &hash)?.body);
         while let Some(entry) = entries.next().map_err(|damage| changed(&folder, number, damage))? {
             let Entry::Call(call) = entry else { continue };
             let caller = &entries.callers[call.caller];
-            if caller.identity == wanted.identity
-                && caller.task == wanted.task
-                && wanted.began_ms.contains(&call.at_ms)
+            if caller.identity == query.identity
+                && caller.task == query.task
+                && query.began_ms.contains(&call.at_ms)
             {
                 each(ListedCall { segment: number, caller, call })?;
             }
@@ -77,7 +77,7 @@ pub fn list<E: From<ListingError>>(
     fault.map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// Where the chain is, or else where it should be.
+/// Returns the chain's directory, or its expected location if it does not exist.
 fn folder_of(folders: &[PathBuf], id: &str) -> PathBuf {
     let records =
         |given: &PathBuf| Some(given.join(FOLDER)).filter(|it| it.is_dir()).unwrap_or_else(|| given.clone());
@@ -96,11 +96,11 @@ fn read(folder: &Path, number: u64) -> Result<Vec<u8>, ListingError> {
 fn verified<'a>(
     bytes: &'a [u8],
     folder: &Path,
-    wanted: &Wanted<'_>,
+    query: &Wanted<'_>,
     number: u64,
     hash: &str,
 ) -> Result<Segment<'a>, ListingError> {
-    let segment = Segment::verify(bytes, wanted.chain, number);
+    let segment = Segment::verify(bytes, query.chain, number);
     let committed =
         segment.and_then(|it| if it.seal.hash == hash { Ok(it) } else { Err(Damage::NotCommitted) });
     committed.map_err(|damage| changed(folder, number, damage))

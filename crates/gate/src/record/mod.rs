@@ -1,5 +1,5 @@
-//! Puts each request on record. Calls are queued, written to chained and signed segments by a thread, and summed up for the
-//! cluster from what the segments hold; so whatever is on the disk is committed once, whatever happens in between.
+//! Records every request. Calls are queued, and a thread writes them to hash-chained, signed segments. The summaries
+//! for the cluster are derived from the segments, so everything on disk is committed exactly once, even after a crash.
 
 mod chain;
 mod commit;
@@ -34,9 +34,9 @@ pub use self::{
 };
 use crate::{Caller, Cause, Refusal};
 
-/// The folder of the chains, in the state folder.
+/// The subdirectory of the state directory that contains the chains.
 const FOLDER: &str = "records";
-/// How long a call waits to be written.
+/// How often queued calls are written.
 const TICK: Duration = Duration::from_millis(100);
 /// The SQLSTATEs of a syntax error, and of invalid bytes and escapes.
 const SYNTAX_ERRORS: [&str; 5] = ["42601", "22021", "22025", "22P05", "22P06"];
@@ -46,9 +46,9 @@ pub struct Call {
     pub began: Instant,
     /// `postgres`, `http` or `mcp`.
     pub protocol: &'static str,
-    /// Without literals.
+    /// The request text, without literals.
     pub what: Arc<str>,
-    /// Only if the listener asks for them. They stay in the segments.
+    /// Set only if the listener enables `literals`. They are stored in the segments and never sent to the cluster.
     pub literals: Option<String>,
     pub outcome: Outcome,
     pub rows: u64,
@@ -59,24 +59,24 @@ pub struct Call {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
-    /// With the SQLSTATE or the status, and never a message that may hold values.
+    /// Holds the SQLSTATE or status code, never a message, which could contain values.
     Failed(String),
-    /// With the message of the refusal.
+    /// Holds the refusal's message.
     Refused(String),
     Cut(String),
-    /// That many requests were passed on without being judged.
+    /// This many requests were forwarded without a policy check.
     Passed(u64),
-    /// That many requests with the same text were done.
+    /// This many requests with the same text succeeded.
     Summed(u64),
 }
 
 impl Call {
-    /// PostgreSQL could not split the text into tokens or parse it.
+    /// Whether PostgreSQL failed to tokenize or parse the text.
     pub(crate) fn is_syntax_error(&self) -> bool {
         matches!(&self.outcome, Outcome::Failed(code) if SYNTAX_ERRORS.contains(&code.as_str()))
     }
 
-    /// PostgreSQL parses a whole text before it runs any of it.
+    /// Whether the outcome proves that the text is valid SQL. PostgreSQL parses a whole text before it runs any of it.
     pub(crate) fn was_parsed_upstream(&self) -> bool {
         match self.outcome {
             Outcome::Done | Outcome::Passed(_) | Outcome::Summed(_) => true,
@@ -94,14 +94,14 @@ struct Shared {
     keep: Duration,
     queue: Queue,
     writer: Mutex<Writer>,
-    /// How many segments its chain had when this process took it over.
+    /// The number of segments that the chain had when this process claimed it.
     inherited: u64,
     is_failing: AtomicBool,
     sealed: Notify,
 }
 
 impl Recorder {
-    /// Goes on with a chain that no other process writes to, or begins one.
+    /// Continues a chain that no other process is writing to, or starts a new one.
     pub fn open(state: &Path, keep: Duration) -> io::Result<Self> {
         let recorder = Self::without_thread(state, keep)?;
         let shared = Arc::downgrade(&recorder.0);
@@ -109,12 +109,12 @@ impl Recorder {
         Ok(recorder)
     }
 
-    /// Only queues it.
+    /// Queues a call for writing.
     pub fn record(&self, caller: &Arc<Caller>, call: Call) {
         self.record_in(caller, None, call);
     }
 
-    /// With the database in which its SQL runs.
+    /// Like [`Self::record`], with the database in which the call's SQL runs.
     pub fn record_in(&self, caller: &Arc<Caller>, database: Option<Arc<str>>, call: Call) {
         self.0.queue.push(caller, database, call);
     }
@@ -131,16 +131,16 @@ impl Recorder {
         Err(Refusal::new(
             Cause::Unavailable,
             message,
-            "try again; the gate's operator has to see to its `state` folder",
+            "try again; the gate's operator must check its `state` directory",
         ))
     }
 
-    /// Its end is recorded after its last calls, and committed soon.
+    /// Queues the end of a session. It is recorded after the session's last calls, and committed soon after.
     pub fn session_ended(&self, caller: &Arc<Caller>) {
         self.0.queue.push_end(caller);
     }
 
-    /// What is written so far is committed within a second.
+    /// Has the calls written so far committed within a second.
     pub fn seal_soon(&self) {
         lock(&self.0.writer).seal_soon(Instant::now());
     }
@@ -164,7 +164,7 @@ impl Recorder {
 }
 
 impl Shared {
-    /// Writes what is queued. At the end it also ends all sessions, and seals.
+    /// Writes the queued calls. With `is_last`, also ends all sessions and seals the segment.
     fn write(&self, now: Instant, is_last: bool) {
         let mut writer = lock(&self.writer);
         let before = writer.chain().last();
@@ -203,7 +203,7 @@ fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The beginning of `text`, at most `bytes` long.
+/// Returns the longest prefix of `text` that fits into `bytes`.
 fn clip(text: &str, bytes: usize) -> &str {
     text.get(..text.floor_char_boundary(bytes)).unwrap_or_default()
 }

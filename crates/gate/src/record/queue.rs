@@ -13,9 +13,9 @@ use std::{
 use super::{Call, Outcome, lock};
 use crate::Caller;
 
-/// From here on requests are refused …
+/// At this size, new requests are refused.
 const FULL_BYTES: usize = 32 << 20;
-/// … and from here on those that were under way are only counted.
+/// At this size, requests that were already in flight are only counted.
 const MOST_BYTES: usize = 2 * FULL_BYTES;
 const COUNTED: &str = "(only counted: the disk did not keep up)";
 
@@ -30,7 +30,7 @@ pub(super) struct Batch {
     pub(super) calls: Vec<Finished>,
     pub(super) ended: Vec<Arc<Caller>>,
     bytes: usize,
-    /// Where in `calls` those are summed that found no room, by caller and outcome.
+    /// The index in `calls` of each aggregate entry for overflowing calls, by caller and outcome.
     sums: HashMap<(usize, mem::Discriminant<Outcome>), usize>,
 }
 
@@ -46,7 +46,7 @@ impl Queue {
     pub(super) fn push(&self, caller: &Arc<Caller>, database: Option<Arc<str>>, call: Call) {
         let (count, reason) = match &call.outcome {
             Outcome::Done => (1, 0),
-            Outcome::Failed(why) | Outcome::Refused(why) | Outcome::Cut(why) => (1, why.len()),
+            Outcome::Failed(reason) | Outcome::Refused(reason) | Outcome::Cut(reason) => (1, reason.len()),
             Outcome::Passed(count) | Outcome::Summed(count) => (*count, 0),
         };
         let bytes =
@@ -62,7 +62,7 @@ impl Queue {
 
     pub(super) fn push_end(&self, caller: &Arc<Caller>) {
         let mut batch = lock(&self.batch);
-        // Without its end, a receipt says that calls may be outstanding.
+        // If the end is dropped, the task receipt reports that calls may be outstanding.
         if batch.bytes < MOST_BYTES {
             batch.ended.push(Arc::clone(caller));
             self.grow(&mut batch, size_of::<Caller>());
@@ -92,15 +92,17 @@ impl Queue {
 impl Batch {
     fn count(&mut self, mut more: Finished) {
         let key = (Arc::as_ptr(&more.caller).addr(), mem::discriminant(&more.call.outcome));
-        let place = *self.sums.entry(key).or_insert(self.calls.len());
-        if let Some(sum) = self.calls.get_mut(place) {
+        let index = *self.sums.entry(key).or_insert(self.calls.len());
+        if let Some(sum) = self.calls.get_mut(index) {
             sum.count = sum.count.saturating_add(more.count);
             sum.call.rows = sum.call.rows.saturating_add(more.call.rows);
             sum.call.bytes = sum.call.bytes.saturating_add(more.call.bytes);
             return;
         }
-        if let Outcome::Failed(why) | Outcome::Refused(why) | Outcome::Cut(why) = &mut more.call.outcome {
-            why.clear();
+        if let Outcome::Failed(reason) | Outcome::Refused(reason) | Outcome::Cut(reason) =
+            &mut more.call.outcome
+        {
+            reason.clear();
         }
         more.database = None;
         more.call = Call { what: COUNTED.into(), literals: None, approved_by: None, ..more.call };

@@ -1,5 +1,5 @@
-//! The form of a segment, and its reader. It is JSON lines: a header, then callers, calls and ends, and last the seal, which
-//! has the hash of all before it. The header has the hash of the segment before.
+//! The segment format and its reader. A segment consists of JSON lines: a header, then callers, calls and session ends,
+//! and finally a seal with the hash of everything before it. The header contains the hash of the previous segment.
 
 use std::{borrow::Cow, net::IpAddr};
 
@@ -7,14 +7,14 @@ use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// What the first segment of a chain follows.
+/// The `previous` hash of a chain's first segment.
 pub(super) const NO_HASH: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Line<'a> {
     Segment(Header),
-    /// They are numbered from 0 in each segment.
+    /// Callers are numbered from 0 in each segment.
     Caller(Box<RecordedCaller>),
     #[serde(borrow)]
     Call(RecordedCall<'a>),
@@ -24,13 +24,13 @@ pub(super) enum Line<'a> {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Header {
-    /// The key that signs, in hex.
+    /// The public signing key, in hex.
     pub(super) chain: String,
     pub(super) number: u64,
     pub(super) previous: String,
 }
 
-/// One session; for a fixed password, all of one address.
+/// One session, or for a fixed password all sessions from one address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordedCaller {
@@ -91,7 +91,7 @@ pub enum CallOutcome {
 pub(super) struct End {
     pub(super) caller: usize,
     pub(super) at_ms: u64,
-    /// Whether other sessions of its task go on.
+    /// Whether the task has other open sessions.
     pub(super) others: bool,
 }
 
@@ -105,11 +105,11 @@ pub(super) struct Seal {
 pub enum Damage {
     #[error("it lacks its header or its seal")]
     Unsealed,
-    #[error("its content does not have the hash in its seal")]
+    #[error("its content does not match the hash in its seal")]
     Hash,
-    #[error("the key of its chain has not signed it")]
+    #[error("it is not signed by its chain's key")]
     Signature,
-    #[error("it is another segment than its name says")]
+    #[error("its header does not match its path")]
     Misplaced,
     #[error("it is not the one that was committed")]
     NotCommitted,
@@ -117,15 +117,15 @@ pub enum Damage {
     Line(usize),
 }
 
-/// A segment whose hash and signature are good.
+/// A segment whose hash and signature have been verified.
 pub(super) struct Segment<'a> {
     pub(super) header: Header,
     pub(super) seal: Seal,
-    /// The lines between them.
+    /// The lines between the header and the seal.
     pub(super) body: &'a [u8],
 }
 
-/// A line of the body, with its caller.
+/// A body line that refers to a caller.
 pub(super) enum Entry<'a> {
     Call(RecordedCall<'a>),
     End(End),
@@ -141,7 +141,7 @@ impl<'a> Segment<'a> {
         else {
             return Err(Damage::Unsealed);
         };
-        // The hash does not cover the seal, so it has one form.
+        // The hash does not cover the seal line, so only its canonical encoding is accepted.
         if bytes[last + 1..] != seal.line() || hex::encode(Sha256::digest(&whole[..=last])) != seal.hash {
             return Err(Damage::Hash);
         }
@@ -162,7 +162,7 @@ impl<'a> Segment<'a> {
     }
 }
 
-/// Reads a body up to its end or its first bad line, and keeps the callers that it has met.
+/// Reads a body up to its end or its first invalid line, and collects the callers on the way.
 pub(super) struct Entries<'a> {
     rest: &'a [u8],
     line: usize,
@@ -174,7 +174,7 @@ impl<'a> Entries<'a> {
         Self { rest: body, line: 1, callers: Vec::new() }
     }
 
-    /// The caller of each entry is in `callers`.
+    /// Returns the next entry. Its `caller` is an index into `callers`.
     pub(super) fn next(&mut self) -> Result<Option<Entry<'a>>, Damage> {
         while !self.rest.is_empty() {
             self.line += 1;
@@ -198,7 +198,7 @@ impl<'a> Entries<'a> {
     }
 }
 
-/// The header of a segment that was never sealed, and its length up to the last good line.
+/// Returns the header of an unsealed segment, and its length up to the last valid line.
 pub(super) fn unsealed(bytes: &[u8]) -> Option<(Header, usize)> {
     let (first, body) = bytes.split_at(memchr::memchr(b'\n', bytes)? + 1);
     let Line::Segment(header) = parse(first)? else { return None };

@@ -1,4 +1,4 @@
-//! Sums up a segment for the cluster. Literals stay behind.
+//! Summarizes a segment for the cluster. Literals are never included.
 
 use std::collections::HashMap;
 
@@ -13,10 +13,10 @@ use super::{
 };
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-/// What the distinct requests may take of a commit, and what each takes beside its texts.
+/// The size budget for the distinct requests in one commit, and the overhead of each request beyond its texts.
 const REQUESTS_BYTES: usize = 384 << 10;
 const REQUEST_BYTES: usize = 64;
-/// The cluster lists no more than this of one sort.
+/// The cluster lists at most this many requests per category.
 const OF_A_SORT: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -29,9 +29,9 @@ struct Key {
 #[derive(Default)]
 pub(super) struct SegmentSums {
     all: Vec<Sum>,
-    /// By caller and day.
+    /// Indexes into `all`, by caller and day.
     places: HashMap<(usize, u64), usize>,
-    /// Reused, so that a request that is known costs no allocation.
+    /// Reused, so that a repeated request needs no allocation.
     key: Option<Key>,
     entries: usize,
 }
@@ -41,7 +41,7 @@ struct Sum {
     listener: String,
     requests: Vec<v1::CallGroup>,
     places: HashMap<Key, usize>,
-    /// The place in the segment of its last entry.
+    /// The position of its last entry in the segment.
     latest: usize,
 }
 
@@ -73,7 +73,8 @@ impl SegmentSums {
         sum.wire.last_ms = sum.wire.last_ms.max(end.at_ms);
     }
 
-    /// Callers with a fixed password share a sum for each day.
+    /// Returns the index of the caller's summary, creating it if needed. Callers with a fixed password share one per
+    /// day.
     fn place_of(&mut self, callers: &[RecordedCaller], number: usize, at_ms: u64) -> usize {
         let caller = &callers[number];
         let day = if caller.has_fixed_password() { at_ms / DAY_MS } else { 0 };
@@ -90,14 +91,14 @@ impl SegmentSums {
         })
     }
 
-    /// The sums share the room for requests evenly.
+    /// Returns the summaries, dividing the size budget for requests evenly among them.
     pub(super) fn finish(mut self) -> Vec<v1::CallSummary> {
-        // The last entry of a task says whether a session of it is open.
+        // A task's last entry determines whether it still has an open session.
         let mut latest = HashMap::new();
-        for Sum { wire, latest: place, .. } in &self.all {
+        for Sum { wire, latest: position, .. } in &self.all {
             let last =
-                latest.entry((wire.identity.clone(), wire.task.clone())).or_insert((*place, wire.open));
-            *last = (*last).max((*place, wire.open));
+                latest.entry((wire.identity.clone(), wire.task.clone())).or_insert((*position, wire.open));
+            *last = (*last).max((*position, wire.open));
         }
         let mut ranked = Vec::new();
         for (at, sum) in self.all.iter_mut().enumerate() {
@@ -139,14 +140,14 @@ impl Sum {
         (self.wire.first_ms, self.wire.last_ms) =
             (self.wire.first_ms.min(call.at_ms), self.wire.last_ms.max(call.at_ms));
         let totals = self.wire.totals.get_or_insert_default();
-        let of_outcome = match call.outcome {
+        let outcome_total = match call.outcome {
             CallOutcome::Done => &mut totals.done,
             CallOutcome::Failed => &mut totals.failed,
             CallOutcome::Refused => &mut totals.refused,
             CallOutcome::Cut => &mut totals.cut,
             CallOutcome::Passed => &mut totals.passed,
         };
-        add(of_outcome, call.count);
+        add(outcome_total, call.count);
         add(&mut totals.approved, if call.approved_by.is_empty() { 0 } else { call.count });
         add(&mut totals.rows, call.rows);
         add(&mut totals.bytes, call.bytes);
@@ -158,7 +159,7 @@ impl Sum {
         {
             clip(text, TEXT_BYTES).clone_into(part);
         }
-        let place = self.places.get(key).copied().unwrap_or_else(|| {
+        let index = self.places.get(key).copied().unwrap_or_else(|| {
             self.places.insert(key.clone(), self.requests.len());
             let [database, what, reason, approved_by] = key.texts.clone();
             self.requests.push(v1::CallGroup {
@@ -173,35 +174,35 @@ impl Sum {
             });
             self.requests.len() - 1
         });
-        let group = &mut self.requests[place];
+        let group = &mut self.requests[index];
         add(&mut group.count, call.count);
         add(&mut group.rows, call.rows);
         add(&mut group.bytes, call.bytes);
     }
 }
 
-/// Stopped, approved and other requests take turns, and so do the reasons within each sort; so a flood of one sort, or
-/// against one rule, hides no other.
+/// Orders requests round-robin by category (stopped, approved, other), and by reason within each category. A flood in
+/// one category, or against one rule, therefore cannot hide the others.
 fn by_rank(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = v1::CallGroup> {
     let stopped = [CallOutcome::Refused, CallOutcome::Cut].map(CallOutcome::as_str);
     let mut turns = HashMap::new();
     let mut all = Vec::<(usize, usize, _)>::new();
     for group in requests {
-        let sort = match (group.approved_by.is_empty(), stopped.contains(&group.outcome.as_str())) {
+        let category = match (group.approved_by.is_empty(), stopped.contains(&group.outcome.as_str())) {
             (true, true) => 0,
             (false, _) => 1,
             (true, false) => 2,
         };
-        let turn = turns.entry((sort, group.reason.clone())).or_insert(0_usize);
+        let turn = turns.entry((category, group.reason.clone())).or_insert(0_usize);
         *turn += 1;
-        all.push((*turn, sort, group));
+        all.push((*turn, category, group));
     }
     all.sort_by_key(|(turn, ..)| *turn);
     let mut counts = [0; 3];
-    for (turn, sort, _) in &mut all {
-        counts[*sort] += 1;
-        *turn = counts[*sort];
+    for (turn, category, _) in &mut all {
+        counts[*category] += 1;
+        *turn = counts[*category];
     }
-    all.sort_by_key(|(turn, sort, _)| (*turn, *sort));
+    all.sort_by_key(|(turn, category, _)| (*turn, *category));
     all.into_iter().take_while(|(turn, ..)| *turn <= OF_A_SORT).map(|(.., group)| group)
 }

@@ -39,7 +39,7 @@ async fn calls_are_written_at_once_sealed_in_time_and_summed_up_without_literals
     assert_eq!((summary.daily, summary.open, summary.requests[0].count), (true, true, 2));
     assert!(!format!("{:?}", summary.requests).contains("4711"));
 
-    // The second time, the summaries are made from the file.
+    // The second time, the summaries are computed from the file.
     let restored = Fake::default();
     commit(&recorder, &restored).await;
     assert_eq!(restored.segments()[0].summaries, segment.summaries);
@@ -69,7 +69,7 @@ async fn the_end_of_a_session_is_sealed_soon_and_after_its_last_call() {
 }
 
 #[tokio::test]
-async fn wherever_a_kill_tears_a_segment_its_whole_calls_are_committed_once() {
+async fn the_complete_calls_of_a_truncated_segment_are_committed_once() {
     let state = TempDir::new().unwrap();
     let recorder = open(&state);
     sealed(&recorder, &["a", "b"]);
@@ -96,7 +96,7 @@ async fn wherever_a_kill_tears_a_segment_its_whole_calls_are_committed_once() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_and_a_restored_cluster_leave_each_segment_committed_once() {
+async fn a_lost_response_and_a_restored_cluster_leave_each_segment_committed_once() {
     let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
     let recorder = open(&state);
     ["a", "b", "c"].into_iter().for_each(|what| sealed(&recorder, &[what]));
@@ -115,7 +115,7 @@ async fn a_lost_answer_and_a_restored_cluster_leave_each_segment_committed_once(
 }
 
 #[tokio::test]
-async fn a_copied_state_folder_goes_on_in_a_chain_of_its_own() {
+async fn a_copied_state_directory_continues_in_a_new_chain() {
     for (by_original, by_copy) in [(1, 1), (2, 1), (1, 2)] {
         let (state, copy, cluster) = (TempDir::new().unwrap(), TempDir::new().unwrap(), Fake::default());
         let original = open(&state);
@@ -142,7 +142,7 @@ async fn a_copied_state_folder_goes_on_in_a_chain_of_its_own() {
 }
 
 #[tokio::test]
-async fn processes_share_a_folder_and_only_committed_segments_expire() {
+async fn processes_share_a_directory_and_only_committed_segments_expire() {
     let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
     let (gone, busy) = (open(&state), open(&state));
     let hasty = Recorder::without_thread(state.path(), Duration::ZERO).unwrap();
@@ -215,7 +215,7 @@ async fn floods_hide_no_refusal_and_commits_stay_small() {
 }
 
 #[tokio::test]
-async fn a_changed_missing_or_newly_signed_segment_is_named() {
+async fn a_changed_missing_or_newly_signed_segment_is_reported() {
     let (state, cluster) = (TempDir::new().unwrap(), Fake::default());
     let recorder = open(&state);
     recorder.record(&agent("other"), call("not its own"));
@@ -224,9 +224,9 @@ async fn a_changed_missing_or_newly_signed_segment_is_named() {
     let head = cluster.segments().pop().unwrap();
     let listed = || {
         let (chain, hash, mut whats) = (head.chain.as_str(), head.hash.as_str(), String::new());
-        let wanted =
+        let query =
             Wanted { identity: "agent", task: "t", chain, segments: 1..=3, hash, began_ms: 0..=u64::MAX };
-        let outcome = list::<ListingError>(&[state.path().to_owned()], &wanted, |it| {
+        let outcome = list::<ListingError>(&[state.path().to_owned()], &query, |it| {
             whats.push_str(&it.call.what);
             Ok(())
         });
@@ -244,9 +244,9 @@ async fn a_changed_missing_or_newly_signed_segment_is_named() {
     fs::write(&path, &forged).unwrap();
     assert_eq!(listed(), ("c".to_owned(), format!("{changed}{}", Damage::Hash)));
 
-    // Whoever has the folder has the key.
-    let (header, good) = segment::unsealed(forged.as_bytes()).unwrap();
-    let content = &forged.as_bytes()[..good];
+    // Anyone with access to the directory has the signing key.
+    let (header, valid_len) = segment::unsealed(forged.as_bytes()).unwrap();
+    let content = &forged.as_bytes()[..valid_len];
     let seal = lock(&recorder.0.writer).chain().seal_of(&header, sha2::Digest::new_with_prefix(content));
     fs::write(&path, [content, &seal.line()].concat()).unwrap();
     assert_eq!(listed().1, format!("{changed}{}", Damage::NotCommitted));
@@ -263,7 +263,7 @@ fn the_reader_survives_any_segment() {
     fuzzing::survives(fuzzing::INPUTS, vec![fs::read(&files(&state, "jsonl")[0]).unwrap()], fuzz::segment);
 }
 
-/// Takes segments as the model does.
+/// A fake cluster that accepts segments by the same rules as the model.
 #[derive(Default)]
 struct Fake {
     segments: Mutex<Vec<v1::CommitSegmentRequest>>,

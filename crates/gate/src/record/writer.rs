@@ -23,36 +23,36 @@ use super::{
 use crate::Caller;
 
 const SEALED_AFTER: Duration = Duration::from_secs(30);
-/// The cluster learns this soon that a task has begun or ended.
+/// A segment is sealed this soon after a task begins or ends, so that the cluster is notified promptly.
 const SEALED_SOON: Duration = Duration::from_millis(700);
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// What the callers of a segment may take of its commit, and what each takes beside its task's name.
+/// The size budget for a segment's callers in its commit, and the overhead of each caller beyond its task name.
 const CALLERS_BYTES: usize = 256 << 10;
 const CALLER_BYTES: usize = 256;
-/// Longest request, and longest literals.
+/// Maximum length of a request's text, and of its literals.
 const TEXT_BYTES: usize = 1 << 20;
 const REASON_BYTES: usize = 4 << 10;
-/// How long a session that was cut may take to record what was under way.
+/// How long a session that was cut may take to record its in-flight calls.
 const LAST_CALLS_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Writer {
     chain: Chain,
-    /// The segments that are not closed on the disk, the oldest first. All but the last have their seal.
+    /// The segments that are not yet closed on disk, oldest first. All but the last have their seal.
     drafts: VecDeque<Draft>,
-    /// The sessions whose end is not recorded yet, by the address of their caller.
+    /// The sessions whose end is not recorded yet, keyed by the memory address of their `Caller`.
     sessions: HashMap<usize, Session>,
-    /// How many of them each identity has for each task.
+    /// The number of those sessions per identity and task.
     tasks: HashMap<(String, String), usize>,
-    /// The hash and the summaries of the segment that was sealed last. They save parsing it again for its commit.
+    /// The hash and summaries of the last sealed segment, kept to avoid parsing it again for its commit.
     last_summaries: Option<(String, Vec<v1::CallSummary>)>,
 }
 
 struct Session {
-    /// It keeps the address from being used again, and tells when no more calls can come.
+    /// Prevents reuse of the memory address, and shows when no more calls can arrive.
     alive: Weak<Caller>,
     caller: RecordedCaller,
     ends_by: Option<Instant>,
-    /// Its number in the draft that is being filled.
+    /// The caller's number in the current draft.
     number: Option<usize>,
 }
 
@@ -60,7 +60,7 @@ struct Draft {
     header: Header,
     written: u64,
     unwritten: Vec<u8>,
-    /// Of what is written.
+    /// The running hash of the bytes written so far.
     content: Sha256,
     /// Known once the seal is added.
     hash: Option<String>,
@@ -90,7 +90,7 @@ impl Writer {
         self.last_summaries.take_if(|(hash, _)| hash == self.chain.hash()).map(|(_, summaries)| summaries)
     }
 
-    /// Takes nothing from the queue while earlier lines cannot be written.
+    /// Writes the queued calls. Leaves the queue untouched while earlier lines cannot be written.
     pub(super) fn write(&mut self, queue: &Queue, now: Instant, is_last: bool) -> io::Result<()> {
         self.flush()?;
         let batch = queue.take();
@@ -114,7 +114,7 @@ impl Writer {
         self.flush()
     }
 
-    /// Leaves a chain that the cluster knows otherwise, and takes along the segments after `committed`.
+    /// Starts a new chain when ours has diverged from the cluster's, and copies the segments after `committed` into it.
     pub(super) fn begin_anew(&mut self, records: &Path, committed: u64) -> io::Result<()> {
         self.seal();
         self.flush()?;
@@ -126,14 +126,14 @@ impl Writer {
                 Ok(segment) => new.append(segment.body),
                 Err(damage) => {
                     tracing::error!(
-                        "`{}` is left behind: {damage}",
+                        "failed to copy `{}` to the new chain: {damage}",
                         chain::path_of(old.folder(), number).display()
                     );
                     Ok(())
                 }
             }
         });
-        // Exactly one of the two may be committed.
+        // Exactly one of the two chains may be committed.
         if let Err(error) = copied.and_then(|()| old.retire()) {
             new.retire()?;
             chain::expire(new.folder(), u64::MAX, Duration::ZERO)?;
@@ -145,13 +145,13 @@ impl Writer {
 
     fn add_call(&mut self, finished: &Finished, now: Instant, clock: (Instant, u64)) {
         let Finished { caller, database, call, at, count } = finished;
-        let known = self.session_of(caller, now).number;
-        let number = known.unwrap_or_else(|| self.introduce(Arc::as_ptr(caller).addr(), now));
+        let existing = self.session_of(caller, now).number;
+        let number = existing.unwrap_or_else(|| self.introduce(Arc::as_ptr(caller).addr(), now));
         let (outcome, reason) = match &call.outcome {
             Outcome::Done | Outcome::Summed(_) => (CallOutcome::Done, ""),
             Outcome::Failed(code) => (CallOutcome::Failed, code.as_str()),
-            Outcome::Refused(why) => (CallOutcome::Refused, why.as_str()),
-            Outcome::Cut(why) => (CallOutcome::Cut, why.as_str()),
+            Outcome::Refused(reason) => (CallOutcome::Refused, reason.as_str()),
+            Outcome::Cut(reason) => (CallOutcome::Cut, reason.as_str()),
             Outcome::Passed(_) => (CallOutcome::Passed, ""),
         };
         let line = Line::Call(RecordedCall {
@@ -173,8 +173,8 @@ impl Writer {
     }
 
     fn add_end(&mut self, key: usize, now: Instant, at_ms: u64) {
-        let known = self.sessions.get(&key).and_then(|session| session.number);
-        let number = known.unwrap_or_else(|| self.introduce(key, now));
+        let existing = self.sessions.get(&key).and_then(|session| session.number);
+        let number = existing.unwrap_or_else(|| self.introduce(key, now));
         let Some(Session { caller, .. }) = self.sessions.remove(&key) else { return };
         if !caller.has_fixed_password() {
             self.hasten(now);
@@ -206,12 +206,12 @@ impl Writer {
         self.sessions.get_mut(&key).expect("it was just inserted")
     }
 
-    /// Gives a session its number in the draft.
+    /// Adds the session's caller to the current draft, and returns its number.
     fn introduce(&mut self, key: usize, now: Instant) -> usize {
         let caller = self.sessions[&key].caller.clone();
         let draft = self.draft(now);
-        let alike = draft.callers.iter().position(|it| caller.has_fixed_password() && *it == caller);
-        let number = alike.unwrap_or_else(|| {
+        let existing = draft.callers.iter().position(|it| caller.has_fixed_password() && *it == caller);
+        let number = existing.unwrap_or_else(|| {
             draft.callers_bytes += CALLER_BYTES + caller.task.len();
             Line::Caller(Box::new(caller.clone())).append_to(&mut draft.unwritten);
             draft.callers.push(caller);

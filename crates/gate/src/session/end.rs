@@ -1,4 +1,4 @@
-//! The end of a session or a login, with its reason.
+//! Signals that a session or a login has ended, and why.
 
 use std::sync::OnceLock;
 
@@ -13,9 +13,9 @@ pub(super) struct End {
 }
 
 impl End {
-    /// The first reason counts. Returns whether this is it.
-    pub fn set(&self, why: Refusal) -> bool {
-        let is_first = self.why.set(why).is_ok();
+    /// Signals the end. Only the first reason is kept; returns whether this call was the first.
+    pub fn set(&self, reason: Refusal) -> bool {
+        let is_first = self.why.set(reason).is_ok();
         self.reached.cancel();
         is_first
     }

@@ -1,4 +1,4 @@
-//! One listener of a running gate, as its protocol sees it.
+//! The handle through which a protocol accepts connections and admits callers on one listener.
 
 use std::{
     io,
@@ -18,17 +18,20 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::{Proof, Session, Shared, admit, tls::Certificate};
+use super::{
+    Proof, Session, Shared, admit,
+    tls::{Certificate, TlsConfigError},
+};
 use crate::{Refusal, config::Listener};
 
-/// Of one listener. Further callers wait in the kernel's queue.
+/// Maximum open connections per listener. Further callers wait in the kernel's accept queue.
 const CONNECTIONS: usize = 4_096;
-/// A caller that has vanished gives up its login after about a minute and a half.
+/// Detects a dead caller, and so releases its login, after about 90 seconds.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(15))
     .with_retries(4);
-/// After `accept` has failed, as it does without a free file descriptor.
+/// Delay after `accept` fails, for example when no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
@@ -44,7 +47,15 @@ struct Inner {
     upstream_failures: AtomicU64,
 }
 
-/// What a listener has counted since the gate started.
+/// A listener's TLS certificate could not be loaded.
+#[derive(Debug, thiserror::Error)]
+#[error("listener `{listener}`: `tls`: {error}")]
+pub struct ListenerTlsError {
+    listener: String,
+    error: TlsConfigError,
+}
+
+/// A listener's counters since the gate started.
 pub(crate) struct ListenerStats {
     pub open: usize,
     pub accepted: u64,
@@ -53,12 +64,13 @@ pub(crate) struct ListenerStats {
 }
 
 impl Entrance {
-    pub(crate) fn new(gate: &Arc<Shared>, listener: Listener, alpn: &str) -> Result<Self, String> {
+    pub(crate) fn new(gate: &Arc<Shared>, listener: Listener, alpn: &str) -> Result<Self, ListenerTlsError> {
         gate.passwords.register(&listener);
         let certificate = listener.tls.as_ref().map(|tls| Certificate::load(tls, alpn)).transpose();
         Ok(Self(Arc::new(Inner {
             gate: Arc::clone(gate),
-            certificate: certificate.map_err(|why| format!("listener `{}`: `tls`: {why}", listener.name))?,
+            certificate: certificate
+                .map_err(|error| ListenerTlsError { listener: listener.name.clone(), error })?,
             listener: Arc::new(listener),
             connections: Arc::new(Semaphore::new(CONNECTIONS)),
             accepted: AtomicU64::default(),
@@ -72,7 +84,8 @@ impl Entrance {
         &self.0.listener
     }
 
-    /// If configured, it asks for a client certificate and proves its key. The chain is left to the cluster.
+    /// Returns the TLS acceptor. With client certificates enabled, it only verifies that the client holds the key. The
+    /// cluster validates the chain.
     #[must_use]
     pub fn tls(&self) -> Option<TlsAcceptor> {
         self.0.certificate.as_ref().map(Certificate::acceptor)
@@ -83,16 +96,17 @@ impl Entrance {
         &self.0.gate.stopping
     }
 
-    /// The next connection, which counts until its permit is dropped. None when the gate is stopping.
+    /// Accepts the next connection, which counts toward the limit until its permit is dropped. Returns `None` when the
+    /// gate is stopping.
     pub async fn accept(
         &self,
         socket: &TcpListener,
     ) -> Option<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
         let next = async {
             if self.0.connections.available_permits() == 0 {
-                self.warn("full", &format!("it has {CONNECTIONS} connections, so further callers wait"));
+                self.warn("full", &format!("reached {CONNECTIONS} connections; further callers wait"));
             }
-            // Only this loop takes permits, so the free one is still there when a caller comes.
+            // Only this loop takes permits, so the permit is still free when a connection arrives.
             drop(self.0.connections.acquire().await);
             loop {
                 match socket.accept().await {
@@ -106,10 +120,10 @@ impl Entrance {
                                 permit,
                             ));
                         }
-                        Err(error) => tracing::debug!(%error, "a connection has ended at once"),
+                        Err(error) => tracing::debug!(%error, "failed to set up a new connection"),
                     },
                     Err(error) => {
-                        self.warn("accept", &format!("a connection cannot be accepted: {error}"));
+                        self.warn("accept", &format!("failed to accept a connection: {error}"));
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 }
@@ -122,8 +136,8 @@ impl Entrance {
         }
     }
 
-    /// Callers with the same proof, task and address share one session and lease, which ends `linger` after its last handle
-    /// is dropped. An empty task stands for the default.
+    /// Admits a caller. Callers with the same proof, task and address share one session and lease, which ends `linger`
+    /// after its last handle is dropped. An empty `task` selects the default task name.
     pub async fn admit(
         &self,
         proof: Proof,
@@ -147,7 +161,7 @@ impl Entrance {
         self.0.certificate.as_ref()?.channel_binding()
     }
 
-    /// For a caller that its protocol refuses before [`Entrance::admit`].
+    /// Counts a caller that the protocol refuses before [`Entrance::admit`].
     pub(crate) fn count_refusal(&self) {
         self.0.refused.fetch_add(1, Ordering::Relaxed);
     }
@@ -177,8 +191,8 @@ impl Entrance {
     pub(crate) fn reload_certificate(&self) {
         let listener = &self.0.listener.name;
         match self.0.certificate.as_ref().map(Certificate::reload) {
-            Some(Ok(())) => tracing::info!(listener, "the certificate was read again"),
-            Some(Err(why)) => tracing::error!(listener, "keeping the previous certificate: {why}"),
+            Some(Ok(())) => tracing::info!(listener, "reloaded the certificate"),
+            Some(Err(error)) => tracing::error!(listener, "keeping the previous certificate: {error}"),
             None => {}
         }
     }

@@ -1,5 +1,5 @@
-//! Follows the consumer's feed, reads new versions, and acknowledges what is enforced. Each start reads the feed from its
-//! beginning and acknowledges again, which changes nothing that is done and loses nothing that is not.
+//! Follows the consumer's feed, fetches new versions, and acknowledges enforced events. On each start the gate replays
+//! the feed from the beginning and acknowledges again. That is idempotent, and no unfinished event is lost.
 
 use std::{
     convert::Infallible,
@@ -24,18 +24,19 @@ use super::{
 };
 use crate::GateError;
 
-/// After three missed ones, the next node is tried.
+/// After three missed heartbeats, the next node is tried.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// First and longest wait before what has failed is tried again.
+/// Initial and maximum retry delay.
 const AGAIN: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(30)];
-/// When the log first says what holds an event up, and how often after that.
+/// Delay before the first warning about a blocked event, and the interval between further warnings.
 const TELL: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(60)];
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A login that fails for a moment does not halt the rollout.
+/// A login must fail for this long before it is reported, so that a brief failure does not halt the rollout.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
-/// The longest detail that the cluster is sent with a failure.
+/// Maximum length of the detail that is sent with a failure.
 const DETAIL_BYTES: usize = 1_024;
-/// After a start, the feed repeats rotations that ended long ago. Only the newest events are reported as failed.
+/// After a start, the feed replays rotations that ended long ago, so only this many of the newest events are reported
+/// as failed.
 const REPORTED_EVENTS: usize = 8;
 
 /// Never returns.
@@ -53,26 +54,26 @@ pub(crate) async fn follow(gate: Arc<Shared>, verify: VerifyLogin) -> GateError 
 struct Follower<'a> {
     gate: &'a Shared,
     owed: Mutex<Owed>,
-    /// Before that, the feed tells of holds that were lifted long ago.
+    /// Fetches wait for this, because until then the feed replays holds that were lifted long ago.
     is_caught_up: watch::Sender<bool>,
 }
 
 /// The revisions that are not acknowledged yet.
 #[derive(Default)]
 pub(super) struct Owed {
-    /// The last event or snapshot.
+    /// The revision of the last event or snapshot received.
     heard: u64,
-    /// In order.
+    /// Ordered by revision.
     debts: Vec<Debt>,
 }
 
 struct Debt {
     revisions: RangeInclusive<u64>,
-    /// By credential; a debt without any is enforced.
+    /// The unmet conditions, by credential. The revisions are enforced once this is empty.
     conditions: Vec<(String, Condition)>,
     tell_at: Instant,
     heard_at: Instant,
-    /// The failure that the cluster was last sent.
+    /// The failure that was last reported to the cluster.
     reported: Option<String>,
 }
 
@@ -94,10 +95,10 @@ impl Follower<'_> {
                 continue;
             }
             if self.gate.logged.is_news(None, "feed") {
-                tracing::error!(%error, "cannot follow the feed");
+                tracing::error!(%error, "failed to follow the feed");
             }
             wait = if after == before { (wait * 2).min(AGAIN[1]) } else { AGAIN[0] };
-            // A new route cuts the wait short.
+            // A route change ends the wait early.
             drop(timeout(wait, route.changed()).await);
         }
     }
@@ -120,34 +121,34 @@ impl Follower<'_> {
     }
 
     async fn fetch(&self, credential: &Credential, verify: &VerifyLogin) -> Infallible {
-        let (mut wait, mut told) = (AGAIN[0], String::new());
+        let (mut wait, mut last_logged) = (AGAIN[0], String::new());
         loop {
             credential.unsettled().await;
             drop(self.is_caught_up.subscribe().wait_for(|is| *is).await);
-            let (mark, mut route) = (credential.unsettled().await, self.gate.link.route());
+            let (generation, mut route) = (credential.unsettled().await, self.gate.link.route());
             let request = || v1::GetSecretRequest { credential: credential.name.clone() };
-            let asking = self.gate.link.call(|client| async move { client.get_secret(request()).await });
-            let error = match asking.await {
-                Ok(answer) => {
+            let fetching = self.gate.link.call(|client| async move { client.get_secret(request()).await });
+            let error = match fetching.await {
+                Ok(secret) => {
                     tokio::select! {
                         biased;
-                        () = credential.news_after(mark) => {}
-                        () = switch::switch_when_verified(self.gate, credential, verify, mark, answer) => {}
+                        () = credential.news_after(generation) => {}
+                        () = switch::switch_when_verified(self.gate, credential, verify, generation, secret) => {}
                     }
-                    (wait, told) = (AGAIN[0], String::new());
+                    (wait, last_logged) = (AGAIN[0], String::new());
                     continue;
                 }
                 Err(error) => error,
             };
             let refused = error.refused().filter(|_| !error.is_transient());
-            let why = refused.map_or("the cluster is not reached", |refused| &refused.message);
-            credential.miss(mark, why, refused.is_some_and(|refused| refused.code == "no_secret"));
-            if told != why {
-                tracing::warn!(credential = credential.name, %error, "the newest version cannot be read");
-                told = why.to_owned();
+            let reason = refused.map_or("the cluster is unreachable", |refused| &refused.message);
+            credential.miss(generation, reason, refused.is_some_and(|refused| refused.code == "no_secret"));
+            if last_logged != reason {
+                tracing::warn!(credential = credential.name, %error, "failed to read the newest version");
+                last_logged = reason.to_owned();
             }
             tokio::select! {
-                () = credential.news_after(mark) => wait = AGAIN[0],
+                () = credential.news_after(generation) => wait = AGAIN[0],
                 _ = route.changed() => {}
                 () = sleep(wait) => wait = (wait * 2).min(AGAIN[1]),
             }
@@ -161,7 +162,7 @@ impl Follower<'_> {
     async fn acknowledge(&self) -> Infallible {
         loop {
             self.gate.credentials.values().for_each(Credential::forget_unused);
-            // What a start reads is acknowledged in one call.
+            // Waiting until the feed has caught up lets one call acknowledge everything replayed at startup.
             let is_caught_up = *self.is_caught_up.borrow();
             let enforced = lock(&self.owed).enforced(self.gate).filter(|_| is_caught_up);
             let Some(revisions) = enforced else {
@@ -181,13 +182,13 @@ impl Follower<'_> {
             };
             match outcome {
                 Ok(_) => tracing::debug!(?revisions, "enforced"),
-                // A repeat would be refused again.
+                // A retry would be refused again.
                 Err(ref error @ Error::Refused(_)) if !error.is_transient() => {
-                    tracing::warn!(?revisions, %error, "an acknowledgement is refused");
+                    tracing::warn!(?revisions, %error, "the cluster refused an acknowledgement");
                 }
                 Err(error) => {
                     if self.gate.logged.is_news(None, "acknowledge") {
-                        tracing::warn!(?revisions, %error, "an acknowledgement is not accepted yet");
+                        tracing::warn!(?revisions, %error, "failed to send an acknowledgement; retrying");
                     }
                     sleep(LOOK_EVERY).await;
                     continue;
@@ -197,7 +198,8 @@ impl Follower<'_> {
         }
     }
 
-    /// Acknowledges as failed what waits for a login that does not work. This halts the rollout, and `revolve status` shows it.
+    /// Sends a `failed` receipt for revisions that are blocked by a failing login. This halts the rollout and shows up
+    /// in `revolve status`.
     async fn report_failure(&self) {
         let failed = lock(&self.owed).unreported_failure(self.gate, Instant::now());
         let (Some(name), Some((revisions, detail))) = (&self.gate.instance, failed) else { return };
@@ -207,18 +209,19 @@ impl Follower<'_> {
         };
         match self.gate.link.call(send).await {
             Ok(_) => {}
-            // A repeat would be refused again.
+            // A retry would be refused again.
             Err(ref error @ Error::Refused(_)) if !error.is_transient() => {
-                tracing::warn!(?revisions, %error, "the report of a failed login is refused");
+                tracing::warn!(?revisions, %error, "the cluster refused a login failure report");
             }
-            Err(error) => return tracing::debug!(?revisions, %error, "a failed login is not reported yet"),
+            Err(error) => return tracing::debug!(?revisions, %error, "failed to report a login failure"),
         }
         lock(&self.owed).mark_reported(&revisions, detail);
     }
 }
 
 impl Owed {
-    /// The gate holds nothing that an event about a lease or another credential could end: reviews cut sessions.
+    /// Applies an event. One about a lease or another credential has no condition: the gate holds no version for it,
+    /// and sessions are cut by reviews.
     pub fn observe(&mut self, gate: &Shared, event: &v1::Event) {
         let credential = gate.credentials.get(&event.credential);
         self.add(
@@ -234,90 +237,92 @@ impl Owed {
         gate.progress.notify_one();
     }
 
-    /// The first run of revisions that can be acknowledged. Logs what holds up the others.
+    /// Returns the first range of revisions that can be acknowledged, and logs what blocks the others.
     pub fn enforced(&mut self, gate: &Shared) -> Option<RangeInclusive<u64>> {
         let now = Instant::now();
-        for debt in &mut self.debts {
-            let is_due = now >= debt.tell_at;
-            debt.conditions.retain(|(credential, condition)| {
-                let obstacle = gate.credential(credential).obstacle(*condition);
-                if let Some(obstacle) = obstacle.as_ref().filter(|_| is_due) {
-                    let revision = debt.revisions.end();
+        for entry in &mut self.debts {
+            let is_due = now >= entry.tell_at;
+            entry.conditions.retain(|(credential, condition)| {
+                let blocker = gate.credential(credential).obstacle(*condition);
+                if let Some(blocker) = blocker.as_ref().filter(|_| is_due) {
+                    let revision = entry.revisions.end();
                     tracing::warn!(
                         credential,
                         revision,
-                        "a rotation or revocation waits for the gate: {obstacle}"
+                        "a rotation or revocation waits for the gate: {blocker}"
                     );
                 }
-                obstacle.is_some()
+                blocker.is_some()
             });
             if is_due {
-                debt.tell_at = now + TELL[1];
+                entry.tell_at = now + TELL[1];
             }
         }
-        self.debts.dedup_by(|next, debt| debt.absorb(next));
-        self.debts.iter().find(|debt| debt.conditions.is_empty()).map(|debt| debt.revisions.clone())
+        self.debts.dedup_by(|next, entry| entry.absorb(next));
+        self.debts.iter().find(|entry| entry.conditions.is_empty()).map(|entry| entry.revisions.clone())
     }
 
-    /// The newest revisions that wait for a login whose failure the cluster does not know, and the failure.
+    /// Returns the newest revisions that are blocked by an unreported login failure, and that failure.
     pub fn unreported_failure(&self, gate: &Shared, now: Instant) -> Option<(RangeInclusive<u64>, String)> {
-        let failed = self.debts.iter().rev().filter_map(|debt| {
+        let failed = self.debts.iter().rev().filter_map(|entry| {
             let mut waiting =
-                debt.conditions.iter().filter(|(_, condition)| condition.needs_newest_version());
+                entry.conditions.iter().filter(|(_, condition)| condition.needs_newest_version());
             let failure = waiting.find_map(|(credential, _)| gate.credential(credential).failure())?;
             let mut detail = failure.replace(char::is_control, " ");
             while detail.len() > DETAIL_BYTES {
                 detail.pop();
             }
-            Some((debt, detail))
+            Some((entry, detail))
         });
         failed
             .take(REPORTED_EVENTS)
-            .find(|(debt, detail)| {
-                now >= debt.heard_at + REPORT_AFTER && debt.reported.as_ref() != Some(detail)
+            .find(|(entry, detail)| {
+                now >= entry.heard_at + REPORT_AFTER && entry.reported.as_ref() != Some(detail)
             })
-            .map(|(debt, detail)| (debt.revisions.clone(), detail))
+            .map(|(entry, detail)| (entry.revisions.clone(), detail))
     }
 
     pub fn mark_reported(&mut self, revisions: &RangeInclusive<u64>, detail: String) {
-        if let Some(debt) = self.debts.iter_mut().find(|debt| debt.revisions == *revisions) {
-            debt.reported = Some(detail);
+        if let Some(entry) = self.debts.iter_mut().find(|entry| entry.revisions == *revisions) {
+            entry.reported = Some(detail);
         }
     }
 
-    /// A debt that has grown during the call keeps its rest.
+    /// Removes acknowledged revisions. If the range grew while the call was in flight, the new part stays pending.
     pub fn settle(&mut self, acknowledged: &RangeInclusive<u64>) {
-        let is_it =
-            |debt: &&mut Debt| debt.conditions.is_empty() && debt.revisions.start() == acknowledged.start();
-        if let Some(debt) = self.debts.iter_mut().find(is_it) {
-            debt.revisions = acknowledged.end() + 1..=*debt.revisions.end();
+        let is_acknowledged = |entry: &&mut Debt| {
+            entry.conditions.is_empty() && entry.revisions.start() == acknowledged.start()
+        };
+        if let Some(entry) = self.debts.iter_mut().find(is_acknowledged) {
+            entry.revisions = acknowledged.end() + 1..=*entry.revisions.end();
         }
-        self.debts.retain(|debt| !debt.revisions.is_empty());
+        self.debts.retain(|entry| !entry.revisions.is_empty());
     }
 
-    /// A range speaks only for the consumer's own events in it, so each debt reaches back to the one before.
+    /// An acknowledged range only covers the consumer's own events in it, so each range can start right after the
+    /// previous one.
     fn add(&mut self, revision: u64, conditions: Vec<(String, Condition)>) {
         if revision <= self.heard {
             return;
         }
         let (revisions, now) = (self.heard + 1..=revision, Instant::now());
-        let debt = Debt { revisions, conditions, tell_at: now + TELL[0], heard_at: now, reported: None };
+        let entry = Debt { revisions, conditions, tell_at: now + TELL[0], heard_at: now, reported: None };
         self.heard = revision;
-        if !self.debts.last_mut().is_some_and(|last| last.absorb(&debt)) {
-            self.debts.push(debt);
+        if !self.debts.last_mut().is_some_and(|last| last.absorb(&entry)) {
+            self.debts.push(entry);
         }
     }
 }
 
 impl Debt {
-    /// Takes in the next one, if both are enforced and nothing lies between them.
+    /// Extends this range by `next` if both are enforced and adjacent. Returns whether it did.
     fn absorb(&mut self, next: &Self) -> bool {
-        let fits = self.conditions.is_empty()
+        let can_merge = self.conditions.is_empty()
             && next.conditions.is_empty()
             && self.revisions.end() + 1 == *next.revisions.start();
-        if fits {
+        if can_merge {
             self.revisions = *self.revisions.start()..=*next.revisions.end();
         }
-        fits
+        can_merge
     }
 }

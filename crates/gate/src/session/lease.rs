@@ -1,4 +1,4 @@
-//! Extends the lease of a session for as long as that lasts, and ends it afterwards.
+//! Renews a session's lease while the session is open, and ends the lease afterwards.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,34 +8,34 @@ use tokio::time::{sleep, timeout};
 use super::{Shared, registry::Admitted};
 use crate::{Cause, Refusal};
 
-/// Shortest time between two tries to extend.
+/// Minimum delay between two renewal attempts.
 const EXTEND_AGAIN: Duration = Duration::from_millis(250);
-/// First and longest wait before a lease is ended again.
+/// Initial and maximum delay between attempts to end a lease.
 const LEAVE_AGAIN: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
 
 pub(super) async fn keep(gate: Arc<Shared>, admitted: Arc<Admitted>, mut expires_ms: u64) {
     let lease = &admitted.wire.lease;
-    let why = tokio::select! {
+    let reason = tokio::select! {
         biased;
-        why = admitted.end.reached() => why,
-        why = extend(&gate, lease, &mut expires_ms) => return gate.cut(admitted.wire.id, why),
+        reason = admitted.end.reached() => reason,
+        reason = extend(&gate, lease, &mut expires_ms) => return gate.cut(admitted.wire.id, reason),
     };
-    let (lease, request) = (lease.clone(), v1::LeaveRequest { lease: lease.clone(), reason: why.message });
-    // Its password need not stay in memory while the cluster is away.
+    let (lease, request) = (lease.clone(), v1::LeaveRequest { lease: lease.clone(), reason: reason.message });
+    // Do not keep the lease's password in memory while the cluster is unreachable.
     drop(admitted);
     let mut wait = LEAVE_AGAIN[0];
     while gate.now_ms() < expires_ms {
-        let turn = gate.lease_calls.acquire().await;
+        let permit = gate.lease_calls.acquire().await;
         let request = &request;
         let outcome = gate.link.call(|client| async move { client.leave(request.clone()).await }).await;
-        drop(turn);
+        drop(permit);
         match outcome {
             Ok(_) => return tracing::debug!(lease, "the lease is ended"),
             Err(error) if error.is_transient() => {
-                tracing::debug!(lease, %error, "the lease is not ended yet")
+                tracing::debug!(lease, %error, "failed to end the lease; retrying")
             }
             Err(error) => {
-                return tracing::warn!(lease, %error, "the lease cannot be ended, and ends by itself");
+                return tracing::warn!(lease, %error, "failed to end the lease; it will expire");
             }
         }
         sleep(wait).await;
@@ -43,33 +43,33 @@ pub(super) async fn keep(gate: Arc<Shared>, admitted: Arc<Admitted>, mut expires
     }
 }
 
-/// Asks when half of the time is left, and returns when the lease has run out.
+/// Renews the lease whenever half of its remaining time has passed. Returns once it has expired.
 async fn extend(gate: &Shared, lease: &str, expires_ms: &mut u64) -> Refusal {
     let mut problem = None;
     loop {
-        let left = || Duration::from_millis(expires_ms.saturating_sub(gate.now_ms()));
-        sleep((left() / 2).max(EXTEND_AGAIN).min(left())).await;
-        if left().is_zero() {
-            let why = problem.unwrap_or_else(|| "it has lasted as long as it may".to_owned());
-            return Refusal::new(Cause::Ended, format!("{lease} has run out: {why}"), "connect again");
+        let remaining = || Duration::from_millis(expires_ms.saturating_sub(gate.now_ms()));
+        sleep((remaining() / 2).max(EXTEND_AGAIN).min(remaining())).await;
+        if remaining().is_zero() {
+            let reason = problem.unwrap_or_else(|| "it reached its maximum lifetime".to_owned());
+            return Refusal::new(Cause::Ended, format!("{lease} has expired: {reason}"), "connect again");
         }
-        let asking = async {
-            let _turn = gate.lease_calls.acquire().await;
+        let renewal = async {
+            let _permit = gate.lease_calls.acquire().await;
             let request = || v1::ExtendRequest { lease: lease.to_owned() };
             gate.link.call(|client| async move { client.extend_gate_lease(request()).await }).await
         };
-        let answer = timeout(left(), asking).await;
-        let away = || "the cluster was not reached to extend it".to_owned();
-        match answer {
+        let result = timeout(remaining(), renewal).await;
+        let unreachable = || "the cluster was unreachable, so it was not extended".to_owned();
+        match result {
             Ok(Ok(extended)) => (*expires_ms, problem) = (extended.expires_ms, None),
             Ok(Err(error)) => {
                 if problem.is_none() {
-                    tracing::warn!(lease, %error, "the lease is not extended");
+                    tracing::warn!(lease, %error, "failed to extend the lease");
                 }
                 let refused = error.refused().filter(|_| !error.is_transient());
-                problem = Some(refused.map_or_else(away, |refused| refused.message.clone()));
+                problem = Some(refused.map_or_else(unreachable, |refused| refused.message.clone()));
             }
-            Err(_) => problem = problem.or_else(|| Some(away())),
+            Err(_) => problem = problem.or_else(|| Some(unreachable())),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The way to the cluster. Calls go to the node that has answered the last review, so that a hung node holds up nothing else.
+//! The connection to the cluster. Calls go to the node that responded to the last review, so a hung node blocks nothing
+//! else.
 
 use std::sync::Arc;
 
@@ -8,20 +9,20 @@ use tokio::sync::watch;
 use crate::GateError;
 
 pub(crate) struct Link {
-    options: Box<dyn Fn() -> Result<Options, String> + Send + Sync>,
+    options: Box<dyn Fn() -> Result<Options, GateError> + Send + Sync>,
     route: watch::Sender<Route>,
 }
 
 #[derive(Clone)]
 pub(super) struct Route {
-    /// One for each address, which it tries first.
+    /// One client per address. Each tries its own address first.
     pub clients: Arc<[Client]>,
     pub preferred: usize,
 }
 
 impl Link {
     pub fn new(
-        options: impl Fn() -> Result<Options, String> + Send + Sync + 'static,
+        options: impl Fn() -> Result<Options, GateError> + Send + Sync + 'static,
     ) -> Result<Self, GateError> {
         let route = watch::Sender::new(Route { clients: connect(&options)?, preferred: 0 });
         Ok(Self { options: Box::new(options), route })
@@ -31,7 +32,7 @@ impl Link {
         self.route.borrow().client()
     }
 
-    /// Makes a call that may be repeated, and begins it anew when another node is preferred meanwhile.
+    /// Makes an idempotent call, and restarts it if the preferred node changes in the meantime.
     pub(super) async fn call<F: Future>(&self, call: impl Fn(Client) -> F) -> F::Output {
         let mut route = self.route();
         loop {
@@ -44,7 +45,7 @@ impl Link {
         }
     }
 
-    /// Reads the token and the certificates again. If they cannot be used, those before stay.
+    /// Reloads the token and the certificates. Keeps the previous ones if the new ones are unusable.
     pub fn reconnect(&self) {
         match connect(&self.options) {
             Ok(clients) => self.route.send_modify(|route| {
@@ -54,7 +55,7 @@ impl Link {
         }
     }
 
-    /// Changes when streams had better be opened again.
+    /// Returns a receiver that is notified when streams should be reopened.
     pub(super) fn route(&self) -> watch::Receiver<Route> {
         self.route.subscribe()
     }
@@ -70,8 +71,8 @@ impl Route {
     }
 }
 
-fn connect(options: &impl Fn() -> Result<Options, String>) -> Result<Arc<[Client]>, GateError> {
-    let mut options = options().map_err(GateError::Config)?;
+fn connect(options: &impl Fn() -> Result<Options, GateError>) -> Result<Arc<[Client]>, GateError> {
+    let mut options = options()?;
     let mut clients = vec![Client::connect(options.clone())?];
     for _ in 1..options.addresses.len() {
         options.addresses.rotate_left(1);

@@ -1,4 +1,4 @@
-//! A login for the upstream, and who holds it.
+//! Upstream logins, and the callers that hold them.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::{end::End, lock};
 use crate::{Caller, Cause, Refusal};
 
-/// While a clone of it lives, the rotation that replaces it is not acknowledged. Hold it for as long as the upstream uses it.
+/// A handle to an upstream login. The rotation that replaces it is not acknowledged while a clone exists, so hold it
+/// for as long as the upstream uses it.
 #[derive(Clone)]
 pub struct Login(Arc<Hold>);
 
@@ -36,7 +37,7 @@ pub(super) struct Version {
     pub end: End,
     holders: Mutex<BTreeMap<u64, Arc<Caller>>>,
     next_holder: AtomicU64,
-    /// Woken when the last holder lets go of it after its time.
+    /// Notified when the last holder of an ended or superseded version is dropped.
     released: Arc<Notify>,
 }
 
@@ -58,7 +59,7 @@ pub struct LoginFailure {
 }
 
 impl Login {
-    /// A login that no rotation waits for, to try it out.
+    /// Creates a login for a test connection. Holding it does not delay any rotation.
     #[must_use]
     pub fn for_verification(secret: v1::GetSecretResponse) -> Self {
         Self(Arc::new(Hold { id: 0, version: Version::new(secret.version, secret.into(), Arc::default()) }))
@@ -74,13 +75,13 @@ impl Login {
         &self.0.version.fields.password
     }
 
-    /// Also `host`, `port`, `dbname`, `engine`, and further secrets.
+    /// Returns a field by name: `username`, `password`, `host`, `port`, `dbname`, `engine`, or an additional secret.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&str> {
-        self.0.version.fields.all().find(|(known, _)| *known == name).map(|(_, text)| text)
+        self.0.version.fields.all().find(|(field, _)| *field == name).map(|(_, text)| text)
     }
 
-    /// The password and the further secrets, which must not reach a caller.
+    /// Returns the password and the additional secrets, which must not reach a caller.
     pub fn secrets(&self) -> impl Iterator<Item = &SecretString> {
         let Fields { password, secrets, .. } = &self.0.version.fields;
         std::iter::once(password).chain(secrets.values()).filter(|it| !it.expose_secret().is_empty())
@@ -92,7 +93,7 @@ impl Login {
         self.is_of(&other.0.version)
     }
 
-    /// Whether a newer one is ready: move when idle.
+    /// Whether a newer version is ready. If so, connections should move to it when idle.
     #[must_use]
     pub fn is_superseded(&self) -> bool {
         self.0.version.superseded.is_cancelled()
@@ -102,7 +103,8 @@ impl Login {
         self.0.version.superseded.cancelled().await;
     }
 
-    /// Resolves when it is revoked, held or retired, or has been replaced for `overlapMax`: cut what uses it.
+    /// Resolves when the version is revoked, put on hold or retired, or `overlapMax` after it was replaced. Everything
+    /// that uses it must then be closed.
     pub async fn ended(&self) -> Refusal {
         self.0.version.end.reached().await
     }
@@ -119,8 +121,8 @@ impl Login {
                 Err(format!("the login has no field `{name}`; it has {}", known.join(", ")))
             }
         };
-        let wrong = |why| Refusal::new(Cause::Unavailable, why, "mend the configuration of the gate");
-        api::placeholder::fill(template, field).map(SecretString::from).map_err(wrong)
+        let to_refusal = |message| Refusal::new(Cause::Unavailable, message, "fix the gate's configuration");
+        api::placeholder::fill(template, field).map(SecretString::from).map_err(to_refusal)
     }
 
     pub(super) fn is_of(&self, version: &Arc<Version>) -> bool {
@@ -164,13 +166,13 @@ impl Version {
         Login(Arc::new(Hold { id, version: Arc::clone(self) }))
     }
 
-    /// How many hold it, and the one who has held it longest.
+    /// Returns the number of holders and the oldest one, or `None` if there are none.
     pub fn holders(&self) -> Option<(usize, Arc<Caller>)> {
         let holders = lock(&self.holders);
         holders.values().next().map(|first| (holders.len(), Arc::clone(first)))
     }
 
-    /// Whether it can stand in for the login with `fields`: it is another user's, at the same servers.
+    /// Whether this version can replace the login with `fields`, which requires a different user at the same servers.
     pub fn is_fallback_for(&self, fields: &Fields) -> bool {
         self.fields.username != fields.username && self.fields.connection == fields.connection
     }

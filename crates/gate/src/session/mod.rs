@@ -1,4 +1,4 @@
-//! Lets callers in, lends them logins, and cuts them when the cluster says so. It knows no protocol.
+//! Protocol-independent sessions: admits callers, provides their logins, and cuts them when the cluster requires it.
 
 mod admit;
 mod credential;
@@ -31,10 +31,10 @@ use std::{
 
 use tokio::{sync::watch, time::Instant};
 
-pub use self::tls::upstream_tls;
 pub(crate) use self::tls::{Certificate, channel_binding};
+pub use self::tls::{TlsConfigError, upstream_tls};
 pub use crate::config::Limits;
-pub use entrance::Entrance;
+pub use entrance::{Entrance, ListenerTlsError};
 pub(crate) use feed::follow;
 pub(crate) use link::Link;
 pub use login::{Login, LoginFailure};
@@ -47,10 +47,11 @@ pub(crate) use switch::VerifyLogin;
 use self::registry::Admitted;
 use crate::{Caller, Cause, Refusal, Request, judge::Rules, record};
 
-/// How long a caller waits for a login. Under `single-user` there is none between the change at the target and its publication.
+/// How long a caller waits for a login. Under `single-user` there is none between the change at the target and its
+/// publication.
 const LOGIN_WITHIN: Duration = Duration::from_secs(15);
 
-/// A caller that was let in. Its lease ends some time after the last handle is dropped.
+/// A handle to an admitted caller's session. Its lease ends some time after the last handle is dropped.
 #[derive(Clone)]
 pub struct Session(Arc<Handle>);
 
@@ -70,7 +71,7 @@ impl Session {
         &self.0.admitted.caller
     }
 
-    /// The current one, which it waits for if there is none just now. None for a listener without a login.
+    /// Returns the current login, waiting if none is available yet. Returns `None` for a listener without a login.
     pub async fn login(&self) -> Result<Option<Login>, Refusal> {
         self.is_open()?;
         let admitted = &self.0.admitted;
@@ -89,7 +90,7 @@ impl Session {
             None => Err(Refusal::new(
                 Cause::Unavailable,
                 format!("the upstream refuses the login of {}", self.caller().lease),
-                "see whether the listener's upstream is the target of the lease",
+                "check that the listener's upstream is the target of the lease",
             )),
         }
     }
@@ -99,23 +100,24 @@ impl Session {
         self.0.admitted.end.reached().await
     }
 
-    /// Why the upstream has ended a connection, if the cluster says so in time. A lock can reach the upstream first.
+    /// Waits up to `within` for the cluster to explain why the upstream closed a connection. A lock can take effect at
+    /// the upstream before the gate is notified.
     pub async fn cause_of_loss(&self, login: &Login, within: Duration) -> Option<Refusal> {
         tokio::select! {
             biased;
-            why = self.ended() => Some(why),
-            why = login.ended() => Some(why),
+            reason = self.ended() => Some(reason),
+            reason = login.ended() => Some(reason),
             () = tokio::time::sleep(within) => None,
         }
     }
 
-    /// Counts a request and has the policies judge it.
+    /// Counts a request and authorizes it against the policies.
     pub fn check(&self, request: &Request<'_>) -> Result<(), Refusal> {
         self.count_request()?;
         self.judge(request)
     }
 
-    /// Refuses if the session is cut, records cannot be written, or the task asks too often.
+    /// Refuses if the session is cut, records cannot be written, or the task exceeds its request rate.
     pub fn count_request(&self) -> Result<(), Refusal> {
         self.is_open()?;
         self.0.gate.recorder.ready()?;
@@ -127,18 +129,19 @@ impl Session {
         usage.count_request(listener, Instant::now())
     }
 
-    /// The policies alone: for what is under way when the rules change.
+    /// Evaluates the policies without counting a request. Used for requests in flight when the rules change.
     pub fn judge(&self, request: &Request<'_>) -> Result<(), Refusal> {
         self.0.gate.rules().judge(self.id(), self.caller(), request, false, self.now_ms())
     }
 
-    /// Whether a policy on `request` or `call` that can apply to the caller reads one of these attributes of the context.
+    /// Whether a policy on `request` or `call` that can apply to the caller reads one of these attributes of the
+    /// context.
     #[must_use]
     pub fn policy_reads(&self, action: policy::Action, attributes: &[&str]) -> bool {
         self.0.gate.rules().reads_any(self.id(), self.caller(), action, attributes)
     }
 
-    /// Changes only when policies or identities have.
+    /// Returns a receiver that is notified only when policies or identities change.
     #[must_use]
     pub fn rules(&self) -> watch::Receiver<Arc<Rules>> {
         self.0.gate.watch_rules()
@@ -160,13 +163,14 @@ impl Session {
         }
     }
 
-    /// By the cluster's clock.
+    /// Returns the current time according to the cluster's clock.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.0.gate.now_ms()
     }
 
-    /// Counts rows and bytes before they are sent on. Refuses, and does not count, what would pass the task's limit.
+    /// Counts rows and bytes before they are forwarded. If they would exceed the task's limit, refuses and counts
+    /// nothing.
     pub fn spend(&self, rows: u64, bytes: u64) -> Result<(), Refusal> {
         self.0.admitted.usage.spend(&self.0.admitted.listener, rows, bytes)
     }
@@ -180,24 +184,24 @@ impl Session {
         self.0.gate.recorder.record(self.caller(), call);
     }
 
-    /// A client with the gate's own token.
+    /// Returns a cluster client that uses the gate's own token.
     pub fn client(&self) -> Result<client::Client, Refusal> {
         self.is_open()?;
         Ok(self.0.gate.link.client())
     }
 
-    /// The session does not linger after its last handle.
+    /// Makes the session end as soon as its last handle is dropped, instead of lingering.
     pub fn close(&self) {
         self.0.gate.sessions().close(self.id());
     }
 
-    /// The registry has counted this handle.
+    /// Creates a handle that the registry has already counted.
     fn counted(admitted: Arc<Admitted>, gate: &Arc<Shared>) -> Self {
         Self(Arc::new(Handle { admitted, gate: Arc::clone(gate) }))
     }
 
     fn is_open(&self) -> Result<(), Refusal> {
-        self.0.admitted.end.why().map_or(Ok(()), |why| Err(why.clone()))
+        self.0.admitted.end.why().map_or(Ok(()), |reason| Err(reason.clone()))
     }
 
     async fn login_of(&self, credential: &str, refused: Option<&Login>) -> Result<Login, Refusal> {
@@ -205,7 +209,7 @@ impl Session {
         tokio::select! {
             biased;
             login = credential.lend(self.caller(), refused, LOGIN_WITHIN) => login,
-            why = self.ended() => Err(why),
+            reason = self.ended() => Err(reason),
         }
     }
 }
@@ -225,7 +229,7 @@ impl Drop for Handle {
     }
 }
 
-/// What is kept under these locks stays consistent when a holder panics.
+/// Ignores poisoning, because the data under these locks stays consistent when a holder panics.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

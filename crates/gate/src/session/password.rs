@@ -1,5 +1,5 @@
-//! The fixed passwords of the listeners. Each review reports their fingerprints, and the cluster answers which of them a
-//! revocation has ended. The cluster remembers that, so it also holds after a restart of the gate.
+//! The listeners' fixed passwords. Each review reports their fingerprints, and the cluster responds with those that a
+//! revocation has ended. The cluster stores that, so a password stays revoked after the gate restarts.
 
 use std::{collections::BTreeMap, num::NonZeroU32, sync::Mutex};
 
@@ -13,8 +13,8 @@ use crate::{
     config::{Callers, Listener},
 };
 
-/// The salt is constant, so that the cluster recognizes a leaked password at every listener and gate. Changing either value
-/// would revive the passwords that were ended.
+/// The salt is constant, so that the cluster recognizes a leaked password at every listener and gate. Changing either
+/// value would revive the passwords that were ended.
 const FINGERPRINT_SALT: &[u8] = b"revolve gate fixed password";
 const FINGERPRINT_ROUNDS: NonZeroU32 = NonZeroU32::new(50_000).expect("it is not zero");
 
@@ -56,7 +56,7 @@ impl FixedPasswords {
         lock(&self.0).get(&listener.name).and_then(|it| it.refusal.clone()).map_or(Ok(()), Err)
     }
 
-    /// The fingerprints, as the cluster gets them.
+    /// Returns the fingerprints to send to the cluster.
     #[must_use]
     pub fn report(&self) -> Vec<v1::FixedPassword> {
         let describe = |(listener, password): (&String, &FixedPassword)| v1::FixedPassword {

@@ -1,4 +1,4 @@
-//! What a caller shows.
+//! The proof of identity that a caller presents.
 
 use std::fmt;
 
@@ -9,34 +9,35 @@ use sha2::{Digest as _, Sha256};
 use crate::{Cause, Refusal};
 
 const PROOF_BYTES: usize = 32 << 10;
-/// A shorter password is no token, and may well be a part of an ordinary name.
+/// A shorter secret is not a token, and could well be part of an ordinary name.
 const SECRET_BYTES_MIN: usize = 16;
 
 #[derive(Clone)]
 pub enum Proof {
-    /// The listener's fixed one, which the protocol has checked.
+    /// The listener's fixed password, which the protocol has already checked.
     Password,
     Token(SecretString),
-    /// The leaf first; the handshake has proven its key.
+    /// A certificate chain, leaf first. The TLS handshake has proven possession of its key.
     Certificate(Vec<CertificateDer<'static>>),
 }
 
 pub(super) type Digest = [u8; 32];
 
 impl Proof {
-    /// Refuses a name that contains a token, because names are stored and logged. `what` is such as `the user name`.
-    pub fn check_name(&self, what: &str, name: &str) -> Result<(), Refusal> {
+    /// Refuses a name that contains a token, because names are stored and logged. `label` describes the name in the
+    /// error, for example `the user name`.
+    pub fn check_name(&self, label: &str, name: &str) -> Result<(), Refusal> {
         if api::contains_token(name) && !matches!(self, Self::Password) {
-            return Err(token_in(what));
+            return Err(token_in(label));
         }
-        self.check_absent_from(what, name)
+        self.check_absent_from(label, name)
     }
 
     /// Refuses a text that contains the secret part of this token.
-    pub fn check_absent_from(&self, what: &str, text: &str) -> Result<(), Refusal> {
+    pub fn check_absent_from(&self, label: &str, text: &str) -> Result<(), Refusal> {
         let Self::Token(token) = self else { return Ok(()) };
         let secret = token.expose_secret().trim().rsplit('.').next().unwrap_or_default();
-        if secret.len() >= SECRET_BYTES_MIN && text.contains(secret) { Err(token_in(what)) } else { Ok(()) }
+        if secret.len() >= SECRET_BYTES_MIN && text.contains(secret) { Err(token_in(label)) } else { Ok(()) }
     }
 
     pub(super) fn check_size(&self) -> Result<(), Refusal> {
@@ -49,7 +50,7 @@ impl Proof {
             return Ok(());
         }
         let message = format!("the proof is empty, or longer than {PROOF_BYTES} bytes");
-        Err(Refusal::new(Cause::Unproven, message, "show a token or a client certificate"))
+        Err(Refusal::new(Cause::Unproven, message, "provide a token or a client certificate"))
     }
 
     pub(super) fn digest(&self) -> Digest {
@@ -71,8 +72,8 @@ impl Proof {
     }
 }
 
-fn token_in(what: &str) -> Refusal {
-    let message = format!("{what} contains a token, which would be stored in logs and records");
+fn token_in(label: &str) -> Refusal {
+    let message = format!("{label} contains a token, which would be stored in logs and records");
     Refusal::new(Cause::Malformed, message, "send the token only as the password or bearer token")
 }
 
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_hold_neither_a_token_nor_the_secret_of_the_callers_own() {
+    fn a_name_must_not_contain_a_token_or_the_callers_secret() {
         let secret = "q83vEjRWeJA_q83vEjRWeJA-q83vEjRWeJAq83vEjRW";
         let token = format!("rvlt_agent.{secret}");
         let (own, swapped) = (Proof::Token(token.as_str().into()), Proof::Token("nightly".into()));

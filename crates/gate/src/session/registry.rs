@@ -8,9 +8,9 @@ use tokio::{sync::watch, time::Instant};
 use super::{Session, end::End, login::Version, proof::Digest, usage::Usage};
 use crate::{Caller, Cause, Refusal, config::Listener};
 
-/// Every review names them all.
+/// Bounded because every review lists all sessions.
 const SESSIONS: usize = 10_000;
-/// Callers for which the cluster is being asked.
+/// Maximum number of admissions that are waiting for the cluster.
 const ASKING: usize = 1_000;
 
 /// Callers with the same key share a session.
@@ -46,11 +46,11 @@ struct Entry {
     handles: usize,
     linger: Duration,
     idle_since: Instant,
-    /// When its proof expires. It goes on, but nobody joins it.
+    /// When the proof expires. The session continues after that, but new callers cannot join it.
     joinable_until: Option<Instant>,
 }
 
-/// Why a session ends that nobody has cut.
+/// The reason recorded for a session that ends without being cut.
 pub(super) fn left() -> Refusal {
     Refusal::new(Cause::Ended, "the caller has left the gate", "connect again")
 }
@@ -78,7 +78,7 @@ impl Registry {
         self.open.insert(id, Entry { admitted, key, handles: 1, linger, idle_since: now, joinable_until });
     }
 
-    /// Counts one more handle of the session with this key.
+    /// Returns the joinable session with this key, and counts a new handle for it.
     pub fn join(&mut self, key: &Key, linger: Duration) -> Option<Arc<Admitted>> {
         let entry = self.open.get_mut(self.by_key.get(key)?)?;
         if entry.joinable_until.is_some_and(|until| until <= Instant::now()) {
@@ -89,7 +89,8 @@ impl Registry {
         Some(Arc::clone(&entry.admitted))
     }
 
-    /// Counts one handle less, and removes a session that does not linger. Returns whether it did.
+    /// Releases one handle. Removes the session if that was its last handle and it does not linger, and returns whether
+    /// it was removed.
     pub fn release(&mut self, id: u64) -> bool {
         let Some(entry) = self.open.get_mut(&id) else { return false };
         entry.handles -= 1;
@@ -111,7 +112,7 @@ impl Registry {
         Some(entry.admitted)
     }
 
-    /// Removes those that have lingered for their time.
+    /// Removes and returns the sessions that have been idle for their whole linger time.
     pub fn remove_idle(&mut self) -> Vec<Arc<Admitted>> {
         let now = Instant::now();
         let idle = self.open.iter().filter(|(_, it)| it.handles == 0 && now - it.idle_since >= it.linger);

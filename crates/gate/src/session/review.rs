@@ -1,5 +1,5 @@
-//! Asks the cluster four times a second which sessions have to end and what the policies are. While one node keeps the gate
-//! waiting, the next one is asked too.
+//! Polls the cluster four times a second for the current policies and the sessions that must end. While a request to
+//! one node is outstanding, the next node is polled too.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,31 +12,31 @@ use super::{Shared, UNTRACKED_PASSWORDS, credential::not_covered, lock, shared::
 use crate::{Cause, GateError, Refusal, config::Callers, judge::Policies};
 
 const EVERY: Duration = Duration::from_millis(250);
-/// Longest wait for one node. Others are asked meanwhile.
+/// Timeout for one node. Other nodes are polled in the meantime.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// How often the token and the certificates are read again while reviews fail.
 const RECONNECT_EVERY: Duration = Duration::from_secs(5);
-/// When the log first says that the cluster is away, and how often after that.
+/// Delay before the first warning that the cluster is unreachable, and the interval between further warnings.
 const TELL: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
 const FORGET_TASKS_EVERY: Duration = Duration::from_secs(60);
 
-/// Returns only if the cluster does not take the gate at its start.
+/// Runs the review loop. Returns only if the cluster rejects the gate at startup.
 pub(crate) async fn review(gate: Arc<Shared>) -> GateError {
     let mut reviewer = Reviewer::new(&gate);
     let (mut ticks, mut forget) = (interval(EVERY), interval(FORGET_TASKS_EVERY));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut asked = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     let route = gate.link.route();
     loop {
         tokio::select! {
             biased;
-            Some((question, outcome)) = asked.next() => {
-                let question: Question = question;
-                reviewer.busy.remove(&question.node);
+            Some((attempt, outcome)) = in_flight.next() => {
+                let attempt: Question = attempt;
+                reviewer.busy.remove(&attempt.node);
                 match outcome {
-                    Ok(answer) => reviewer.take(&question, answer).await,
+                    Ok(response) => reviewer.take(&attempt, response).await,
                     Err(error) => {
-                        if let Err(error) = reviewer.fail(&question, error) {
+                        if let Err(error) = reviewer.fail(&attempt, error) {
                             return error.into();
                         }
                     }
@@ -47,9 +47,9 @@ pub(crate) async fn review(gate: Arc<Shared>) -> GateError {
                 let route = route.borrow().clone();
                 let mut nodes = (0..route.clients.len()).map(|step| (route.preferred + step) % route.clients.len());
                 if let Some(node) = nodes.find(|node| !reviewer.busy.contains_key(node)) {
-                    let (question, request) = reviewer.question(node);
-                    reviewer.busy.insert(node, question.at);
-                    asked.push(ask(route.clients[node].clone(), question, request));
+                    let (attempt, request) = reviewer.question(node);
+                    reviewer.busy.insert(node, attempt.at);
+                    in_flight.push(ask(route.clients[node].clone(), attempt, request));
                 }
             }
             _ = forget.tick() => lock(&gate.tasks).sweep(Instant::now()),
@@ -59,11 +59,11 @@ pub(crate) async fn review(gate: Arc<Shared>) -> GateError {
 
 async fn ask(
     client: client::Client,
-    question: Question,
+    attempt: Question,
     request: v1::ReviewRequest,
 ) -> (Question, Result<v1::ReviewResponse, Error>) {
-    let late = |_| Err(Error::Unknown { message: format!("no answer within {ANSWER_WITHIN:?}") });
-    (question, timeout(ANSWER_WITHIN, client.review(request)).await.unwrap_or_else(late))
+    let timed_out = |_| Err(Error::Unknown { message: format!("no response within {ANSWER_WITHIN:?}") });
+    (attempt, timeout(ANSWER_WITHIN, client.review(request)).await.unwrap_or_else(timed_out))
 }
 
 pub(super) struct Question {
@@ -74,17 +74,17 @@ pub(super) struct Question {
 
 pub(super) struct Reviewer<'a> {
     gate: &'a Shared,
-    /// None before the first answer.
+    /// `None` before the first response.
     policy_version: Option<String>,
-    /// When the last question was asked that was answered. An answer that it has overtaken is stale.
+    /// When the last successful request was sent. Responses to earlier requests are stale.
     answered: Instant,
-    /// The nodes that have an open question, and since when.
+    /// The nodes with an outstanding request, and when it was sent.
     busy: BTreeMap<usize, Instant>,
-    /// The preferred node has failed since the last answer.
+    /// Whether the preferred node has failed since the last response.
     has_lost_route: bool,
     /// When the token was last read again because reviews fail.
     reconnected: Option<Instant>,
-    /// When the log next says that they fail, and whether it has.
+    /// When to log the next warning about failing reviews, and whether one was already logged.
     tell_at: Option<Instant>,
     has_told: bool,
 }
@@ -120,102 +120,105 @@ impl<'a> Reviewer<'a> {
         (Question { node, at: Instant::now(), policy_version }, request)
     }
 
-    pub async fn take(&mut self, question: &Question, answer: v1::ReviewResponse) {
-        if question.at < self.answered {
+    pub async fn take(&mut self, attempt: &Question, response: v1::ReviewResponse) {
+        if attempt.at < self.answered {
             return;
         }
         let gate = self.gate;
-        // An answer that has waited, as in a process that was paused, would set the clock back.
-        if self.policy_version.is_none() || question.at.elapsed() < EVERY * 4 {
-            gate.set_now_ms(answer.now_ms);
+        // A delayed response, for example in a process that was paused, would set the clock back.
+        if self.policy_version.is_none() || attempt.at.elapsed() < EVERY * 4 {
+            gate.set_now_ms(response.now_ms);
         }
-        for (id, why) in answer.ended {
-            gate.cut(id, Refusal::new(Cause::Ended, why, ""));
+        for (id, reason) in response.ended {
+            gate.cut(id, Refusal::new(Cause::Ended, reason, ""));
         }
-        if self.policy_version.is_none() && !answer.tracks_passwords && !gate.passwords.report().is_empty() {
+        if self.policy_version.is_none() && !response.tracks_passwords && !gate.passwords.report().is_empty()
+        {
             tracing::warn!("{UNTRACKED_PASSWORDS}");
         }
-        if !answer.ended_passwords.is_empty() {
-            for (listener, revocation) in &answer.ended_passwords {
+        if !response.ended_passwords.is_empty() {
+            for (listener, revocation) in &response.ended_passwords {
                 gate.passwords.end(listener, revocation);
             }
             gate.cut_where(|admitted| gate.passwords.check(&admitted.listener).err());
         }
-        lock(&gate.tasks).learn(&answer.used_elsewhere, Instant::now());
-        let has_texts = answer.policy_version != question.policy_version || self.policy_version.is_none();
+        lock(&gate.tasks).learn(&response.used_elsewhere, Instant::now());
+        let has_texts = response.policy_version != attempt.policy_version || self.policy_version.is_none();
         let mut policies = None;
-        if has_texts && self.policy_version.as_ref() != Some(&answer.policy_version) {
-            let reading = tokio::task::spawn_blocking(move || Policies::read(&answer.policies));
-            // Without new rules the answer counts for nothing, so the gate grows stale.
+        if has_texts && self.policy_version.as_ref() != Some(&response.policy_version) {
+            let reading = tokio::task::spawn_blocking(move || Policies::read(&response.policies));
+            // Without the new rules the response is discarded, so the gate's state becomes stale.
             let Ok(read) = reading.await else { return };
-            if self.policy_version.replace(answer.policy_version).is_some() {
+            if self.policy_version.replace(response.policy_version).is_some() {
                 tracing::info!("the policies have changed");
             }
             policies = Some(Arc::new(read));
         }
-        gate.update_rules(policies, answer.identities);
+        gate.update_rules(policies, response.identities);
         let standing = Standing {
-            asked_at: question.at,
-            gate: answer.gate,
-            credentials: answer.credentials,
+            asked_at: attempt.at,
+            gate: response.gate,
+            credentials: response.credentials,
             dismissed: None,
         };
         self.replace_standing(standing);
         let preferred = gate.link.route().borrow().preferred;
-        // A change begins all calls anew, so a node that is only as slow as the others stays.
-        let is_overtaken = self.busy.get(&preferred).is_some_and(|asked| *asked < question.at);
+        // Switching nodes restarts all calls, so keep the preferred node unless another one overtakes it.
+        let is_overtaken = self.busy.get(&preferred).is_some_and(|sent_at| *sent_at < attempt.at);
         if std::mem::take(&mut self.has_lost_route) || is_overtaken {
-            gate.link.prefer(question.node);
+            gate.link.prefer(attempt.node);
         }
         if self.has_told {
-            tracing::info!("the cluster is reached again");
+            tracing::info!("the cluster is reachable again");
         }
-        (self.answered, self.reconnected, self.tell_at, self.has_told) = (question.at, None, None, false);
+        (self.answered, self.reconnected, self.tell_at, self.has_told) = (attempt.at, None, None, false);
     }
 
-    /// Fails if the cluster has never taken the gate, and says that it will not.
-    pub fn fail(&mut self, question: &Question, error: Error) -> Result<(), Error> {
-        if question.at < self.answered {
+    /// Handles a failed review. Returns an error if access is denied before any review has succeeded.
+    pub fn fail(&mut self, attempt: &Question, error: Error) -> Result<(), Error> {
+        if attempt.at < self.answered {
             return Ok(());
         }
         let (link, now) = (&self.gate.link, Instant::now());
         let is_denied = matches!(error, Error::Unauthenticated(_) | Error::PermissionDenied(_));
-        let is_of_access = is_denied || matches!(error, Error::Certificate { .. });
+        let is_access_error = is_denied || matches!(error, Error::Certificate { .. });
         let route = link.route().borrow().clone();
-        if self.policy_version.is_none() && is_of_access {
+        if self.policy_version.is_none() && is_access_error {
             return Err(error);
         }
-        // The token in the file may be a newer one, so only its refusal counts.
-        if is_denied && self.reconnected.is_some_and(|at| question.at >= at) {
+        // The file may contain a newer token, so a denial only counts after the token was reloaded.
+        if is_denied && self.reconnected.is_some_and(|at| attempt.at >= at) {
             self.dismiss(&error);
         }
-        // A connection that the network has lost without a word is replaced too.
-        let is_silent = now - question.at >= ANSWER_WITHIN;
-        if (is_of_access || is_silent) && self.reconnected.is_none_or(|at| now - at >= RECONNECT_EVERY) {
+        // Also reconnect after a timeout, in case the network dropped the connection silently.
+        let has_timed_out = now - attempt.at >= ANSWER_WITHIN;
+        if (is_access_error || has_timed_out) && self.reconnected.is_none_or(|at| now - at >= RECONNECT_EVERY)
+        {
             link.reconnect();
             self.reconnected = Some(Instant::now());
         }
-        self.has_lost_route |= question.node == route.preferred;
-        if route.clients.len() > 1 && question.node == route.preferred && !is_denied {
-            link.prefer(question.node + 1);
+        self.has_lost_route |= attempt.node == route.preferred;
+        if route.clients.len() > 1 && attempt.node == route.preferred && !is_denied {
+            link.prefer(attempt.node + 1);
         }
-        if now >= *self.tell_at.get_or_insert(question.at + TELL[0]) {
+        if now >= *self.tell_at.get_or_insert(attempt.at + TELL[0]) {
             (self.tell_at, self.has_told) = (Some(now + TELL[1]), true);
-            tracing::warn!(%error, "the cluster is not reached: each listener goes on for its `maxStale`");
+            tracing::warn!(%error, "the cluster is unreachable: each listener keeps serving for its `maxStale`");
         }
         Ok(())
     }
 
-    /// Ends what rests on a credential that the gate no longer hears of, or that is another's now.
+    /// Stores the review's result. Ends the logins and sessions of any credential that the gate no longer subscribes
+    /// to, and the sessions of one whose identity or target has changed.
     fn replace_standing(&self, standing: Standing) {
         let gate = self.gate;
-        let now = standing.credentials.clone();
+        let current = standing.credentials.clone();
         let before = gate.standing.send_replace(Some(standing));
-        let Some(before) = before.filter(|it| it.credentials != now || it.dismissed.is_some()) else {
+        let Some(before) = before.filter(|it| it.credentials != current || it.dismissed.is_some()) else {
             return;
         };
         for (name, credential) in &gate.credentials {
-            if now.iter().any(|it| it.name == *name) {
+            if current.iter().any(|it| it.name == *name) {
                 credential.doubt();
             } else if before.credentials.iter().any(|it| it.name == *name) {
                 credential.withdraw(&not_covered(name));
@@ -223,7 +226,7 @@ impl<'a> Reviewer<'a> {
         }
         gate.cut_where(|admitted| {
             let name = admitted.listener.credential()?;
-            let Some(credential) = now.iter().find(|it| it.name == name) else {
+            let Some(credential) = current.iter().find(|it| it.name == name) else {
                 return Some(not_covered(name));
             };
             let has_password = matches!(admitted.listener.callers, Callers::Password { .. });
@@ -234,20 +237,18 @@ impl<'a> Reviewer<'a> {
         });
     }
 
-    /// A gate that is shut out hears of no revocation, so it stops at once, whatever its `maxStale`.
+    /// Ends all sessions and logins. A rejected gate is not notified of revocations, so it stops serving immediately,
+    /// regardless of `maxStale`.
     fn dismiss(&self, error: &Error) {
-        let why = Refusal::new(
-            Cause::Unavailable,
-            "the cluster does not take this gate any more",
-            "see the gate's log",
-        );
-        let is_news = self.gate.standing.send_if_modified(|standing| {
-            standing.as_mut().is_some_and(|standing| standing.dismissed.replace(why.clone()).is_none())
+        let reason =
+            Refusal::new(Cause::Unavailable, "the cluster no longer accepts this gate", "see the gate's log");
+        let is_first = self.gate.standing.send_if_modified(|standing| {
+            standing.as_mut().is_some_and(|standing| standing.dismissed.replace(reason.clone()).is_none())
         });
-        if is_news {
-            tracing::error!(%error, "{why}: it cuts every session; fix its consumer, or replace its token file");
-            self.gate.cut_all(&why);
-            self.gate.credentials.values().for_each(|credential| credential.withdraw(&why));
+        if is_first {
+            tracing::error!(%error, "{reason}: cutting all sessions; fix its consumer, or replace its token file");
+            self.gate.cut_all(&reason);
+            self.gate.credentials.values().for_each(|credential| credential.withdraw(&reason));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What all listeners of a gate share: the cluster's last word, the credentials and the sessions.
+//! State shared by all listeners of a gate: the result of the last review, the credentials and the sessions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,9 +33,9 @@ use crate::{
     record::Recorder,
 };
 
-/// How many calls that let callers in, and how many about leases, may be under way.
+/// Maximum concurrent admission calls, and separately lease calls, to the cluster.
 const CALLS: usize = 32;
-/// The feed says less often than a review that it is complete.
+/// Extra age allowed for the feed, which confirms that it is up to date less often than reviews do.
 const FEED_SLACK: Duration = Duration::from_secs(10);
 
 pub(crate) struct Shared {
@@ -57,24 +57,24 @@ pub(crate) struct Shared {
     pub(super) logged: tls::Throttle,
     pub(super) admissions: Semaphore,
     pub(super) lease_calls: Semaphore,
-    /// What asks for a lease, keeps one or ends one.
+    /// The tasks that request, renew or end leases.
     pub(super) leases: TaskTracker,
     sessions: Mutex<Registry>,
     next_session: AtomicU64,
     rules: watch::Sender<Arc<Rules>>,
-    /// The same, for the path of every request.
+    /// A lock-free copy of `rules`, which is read for every request.
     rules_now: ArcSwap<Rules>,
     started: Instant,
-    /// What the cluster's clock said then.
+    /// The cluster's clock at `started`.
     started_ms: AtomicU64,
 }
 
-/// What the last review has said.
+/// The result of the last successful review.
 pub(super) struct Standing {
     pub asked_at: Instant,
     pub gate: String,
     pub credentials: Vec<v1::GateCredential>,
-    /// Why the cluster does not take the gate any more.
+    /// Why the cluster no longer accepts the gate.
     pub dismissed: Option<Refusal>,
 }
 
@@ -122,7 +122,7 @@ impl Shared {
         }
     }
 
-    /// How long ago the cluster was asked for its last review.
+    /// Returns the time since the last successful review was sent.
     pub fn review_age(&self) -> Option<Duration> {
         self.standing.borrow().as_ref().map(|standing| standing.asked_at.elapsed())
     }
@@ -131,8 +131,8 @@ impl Shared {
         self.credentials.iter().map(|(name, credential)| (name.as_str(), credential.stats()))
     }
 
-    pub fn cut_all(&self, why: &Refusal) {
-        self.cut_where(|_| Some(why.clone()));
+    pub fn cut_all(&self, reason: &Refusal) {
+        self.cut_where(|_| Some(reason.clone()));
     }
 
     pub async fn leases_ended(&self) {
@@ -153,7 +153,7 @@ impl Shared {
     }
 
     pub(super) fn credential(&self, name: &str) -> &Credential {
-        self.credentials.get(name).expect("the gate was made with the credentials of its listeners")
+        self.credentials.get(name).expect("the gate was created with the credentials of its listeners")
     }
 
     pub(super) fn rules(&self) -> arc_swap::Guard<Arc<Rules>> {
@@ -164,7 +164,7 @@ impl Shared {
         self.rules.subscribe()
     }
 
-    /// Publishes new rules if there is news. Identities that nothing uses any more are dropped then.
+    /// Publishes new rules if the policies or an identity changed, and drops unused identities at the same time.
     pub(super) fn update_rules(&self, policies: Option<Arc<Policies>>, identities: Vec<v1::GateIdentity>) {
         self.rules.send_if_modified(|rules| {
             if policies.is_none() && identities.iter().all(|it| rules.identities().get(&it.name) == Some(it))
@@ -192,29 +192,29 @@ impl Shared {
         self.started_ms.store(now_ms.saturating_sub(self.running_ms()), Ordering::Relaxed);
     }
 
-    /// Whether what the gate has heard of the cluster is recent enough for a listener.
+    /// Refuses if the gate was rejected, or if its view of the cluster is too old for the listener.
     pub(super) fn check_standing(&self, listener: &Listener) -> Result<(), Refusal> {
-        let away =
+        let unavailable =
             |message| Err(Refusal::new(Cause::Unavailable, message, "try again when the cluster is back"));
         let mut age = match &*self.standing.borrow() {
-            None => return away("the gate has not reached its cluster yet".to_owned()),
-            Some(Standing { dismissed: Some(why), .. }) => return Err(why.clone()),
+            None => return unavailable("the gate has not reached its cluster yet".to_owned()),
+            Some(Standing { dismissed: Some(reason), .. }) => return Err(reason.clone()),
             Some(standing) => standing.asked_at.elapsed(),
         };
         if listener.credential().is_some() {
             age = age.max(lock(&self.feed_heard_at).elapsed().saturating_sub(FEED_SLACK));
         }
         match listener.max_stale {
-            Some(most) if age > most => away(format!(
-                "the gate has not heard its cluster for {} (`maxStale` of listener `{}`)",
-                Span(u64::try_from(most.as_millis()).unwrap_or(u64::MAX)),
+            Some(max_stale) if age > max_stale => unavailable(format!(
+                "the gate has had no contact with its cluster for {} (`maxStale` of listener `{}`)",
+                Span(u64::try_from(max_stale.as_millis()).unwrap_or(u64::MAX)),
                 listener.name
             )),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Ends the sessions that have lingered for their time or may not go on without the cluster, and logins past `overlapMax`.
+    /// Ends idle sessions, sessions whose listener is past its `maxStale`, and logins past `overlapMax`.
     pub(super) fn sweep(&self) {
         let idle = self.sessions().remove_idle();
         idle.iter().for_each(|admitted| self.finish(admitted, registry::left()));
@@ -229,27 +229,27 @@ impl Shared {
         }
     }
 
-    pub(super) fn cut_where(&self, why: impl Fn(&Admitted) -> Option<Refusal>) {
+    pub(super) fn cut_where(&self, reason_for: impl Fn(&Admitted) -> Option<Refusal>) {
         let all = self.sessions().all();
         for admitted in all {
-            if let Some(why) = why(&admitted) {
-                self.cut(admitted.wire.id, why);
+            if let Some(reason) = reason_for(&admitted) {
+                self.cut(admitted.wire.id, reason);
             }
         }
     }
 
-    pub(super) fn cut(&self, id: u64, why: Refusal) {
+    pub(super) fn cut(&self, id: u64, reason: Refusal) {
         let Some(admitted) = self.sessions().remove(id) else { return };
         let crate::Caller { listener, identity, task, .. } = &*admitted.caller;
-        tracing::info!(listener, identity, task, "a session is cut: {why}");
-        self.finish(&admitted, why);
+        tracing::info!(listener, identity, task, "a session is cut: {reason}");
+        self.finish(&admitted, reason);
     }
 
-    /// For a session that has left the registry. What keeps its lease then ends it.
-    pub(super) fn finish(&self, admitted: &Admitted, why: Refusal) {
-        admitted.end.set(why.clone());
+    /// Ends a session that was removed from the registry. The task that renews its lease then ends the lease.
+    pub(super) fn finish(&self, admitted: &Admitted, reason: Refusal) {
+        admitted.end.set(reason.clone());
         if let Some(lease) = &admitted.lease {
-            lease.end.set(why);
+            lease.end.set(reason);
         }
         self.recorder.session_ended(&admitted.caller);
     }

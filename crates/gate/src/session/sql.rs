@@ -1,4 +1,4 @@
-//! How closely a session's SQL has to be read, and how it is recorded.
+//! Determines how deeply a session's SQL must be analyzed, and records SQL calls.
 
 use std::sync::Arc;
 
@@ -19,14 +19,16 @@ impl Session {
         self.sql_depth() == SqlDepth::Resolved
     }
 
-    /// False for a statement that was read under earlier rules, and less closely than the current rules need. [`Self::judge`]
-    /// refuses such a statement, so read its original text again. `Statement::text` will not do, because it may be truncated.
+    /// Returns false for a statement that was analyzed under earlier rules, less deeply than the current rules require.
+    /// [`Self::judge`] refuses such a statement, so analyze its original text again. Do not use `Statement::text`,
+    /// which may be truncated.
     #[must_use]
     pub fn can_judge(&self, statement: &Statement) -> bool {
         statement.depth >= self.sql_depth()
     }
 
-    /// Whether the listener's credential names this database now. None for a lease, and if the cluster does not say.
+    /// Whether the listener's credential currently names this database. `None` for a lease, or if the cluster reports
+    /// no database.
     #[must_use]
     pub fn is_default_database(&self, database: &str) -> Option<bool> {
         let (name, standing) = (self.0.admitted.listener.credential()?, self.0.gate.standing.borrow());
@@ -36,7 +38,7 @@ impl Session {
 
     /// Records a call of the PostgreSQL protocol, whose `what` is the text of a [`Statement`].
     pub fn record_sql(&self, database: &Arc<str>, mut call: Call) {
-        // With a verdict the gate's own parser has seen the text, and has truncated it if necessary.
+        // If a verdict was needed, the gate's own parser has already truncated the text where necessary.
         if call.is_syntax_error() || !call.was_parsed_upstream() && !self.needs_sql_verdict() {
             call.what = sql::before_first_value(&call.what);
         }

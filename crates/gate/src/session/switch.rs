@@ -1,4 +1,5 @@
-//! Switches to a credential's newest version once it has worked at the upstream. Until then the previous version stays in use.
+//! Switches to a credential's newest version once it has worked at the upstream. Until then the previous version stays
+//! in use.
 
 use std::time::Duration;
 
@@ -8,19 +9,20 @@ use tokio::time::sleep;
 
 use super::{Login, LoginFailure, Shared, credential::Credential};
 
-/// The first and the longest wait before a login is tried again.
+/// Initial and maximum delay before a login is verified again.
 const RETRY: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(5)];
 
 /// Tries a login of the named credential wherever callers will need it.
 pub(crate) type VerifyLogin =
     Box<dyn Fn(&str, Login) -> BoxFuture<'static, Result<(), LoginFailure>> + Send + Sync>;
 
-/// Retries until `newest` works. Drop it when the credential has news after `mark`.
+/// Verifies `newest` until it works, then switches to it. Drop the future when the credential is invalidated after
+/// `generation`.
 pub(super) async fn switch_when_verified(
     gate: &Shared,
     credential: &Credential,
     verify: &VerifyLogin,
-    mark: u64,
+    generation: u64,
     newest: v1::GetSecretResponse,
 ) {
     let name = credential.name.as_str();
@@ -29,7 +31,7 @@ pub(super) async fn switch_when_verified(
     while !credential.is_verified(&newest)
         && let Err(mut failure) = try_login(&newest).await
     {
-        let (mut instead, mut has_fallback) = (None, credential.has_fallback_for(&newest));
+        let (mut fallback, mut has_fallback) = (None, credential.has_fallback_for(&newest));
         if !has_fallback {
             // A gate that has restarted during a rotation no longer holds the previous version.
             if previous.is_none() {
@@ -39,7 +41,7 @@ pub(super) async fn switch_when_verified(
             if let Some(previous) = previous {
                 has_fallback = try_login(previous).await.is_ok();
             }
-            instead = Some(previous.filter(|_| has_fallback).unwrap_or(&newest).clone());
+            fallback = Some(previous.filter(|_| has_fallback).unwrap_or(&newest).clone());
         }
         if credential.failure().as_ref() != Some(&failure.message) {
             let outcome = if has_fallback { "the previous one stays in use" } else { "there is no other" };
@@ -51,14 +53,15 @@ pub(super) async fn switch_when_verified(
             );
         }
         failure.works_elsewhere |= has_fallback;
-        credential.reject(mark, failure, instead);
+        credential.reject(generation, failure, fallback);
         sleep(wait).await;
         wait = (wait * 2).min(RETRY[1]);
     }
-    credential.take(mark, newest);
+    credential.take(generation, newest);
 }
 
-/// The version that a rotation is replacing with `newest`; its number is 0 if there is none. None if the cluster does not say.
+/// Fetches the version that a rotation is replacing with `newest`. Its number is 0 if there is none. Returns `None` if
+/// the call fails.
 async fn read_previous(
     gate: &Shared,
     name: &str,
@@ -96,7 +99,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_login_that_fails_is_reported_once_and_neither_used_nor_acknowledged_until_it_works() {
-        let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+        let (scene, mut pending) = (Scene::ready(listener()).await, Owed::default());
         let (session, credential) = (scene.admit().await.unwrap(), scene.gate.credential(CREDENTIAL));
         let works = Arc::new(AtomicBool::new(false));
         let verify: VerifyLogin = Box::new({
@@ -106,23 +109,24 @@ mod tests {
                 std::future::ready(works.load(Ordering::Relaxed).then_some(()).ok_or(failure)).boxed()
             }
         });
-        owed.observe(&scene.gate, &event(1, CredentialRotated, 2));
-        let mark = credential.unsettled().await;
-        let mut switching = Box::pin(switch_when_verified(&scene.gate, credential, &verify, mark, secret(2)));
+        pending.observe(&scene.gate, &event(1, CredentialRotated, 2));
+        let generation = credential.unsettled().await;
+        let mut switching =
+            Box::pin(switch_when_verified(&scene.gate, credential, &verify, generation, secret(2)));
         assert!((&mut switching).now_or_never().is_none());
         assert_eq!(session.login().await.unwrap().unwrap().username(), "app_1");
-        assert_eq!((owed.enforced(&scene.gate), scene.entrance.check_ready()), (None, Ok(())));
+        assert_eq!((pending.enforced(&scene.gate), scene.entrance.check_ready()), (None, Ok(())));
 
         let later = Instant::now() + Duration::from_secs(1);
-        let (revisions, detail) = owed.unreported_failure(&scene.gate, later).unwrap();
+        let (revisions, detail) = pending.unreported_failure(&scene.gate, later).unwrap();
         assert_eq!(detail, "no entry");
-        owed.mark_reported(&revisions, detail);
-        assert_eq!(owed.unreported_failure(&scene.gate, later), None);
+        pending.mark_reported(&revisions, detail);
+        assert_eq!(pending.unreported_failure(&scene.gate, later), None);
 
         works.store(true, Ordering::Relaxed);
         switching.await;
         assert_eq!(session.login().await.unwrap().unwrap().username(), "app_2");
-        assert_eq!(owed.enforced(&scene.gate), Some(1..=1));
+        assert_eq!(pending.enforced(&scene.gate), Some(1..=1));
     }
 
     #[tokio::test]
@@ -145,16 +149,16 @@ mod tests {
 
     #[tokio::test]
     async fn an_abort_is_acknowledged_once_the_aborted_version_is_unused() {
-        let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+        let (scene, mut pending) = (Scene::ready(listener()).await, Owed::default());
         let session = scene.admit().await.unwrap();
         let _unmoved = session.login().await.unwrap();
-        owed.observe(&scene.gate, &event(1, CredentialRotated, 2));
+        pending.observe(&scene.gate, &event(1, CredentialRotated, 2));
         scene.fetch(2).await;
         let aborted = session.login().await.unwrap();
-        owed.observe(&scene.gate, &event(2, CredentialRestored, 1));
+        pending.observe(&scene.gate, &event(2, CredentialRestored, 1));
         scene.fetch(1).await;
-        assert_eq!(owed.enforced(&scene.gate), Some(1..=1));
+        assert_eq!(pending.enforced(&scene.gate), Some(1..=1));
         drop(aborted);
-        assert_eq!(owed.enforced(&scene.gate), Some(1..=2));
+        assert_eq!(pending.enforced(&scene.gate), Some(1..=2));
     }
 }

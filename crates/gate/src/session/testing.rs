@@ -1,4 +1,4 @@
-//! A gate without a cluster, which hears what a test tells it.
+//! A test gate without a cluster. Tests supply the cluster's responses.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub struct Scene {
     pub gate: Arc<Shared>,
     pub entrance: Entrance,
     _state: TempDir,
-    /// Never answers.
+    /// A listening socket that never responds.
     _node: std::net::TcpListener,
 }
 
@@ -54,7 +54,7 @@ pub fn secret(version: u32) -> v1::GetSecretResponse {
 }
 
 impl Scene {
-    /// One that has heard nothing yet.
+    /// Creates a gate that has not been reviewed yet.
     pub fn new(listener: Listener) -> Self {
         let (state, node) =
             (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
@@ -65,7 +65,7 @@ impl Scene {
         Self { entrance: Entrance::new(&gate, listener, "").unwrap(), gate, _state: state, _node: node }
     }
 
-    /// One that is reviewed and holds version 1.
+    /// Creates a gate that has been reviewed and holds version 1.
     pub async fn ready(listener: Listener) -> Self {
         let scene = Self::new(listener);
         scene.hear(review()).await;
@@ -73,12 +73,12 @@ impl Scene {
         scene
     }
 
-    pub async fn hear(&self, answer: v1::ReviewResponse) {
+    pub async fn hear(&self, response: v1::ReviewResponse) {
         let mut reviewer = Reviewer::new(&self.gate);
-        reviewer.take(&reviewer.question(0).0, answer).await;
+        reviewer.take(&reviewer.question(0).0, response).await;
     }
 
-    /// Answers the gate's open question for the secret.
+    /// Completes the gate's pending fetch with this version.
     pub async fn fetch(&self, version: u32) {
         let credential = self.gate.credential(CREDENTIAL);
         credential.take(credential.unsettled().await, secret(version));

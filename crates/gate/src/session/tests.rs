@@ -21,22 +21,22 @@ async fn login(session: &Session) -> Login {
     session.login().await.unwrap().unwrap()
 }
 
-/// Acknowledges all that can be.
-fn acknowledged(owed: &mut Owed, scene: &Scene) -> Vec<(u64, u64)> {
-    let next = || owed.enforced(&scene.gate).inspect(|revisions| owed.settle(revisions));
+/// Acknowledges all enforced revisions, and returns their ranges.
+fn acknowledged(pending: &mut Owed, scene: &Scene) -> Vec<(u64, u64)> {
+    let next = || pending.enforced(&scene.gate).inspect(|revisions| pending.settle(revisions));
     std::iter::from_fn(next).map(|revisions| revisions.into_inner()).collect()
 }
 
 #[tokio::test]
-async fn a_rotation_is_acknowledged_once_the_last_old_login_is_dropped_and_holds_up_no_other_event() {
-    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+async fn a_rotation_is_acknowledged_once_the_last_old_login_is_dropped_and_blocks_no_other_event() {
+    let (scene, mut pending) = (Scene::ready(listener()).await, Owed::default());
     let session = scene.admit().await.unwrap();
     let old = login(&session).await;
     let other = |revision| v1::Event { credential: "other".into(), ..event(revision, CredentialRevoked, 1) };
     for event in [other(2), event(5, CredentialRotated, 2), other(6), other(9)] {
-        owed.observe(&scene.gate, &event);
+        pending.observe(&scene.gate, &event);
     }
-    assert_eq!(acknowledged(&mut owed, &scene), [(1, 2), (6, 9)]);
+    assert_eq!(acknowledged(&mut pending, &scene), [(1, 2), (6, 9)]);
     assert!(!old.is_superseded(), "the newer one is not ready");
 
     scene.fetch(2).await;
@@ -44,72 +44,72 @@ async fn a_rotation_is_acknowledged_once_the_last_old_login_is_dropped_and_holds
     assert_eq!((old.is_superseded(), new.username()), (true, "app_2"));
     assert!(old.ended().now_or_never().is_none());
     drop(old);
-    assert_eq!(acknowledged(&mut owed, &scene), []);
+    assert_eq!(acknowledged(&mut pending, &scene), []);
     drop(clone);
-    assert_eq!(acknowledged(&mut owed, &scene), [(3, 5)]);
+    assert_eq!(acknowledged(&mut pending, &scene), [(3, 5)]);
 }
 
 #[tokio::test]
-async fn events_that_come_during_an_acknowledgement_are_not_taken_for_acknowledged() {
-    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
-    owed.observe(&scene.gate, &event(1, CredentialRevoked, 7));
-    let sent = owed.enforced(&scene.gate).unwrap();
-    owed.observe(&scene.gate, &v1::Event { revision: 2, ..Default::default() });
-    owed.settle(&sent);
-    assert_eq!(acknowledged(&mut owed, &scene), [(2, 2)]);
+async fn events_received_during_an_acknowledgement_stay_pending() {
+    let (scene, mut pending) = (Scene::ready(listener()).await, Owed::default());
+    pending.observe(&scene.gate, &event(1, CredentialRevoked, 7));
+    let sent = pending.enforced(&scene.gate).unwrap();
+    pending.observe(&scene.gate, &v1::Event { revision: 2, ..Default::default() });
+    pending.settle(&sent);
+    assert_eq!(acknowledged(&mut pending, &scene), [(2, 2)]);
 }
 
 #[tokio::test]
-async fn a_hold_ends_logins_at_once_and_an_answer_from_before_it_does_not_bring_them_back() {
-    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+async fn a_hold_ends_logins_at_once_and_a_stale_fetch_does_not_restore_them() {
+    let (scene, mut pending) = (Scene::ready(listener()).await, Owed::default());
     let (session, credential) = (scene.admit().await.unwrap(), scene.gate.credential(CREDENTIAL));
     let held = login(&session).await;
     credential.doubt();
-    let mark = credential.unsettled().await;
+    let generation = credential.unsettled().await;
     let hold = v1::Event {
         revocation: "rev-3".into(),
         reason_code: "hold".into(),
         ..event(1, CredentialRevoked, 1)
     };
-    owed.observe(&scene.gate, &hold);
+    pending.observe(&scene.gate, &hold);
     assert_eq!(held.ended().now_or_never().unwrap().message, "version 1 of `orders-db` is on hold (rev-3)");
-    credential.take(mark, secret(1));
+    credential.take(generation, secret(1));
     let refusal = credential.lend(session.caller(), None, Duration::ZERO).await.unwrap_err();
     assert!(refusal.message.contains("on hold"), "{refusal}");
-    assert_eq!(acknowledged(&mut owed, &scene), []);
+    assert_eq!(acknowledged(&mut pending, &scene), []);
     drop(held);
-    assert_eq!(acknowledged(&mut owed, &scene), [(1, 1)]);
+    assert_eq!(acknowledged(&mut pending, &scene), [(1, 1)]);
 
-    owed.observe(&scene.gate, &event(2, HoldLifted, 1));
-    assert_eq!(acknowledged(&mut owed, &scene), []);
+    pending.observe(&scene.gate, &event(2, HoldLifted, 1));
+    assert_eq!(acknowledged(&mut pending, &scene), []);
     scene.fetch(1).await;
     assert!(login(&session).await.ended().now_or_never().is_none());
-    assert_eq!(acknowledged(&mut owed, &scene), [(2, 2)]);
+    assert_eq!(acknowledged(&mut pending, &scene), [(2, 2)]);
 }
 
 #[tokio::test]
 async fn a_rotation_that_is_rolled_back_leaves_the_old_version_in_use() {
-    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+    let (scene, mut pending) = (Scene::ready(listener()).await, Owed::default());
     let session = scene.admit().await.unwrap();
     let first = login(&session).await;
-    owed.observe(&scene.gate, &event(1, CredentialRotated, 2));
+    pending.observe(&scene.gate, &event(1, CredentialRotated, 2));
     scene.fetch(2).await;
     let second = login(&session).await;
-    owed.observe(&scene.gate, &event(2, CredentialRevoked, 2));
-    owed.observe(&scene.gate, &event(3, CredentialRestored, 1));
+    pending.observe(&scene.gate, &event(2, CredentialRevoked, 2));
+    pending.observe(&scene.gate, &event(3, CredentialRestored, 1));
     scene.fetch(1).await;
     assert!(second.ended().now_or_never().is_some() && first.ended().now_or_never().is_none());
     assert_eq!(login(&session).await.username(), "app_1");
     drop((first, second));
-    assert_eq!(acknowledged(&mut owed, &scene), [(1, 3)]);
+    assert_eq!(acknowledged(&mut pending, &scene), [(1, 3)]);
 }
 
 #[tokio::test]
-async fn a_snapshot_ends_what_it_does_not_list_and_is_acknowledged_once_all_have_moved() {
-    let (scene, mut owed) = (Scene::ready(listener()).await, Owed::default());
+async fn a_snapshot_ends_unlisted_versions_and_is_acknowledged_once_all_have_moved() {
+    let (scene, mut pending) = (Scene::ready(listener()).await, Owed::default());
     let session = scene.admit().await.unwrap();
     let first = login(&session).await;
-    owed.observe(&scene.gate, &event(1, CredentialRotated, 2));
+    pending.observe(&scene.gate, &event(1, CredentialRotated, 2));
     scene.fetch(2).await;
     let second = login(&session).await;
     let row = |version, state: &str| v1::VersionStanding {
@@ -117,16 +117,16 @@ async fn a_snapshot_ends_what_it_does_not_list_and_is_acknowledged_once_all_have
         version,
         state: state.into(),
     };
-    owed.observe_snapshot(
+    pending.observe_snapshot(
         &scene.gate,
         &v1::Snapshot { revision: 90, versions: vec![row(2, "tainted"), row(3, "active")] },
     );
     assert!(first.ended().now_or_never().is_some() && second.ended().now_or_never().is_none());
     drop(first);
     scene.fetch(3).await;
-    assert_eq!(acknowledged(&mut owed, &scene), [(1, 1)]);
+    assert_eq!(acknowledged(&mut pending, &scene), [(1, 1)]);
     drop(second);
-    assert_eq!(acknowledged(&mut owed, &scene), [(2, 90)]);
+    assert_eq!(acknowledged(&mut pending, &scene), [(2, 90)]);
 }
 
 #[tokio::test]
@@ -153,7 +153,7 @@ async fn a_login_fills_templates_and_shows_no_secret() {
 }
 
 #[tokio::test]
-async fn nobody_is_let_in_before_the_first_review() {
+async fn no_caller_is_admitted_before_the_first_review() {
     let scene = Scene::new(listener());
     let mut admission = Box::pin(scene.admit());
     assert!((&mut admission).now_or_never().is_none());
@@ -182,7 +182,7 @@ async fn callers_share_a_session_which_lingers_unless_it_is_closed() {
 }
 
 #[tokio::test]
-async fn a_review_changes_the_rules_only_with_news_and_an_overtaken_one_changes_nothing() {
+async fn an_unchanged_or_stale_review_does_not_update_the_rules() {
     let scene = Scene::new(listener());
     let mut reviewer = Reviewer::new(&scene.gate);
     reviewer.take(&reviewer.question(0).0, review()).await;
@@ -222,7 +222,7 @@ async fn a_lock_keeps_a_fixed_password_out_and_a_lost_subscription_ends_its_logi
 }
 
 #[tokio::test]
-async fn a_listener_past_its_max_stale_lets_nobody_in() {
+async fn a_listener_past_its_max_stale_admits_no_caller() {
     let scene = Scene::ready(Listener { max_stale: Some(Duration::from_secs(30)), ..listener() }).await;
     let session = scene.admit().await.unwrap();
     scene.gate.standing.send_modify(|it| it.as_mut().unwrap().asked_at -= Duration::from_secs(31));
@@ -233,27 +233,27 @@ async fn a_listener_past_its_max_stale_lets_nobody_in() {
     scene.hear(review()).await;
     scene.admit().await.unwrap();
     *super::lock(&scene.gate.feed_heard_at) -= Duration::from_secs(41);
-    assert!(scene.admit().await.is_err(), "reviews do not tell of revoked versions");
+    assert!(scene.admit().await.is_err(), "reviews do not report revoked versions");
 }
 
 #[tokio::test]
-async fn the_limits_of_a_fixed_password_start_afresh_each_day() {
+async fn the_limits_of_a_fixed_password_reset_each_day() {
     let limits = Limits { rows: Some(10), ..Limits::default() };
     let scene = Scene::ready(Listener { limits, ..listener() }).await;
-    let hear_hour = |hour: u64| scene.hear(v1::ReviewResponse { now_ms: hour * 3_600_000, ..review() });
+    let review_at_hour = |hour: u64| scene.hear(v1::ReviewResponse { now_ms: hour * 3_600_000, ..review() });
     let session = scene.admit().await.unwrap();
-    for (hour, is_afresh) in [(1, true), (23, false), (24, true), (23, false), (25, false)] {
-        hear_hour(hour).await;
+    for (hour, is_reset) in [(1, true), (23, false), (24, true), (23, false), (25, false)] {
+        review_at_hour(hour).await;
         scene.gate.sweep();
-        assert_eq!(session.spend(10, 0).is_ok(), is_afresh, "{hour}");
+        assert_eq!(session.spend(10, 0).is_ok(), is_reset, "{hour}");
     }
     drop(session);
-    hear_hour(48).await;
+    review_at_hour(48).await;
     scene.admit().await.unwrap().spend(10, 0).unwrap();
 }
 
 #[tokio::test]
-async fn the_identity_of_another_is_no_change_of_the_rules_of_a_session() {
+async fn a_change_to_another_identity_does_not_change_a_sessions_rules() {
     let scene = Scene::ready(listener()).await;
     let session = scene.admit().await.unwrap();
     let mut changed = Box::pin(session.rules_changed());
@@ -270,7 +270,7 @@ async fn the_identity_of_another_is_no_change_of_the_rules_of_a_session() {
 }
 
 #[tokio::test]
-async fn a_lock_that_is_heard_after_the_loss_of_an_upstream_is_its_cause() {
+async fn a_lock_received_after_an_upstream_disconnect_is_reported_as_its_cause() {
     let scene = Scene::ready(listener()).await;
     let session = scene.admit().await.unwrap();
     let held = login(&session).await;

@@ -1,5 +1,6 @@
-//! Keeps refused callers from weighing on the cluster. An address has a budget of refusals; beyond it, its new proofs take
-//! turns, and those that were refused get the same answer again. A proof that was accepted is not held up by its neighbours.
+//! Limits the load that refused callers put on the cluster. Each address has a budget of refusals. Once it is used up,
+//! new proofs from that address are queued, and recently refused ones get the cached refusal. A previously accepted
+//! proof is never delayed by other callers at its address.
 
 use std::{collections::HashMap, net::IpAddr, time::Duration};
 
@@ -8,25 +9,25 @@ use tokio::time::Instant;
 use super::{proof::Digest, registry::Key};
 use crate::{Cause, Refusal};
 
-/// Each refusal costs this much of the budget, which grows back with time: twenty at once, then five a second.
+/// The cost of one refusal. The budget refills over time, which allows a burst of 20 and then 5 per second.
 const COST: Duration = Duration::from_millis(200);
 const BUDGET: Duration = Duration::from_secs(4);
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
-/// How long a refusal may be repeated without asking.
+/// How long a refusal is cached.
 const REMEMBERED: Duration = Duration::from_secs(1);
-/// Of each of the three tables.
+/// Maximum size of each of the three maps.
 const ENTRIES: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct Throttle {
-    /// When the budget of an address is whole again. Addresses for which there is no room share `None`.
+    /// When each address's budget is full again. Addresses that do not fit into the map share the key `None`.
     whole_at: HashMap<Option<IpAddr>, Instant>,
     refused: HashMap<Key, (Instant, Refusal)>,
     accepted: HashMap<Digest, Instant>,
 }
 
 impl Throttle {
-    /// How long to wait before the cluster is asked.
+    /// Reserves a slot, and returns how long to wait before calling the cluster.
     pub fn turn(&mut self, key: &Key, now: Instant) -> Result<Duration, Refusal> {
         let wait = self.whole_at(key.from, now).saturating_duration_since(now + BUDGET);
         if wait.is_zero() || self.accepted.contains_key(&key.proof) {
@@ -55,10 +56,10 @@ impl Throttle {
 
     pub fn note_refused(&mut self, key: &Key, refusal: &Refusal, now: Instant) {
         self.accepted.remove(&key.proof);
-        let whole_at = self.whole_at(key.from, now);
-        // Beyond the budget, its turn has paid.
-        if *whole_at <= now + BUDGET {
-            *whole_at = (*whole_at).max(now) + COST;
+        let refilled_at = self.whole_at(key.from, now);
+        // Once the budget is used up, the cost was already charged when the slot was reserved.
+        if *refilled_at <= now + BUDGET {
+            *refilled_at = (*refilled_at).max(now) + COST;
         }
         if self.refused.len() < ENTRIES {
             self.refused.insert(key.clone(), (now, refusal.clone()));
@@ -66,12 +67,12 @@ impl Throttle {
     }
 
     pub fn sweep(&mut self, now: Instant) {
-        self.whole_at.retain(|_, whole_at| *whole_at > now);
+        self.whole_at.retain(|_, refilled_at| *refilled_at > now);
         self.refused.retain(|_, (at, _)| now - *at < REMEMBERED);
     }
 
     fn whole_at(&mut self, from: IpAddr, now: Instant) -> &mut Instant {
-        // One machine has a whole /64.
+        // One host can own a whole /64.
         let network = Some(match from {
             IpAddr::V4(_) => from,
             IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
@@ -91,12 +92,12 @@ mod tests {
         Key { listener: "orders".into(), proof: digest, task: "t".into(), from: from.parse().unwrap() }
     }
 
-    /// How many of a hundred callers a second reach the cluster in a minute, if it refuses them all.
-    fn asked(throttle: &mut Throttle, now: &mut Instant, caller: impl Fn(u32) -> Key) -> usize {
-        let mut asked = 0;
+    /// Simulates 100 refused callers per second for a minute, and returns how many reach the cluster.
+    fn count_cluster_calls(throttle: &mut Throttle, now: &mut Instant, caller: impl Fn(u32) -> Key) -> usize {
+        let mut calls = 0;
         for number in 0..6000 {
             if throttle.turn(&caller(number), *now).is_ok() {
-                asked += 1;
+                calls += 1;
                 throttle.note_refused(
                     &caller(number),
                     &Refusal::new(Cause::Unproven, "unknown token", ""),
@@ -106,25 +107,27 @@ mod tests {
             *now += Duration::from_millis(10);
             throttle.sweep(*now);
         }
-        asked
+        calls
     }
 
     #[test]
-    fn bad_proofs_reach_the_cluster_five_times_a_second_and_hold_up_no_known_caller() {
+    fn bad_proofs_reach_the_cluster_five_times_a_second_and_delay_no_accepted_caller() {
         let (mut throttle, mut now) = (Throttle::default(), Instant::now());
         let good = key(1_000_000, "2001:db8::1");
         throttle.note_accepted(&good, now);
-        let asked = asked(&mut throttle, &mut now, |number| key(number, &format!("2001:db8::{number}")));
-        assert!((300..=335).contains(&asked), "{asked}");
+        let calls = count_cluster_calls(&mut throttle, &mut now, |number| {
+            key(number, &format!("2001:db8::{number}"))
+        });
+        assert!((300..=335).contains(&calls), "{calls}");
         assert_eq!(throttle.turn(&good, now), Ok(Duration::ZERO));
         assert_eq!(throttle.turn(&key(1_000_001, "192.0.2.1"), now), Ok(Duration::ZERO));
     }
 
     #[test]
-    fn a_caller_that_insists_hears_its_own_reason_and_leaves_room_for_its_neighbours() {
+    fn a_retrying_caller_gets_its_cached_refusal_and_does_not_block_others() {
         let (mut throttle, mut now) = (Throttle::default(), Instant::now());
-        let asked = asked(&mut throttle, &mut now, |_| key(1, "127.0.0.1"));
-        assert!(asked <= 335, "{asked}");
+        let calls = count_cluster_calls(&mut throttle, &mut now, |_| key(1, "127.0.0.1"));
+        assert!(calls <= 335, "{calls}");
         let refusal = Refusal::new(Cause::Unproven, "unknown token", "");
         throttle.note_refused(&key(1, "127.0.0.1"), &refusal, now);
         assert_eq!(throttle.turn(&key(1, "127.0.0.1"), now), Err(refusal));

@@ -1,6 +1,10 @@
 //! TLS towards callers and towards upstreams.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::digest;
@@ -23,29 +27,54 @@ use x509_parser::{parse_x509_certificate, signature_algorithm::SignatureAlgorith
 
 use crate::config::Tls;
 
-/// Trusts the authorities in `cacert`, or else those of the system.
-pub fn upstream_tls(cacert: Option<&Path>) -> Result<ClientConfig, String> {
+/// The TLS configuration of a listener or an upstream is unusable.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsConfigError {
+    #[error("`{}` cannot be read: {error}", .path.display())]
+    ReadCa { path: PathBuf, error: io::Error },
+    #[error("`{}` contains no CA certificate in PEM format", .0.display())]
+    InvalidCa(PathBuf),
+    #[error("`key` does not belong to the first certificate in `cert`")]
+    KeyMismatch,
+    #[error(transparent)]
+    Load(TlsError),
+    #[error(transparent)]
+    Rustls(#[from] rustls::Error),
+}
+
+impl From<TlsError> for TlsConfigError {
+    fn from(error: TlsError) -> Self {
+        if matches!(error, TlsError::Use(rustls::Error::InconsistentKeys(_))) {
+            return Self::KeyMismatch;
+        }
+        Self::Load(error)
+    }
+}
+
+/// Builds a client configuration that trusts the CAs in `cacert`, or the system's CAs by default.
+pub fn upstream_tls(cacert: Option<&Path>) -> Result<ClientConfig, TlsConfigError> {
     let mut roots = RootCertStore::empty();
     if let Some(path) = cacert {
-        let pem = fs::read(path).map_err(|error| format!("`{}` cannot be read: {error}", path.display()))?;
-        let wrong = || format!("`{}` holds no certificate of an authority, as PEM", path.display());
+        let pem = fs::read(path).map_err(|error| TlsConfigError::ReadCa { path: path.to_owned(), error })?;
+        let invalid = || TlsConfigError::InvalidCa(path.to_owned());
         for certificate in CertificateDer::pem_slice_iter(&tls::tidy_pem(&pem)) {
-            roots.add(certificate.map_err(|_| wrong())?).map_err(|_| wrong())?;
+            roots.add(certificate.map_err(|_| invalid())?).map_err(|_| invalid())?;
         }
         if roots.is_empty() {
-            return Err(wrong());
+            return Err(invalid());
         }
     } else {
-        // Without any, each handshake says that the issuer is unknown; a plain upstream needs none.
+        // Having no system CAs is not an error here: a plaintext upstream needs none, and a handshake reports the
+        // unknown issuer.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    let builder = builder.with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// The `tls-server-end-point` data of RFC 5929: the certificate's hash, by the function of its signature and at least SHA-256.
-/// None for signatures without such a function, such as Ed25519.
+/// Returns the `tls-server-end-point` data of RFC 5929: the certificate's digest, using the hash function of its
+/// signature but at least SHA-256. Returns `None` for signatures without a hash function, such as Ed25519.
 pub(crate) fn channel_binding(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     let signature = &parsed.signature_algorithm;
@@ -53,7 +82,8 @@ pub(crate) fn channel_binding(certificate: &CertificateDer<'_>) -> Option<Vec<u8
         Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) => parameters.hash_algorithm_oid().to_id_string(),
         Ok(_) | Err(_) => signature.algorithm.to_id_string(),
     };
-    // In each arm: with RSA, with ECDSA, and as the parameter of RSA-PSS. The first also has MD5 and SHA-1.
+    // Each arm lists the OIDs for RSA, for ECDSA, and for the hash parameter of RSA-PSS. The first also covers MD5 and
+    // SHA-1.
     let algorithm = match oid.as_str() {
         "1.2.840.113549.1.1.11"
         | "1.2.840.10045.4.3.2"
@@ -68,7 +98,7 @@ pub(crate) fn channel_binding(certificate: &CertificateDer<'_>) -> Option<Vec<u8
     Some(digest::digest(algorithm, certificate).as_ref().to_vec())
 }
 
-/// That of a listener, which can be replaced while it listens.
+/// A listener's certificate, which can be reloaded while the listener runs.
 pub(crate) struct Certificate {
     files: Files,
     own: Own,
@@ -77,14 +107,14 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
-    pub fn load(tls: &Tls, alpn: &str) -> Result<Self, String> {
-        let certified = tls.files.load().map_err(explain)?;
+    pub fn load(tls: &Tls, alpn: &str) -> Result<Self, TlsConfigError> {
+        let certified = tls.files.load()?;
         let binding = ArcSwapOption::from_pointee(certified.cert.first().and_then(channel_binding));
-        let own = Own::new(certified).map_err(explain)?;
+        let own = Own::new(certified)?;
         let provider = default_provider();
         let verifier = AnyKeyHolder(provider.signature_verification_algorithms);
         let builder = ServerConfig::builder_with_provider(Arc::new(provider));
-        let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+        let builder = builder.with_safe_default_protocol_versions()?;
         let builder = if tls.client_certificates {
             builder.with_client_cert_verifier(Arc::new(verifier))
         } else {
@@ -92,7 +122,7 @@ impl Certificate {
         };
         let mut config = builder.with_cert_resolver(Arc::new(own.clone()));
         config.alpn_protocols = vec![alpn.into()];
-        // Each connection proves its key anew.
+        // Disable session resumption, so that every connection proves possession of its key.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Self { files: tls.files.clone(), own, acceptor: Arc::new(config).into(), binding })
@@ -106,23 +136,16 @@ impl Certificate {
         self.binding.load_full()
     }
 
-    pub fn reload(&self) -> Result<(), String> {
-        let certified = self.files.load().map_err(explain)?;
+    pub fn reload(&self) -> Result<(), TlsConfigError> {
+        let certified = self.files.load()?;
         let binding = certified.cert.first().and_then(channel_binding);
-        self.own.replace(certified).map_err(explain)?;
+        self.own.replace(certified)?;
         self.binding.store(binding.map(Arc::new));
         Ok(())
     }
 }
 
-fn explain(error: TlsError) -> String {
-    if let TlsError::Use(rustls::Error::InconsistentKeys(_)) = error {
-        return "`key` does not belong to the first certificate in `cert`".to_owned();
-    }
-    error.to_string()
-}
-
-/// Takes any certificate whose key signs the handshake. Only the cluster knows the authorities of identities.
+/// Accepts any certificate whose key signs the handshake. Only the cluster knows the identities' CAs.
 #[derive(Debug)]
 struct AnyKeyHolder(WebPkiSupportedAlgorithms);
 

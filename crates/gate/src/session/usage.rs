@@ -1,5 +1,5 @@
-//! What a task has used. It outlives the task's sessions, so that connecting again does not lift a limit. Each review reports
-//! what tasks have used here, and returns what they have used at other gates.
+//! Tracks each task's usage. The counters outlive the task's sessions, so reconnecting does not reset a limit. Each
+//! review reports the usage at this gate and returns the usage at other gates.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -16,49 +16,49 @@ use crate::{
     config::{Callers, Limits, Listener},
 };
 
-/// How long the use of a task without a session is kept. After that, the cluster's sum of the records counts.
+/// How long the usage of a task without a session is kept. After that, the cluster's total from the records applies.
 const KEPT: Duration = Duration::from_secs(3600);
 const TASKS: usize = 100_000;
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-/// Requests that come within this time leave the minute together.
+/// Requests within this interval share a bucket, and leave the one-minute window together.
 const GRAIN: Duration = Duration::from_secs(1);
 /// How long a task is still reported after its last session. The cluster writes a counter only once a second.
 const REPORTED_FOR: Duration = Duration::from_secs(5);
-/// Most tasks in one review. Beyond that, they take turns.
+/// Maximum number of tasks in one review. With more, the least recently reported go first.
 const REPORTED_TASKS: usize = 1_000;
 
 pub(super) struct Usage {
-    /// Tells these counts from those of other gates, and of earlier runs of this one.
+    /// Distinguishes these counters from those of other gates and of earlier runs of this gate.
     id: u64,
     counts: Mutex<Counts>,
 }
 
 #[derive(Default)]
 struct Counts {
-    /// The day in UTC that the rows and bytes of a fixed password are of.
+    /// For a fixed password, the UTC day that `rows` and `bytes` belong to.
     day: u64,
     rows: u64,
     bytes: u64,
-    /// Those of the last minute, by when they leave it, and their sum.
+    /// The last minute's requests as buckets of expiry time and count, followed by their sum.
     requests: VecDeque<(Instant, u64)>,
     in_minute: u64,
-    /// What other gates and earlier runs of this one have counted, and when the cluster last said so.
+    /// The usage at other gates and in earlier runs of this gate, and when the cluster last reported it.
     elsewhere: v1::LimitUse,
     elsewhere_at: Option<Instant>,
 }
 
 #[derive(Default)]
 pub(super) struct Tasks {
-    /// By the cluster's limit key, with when each was last seen with a session.
+    /// Keyed by the cluster's limit key, with the time when each task last had a session.
     all: HashMap<String, (Arc<Usage>, Instant)>,
-    /// Those at listeners with limits, by the id of their usage.
+    /// The tasks at listeners with limits, keyed by usage id.
     shared: HashMap<u64, SharedUsage>,
 }
 
 struct SharedUsage {
     usage: Arc<Usage>,
-    /// Shows the cluster which task it is, and that this gate has admitted it.
+    /// Identifies the task to the cluster, and proves that this gate admitted it.
     session: v1::GateSession,
     /// When that session was last seen open.
     seen: Instant,
@@ -72,7 +72,7 @@ impl Default for Usage {
 }
 
 impl Usage {
-    /// The cluster knows of that much at all gates together, this one included.
+    /// Applies the cluster's total for all gates, including this one.
     pub fn raise_to(&self, total: v1::LimitUse, now: Instant) {
         let mut counts = lock(&self.counts);
         let own = counts.own(now);
@@ -84,7 +84,7 @@ impl Usage {
         counts.learn(elsewhere, now);
     }
 
-    /// The task of a fixed password never ends, so its rows and bytes start afresh each day, as its run does.
+    /// The task of a fixed password never ends, so its row and byte counters reset each day, when its next run starts.
     pub fn turn_day(&self, listener: &Listener, now_ms: u64) {
         let mut counts = lock(&self.counts);
         if matches!(listener.callers, Callers::Password { .. }) && now_ms / DAY_MS > counts.day {
@@ -97,16 +97,16 @@ impl Usage {
         let mut counts = lock(&self.counts);
         counts.advance(now);
         if counts.in_minute.saturating_add(counts.elsewhere.requests) >= limit {
-            let wait = counts.requests.front().map_or(MINUTE, |(leaves, _)| *leaves - now);
+            let wait = counts.requests.front().map_or(MINUTE, |(expires_at, _)| *expires_at - now);
             let message = format!(
                 "the task has reached the limit of {limit} requests a minute (`limits.requestsPerMinute` of listener `{}`)",
                 listener.name
             );
-            return Err(Refusal::new(Cause::Limit, message, format!("ask again in {}s", wait.as_secs() + 1)));
+            return Err(Refusal::new(Cause::Limit, message, format!("try again in {}s", wait.as_secs() + 1)));
         }
         counts.in_minute += 1;
         match counts.requests.back_mut() {
-            Some((leaves, count)) if *leaves >= now + MINUTE => *count += 1,
+            Some((expires_at, count)) if *expires_at >= now + MINUTE => *count += 1,
             Some(_) | None => counts.requests.push_back((now + MINUTE + GRAIN, 1)),
         }
         Ok(())
@@ -118,10 +118,10 @@ impl Usage {
             Some(limit) if more > limit.saturating_sub(used).saturating_sub(elsewhere) => Err(Refusal::new(
                 Cause::Limit,
                 format!(
-                    "the task would pass the limit of {limit} {unit} (`limits.{unit}` of listener `{}`)",
+                    "the task would exceed the limit of {limit} {unit} (`limits.{unit}` of listener `{}`)",
                     listener.name
                 ),
-                "ask for less, or have the limit raised",
+                "request less data, or have the limit raised",
             )),
             Some(_) | None => Ok(used.saturating_add(more)),
         };
@@ -134,13 +134,13 @@ impl Usage {
     pub fn left(&self, limits: Limits, now: Instant) -> Limits {
         let mut counts = lock(&self.counts);
         counts.advance(now);
-        let left = |limit: Option<u64>, used, elsewhere| {
+        let remaining = |limit: Option<u64>, used, elsewhere| {
             limit.map(|it| it.saturating_sub(used).saturating_sub(elsewhere))
         };
         Limits {
-            rows: left(limits.rows, counts.rows, counts.elsewhere.rows),
-            bytes: left(limits.bytes, counts.bytes, counts.elsewhere.bytes),
-            requests_per_minute: left(
+            rows: remaining(limits.rows, counts.rows, counts.elsewhere.rows),
+            bytes: remaining(limits.bytes, counts.bytes, counts.elsewhere.bytes),
+            requests_per_minute: remaining(
                 limits.requests_per_minute,
                 counts.in_minute,
                 counts.elsewhere.requests,
@@ -151,7 +151,7 @@ impl Usage {
 
 impl Counts {
     fn advance(&mut self, now: Instant) {
-        while let Some(&(_, count)) = self.requests.front().filter(|(leaves, _)| *leaves <= now) {
+        while let Some(&(_, count)) = self.requests.front().filter(|(expires_at, _)| *expires_at <= now) {
             self.in_minute -= count;
             self.requests.pop_front();
         }
@@ -184,21 +184,22 @@ impl Tasks {
         Arc::clone(&entry.0)
     }
 
-    /// Has the session's task reported, if its listener has limits. Callers with a fixed password are counted at each gate alone.
+    /// Includes the session's task in reviews if its listener has limits. Callers with a fixed password are counted
+    /// separately at each gate.
     pub fn share(&mut self, admitted: &Admitted, now: Instant) {
         let Admitted { wire, listener, usage, .. } = admitted;
         if listener.limits == Limits::default() || matches!(listener.callers, Callers::Password { .. }) {
             return;
         }
-        let known = self.shared.get(&usage.id);
-        if known.is_none_or(|it| it.seen < now) {
-            let reported = known.and_then(|it| it.reported);
+        let existing = self.shared.get(&usage.id);
+        if existing.is_none_or(|it| it.seen < now) {
+            let reported = existing.and_then(|it| it.reported);
             let shared = SharedUsage { usage: Arc::clone(usage), session: wire.clone(), seen: now, reported };
             self.shared.insert(usage.id, shared);
         }
     }
 
-    /// What the next review says about the tasks of these open sessions, and of those that have just ended.
+    /// Builds the next review's usage reports, for the tasks of open and recently ended sessions.
     pub fn report(&mut self, open: &[Arc<Admitted>], now: Instant) -> Vec<v1::TaskUseReport> {
         open.iter().for_each(|admitted| self.share(admitted, now));
         self.shared.retain(|_, it| it.reported.is_none_or(|at| at - it.seen < REPORTED_FOR));
@@ -212,7 +213,7 @@ impl Tasks {
         due.into_iter().take(REPORTED_TASKS).map(report).collect()
     }
 
-    /// Takes the cluster's answer to a report.
+    /// Applies the usage at other gates, from the cluster's response to a report.
     pub fn learn(&self, elsewhere: &BTreeMap<u64, v1::LimitUse>, now: Instant) {
         for (id, used) in elsewhere {
             if let Some(shared) = self.shared.get(id) {
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_task_has_used_outlives_its_sessions_and_a_refusal_uses_nothing() {
+    fn usage_outlives_sessions_and_refused_requests_are_not_counted() {
         let listener = listener(Limits { rows: Some(10), bytes: Some(100), ..Limits::default() });
         let (mut tasks, now) = (Tasks::default(), Instant::now());
         let rows = |rows| v1::LimitUse { rows, ..Default::default() };
