@@ -1,4 +1,5 @@
-//! A caller's connection as others reach it to cancel or terminate it, whichever upstream it has at the moment.
+//! A handle for cancelling or terminating a caller's connection. It stays valid when the upstream connection is
+//! replaced.
 
 use std::sync::{Arc, Mutex};
 
@@ -7,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::{lock, upstream::Canceller};
 use crate::Caller;
 
-/// The process ids that a connection answers to: the one from its login, and those of its latest upstreams.
+/// How many process ids identify a connection: the one from its login, and those of its latest upstreams.
 const PROCESS_IDS: usize = 32;
 
 pub(super) struct Backend {
@@ -18,7 +19,7 @@ pub(super) struct Backend {
 
 struct CurrentUpstream {
     canceller: Canceller,
-    /// Those of earlier upstreams that the caller may have seen, the oldest first.
+    /// The process ids of earlier upstreams, which the caller may have seen. Oldest first.
     former_ids: Vec<i32>,
     is_moving: bool,
     is_cancelled: bool,
@@ -35,7 +36,7 @@ impl Backend {
         process_id_of(&lock(&self.upstream).canceller)
     }
 
-    /// Whether `caller` means this connection by the process id. A task reaches only its own connections.
+    /// Whether `process_id` identifies this connection for `caller`. A task can only address its own connections.
     pub fn is_known_as(&self, process_id: i32, caller: &Caller) -> bool {
         let upstream = lock(&self.upstream);
         (process_id_of(&upstream.canceller) == process_id || upstream.former_ids.contains(&process_id))
@@ -45,7 +46,7 @@ impl Backend {
     /// Whether the process id is that of an earlier upstream, which the caller may still use.
     pub fn had_process_id(&self, process_id: i32) -> bool {
         let upstream = lock(&self.upstream);
-        // Some proxies give all connections the same one.
+        // Some proxies give all connections the same process id.
         upstream.former_ids.contains(&process_id) && process_id_of(&upstream.canceller) != process_id
     }
 
@@ -58,12 +59,13 @@ impl Backend {
         }
     }
 
-    /// Until [`Self::end_move`] the upstream runs only the gate's statements, so a cancel request is kept from it.
+    /// Holds back cancel requests until [`Self::end_move`], because the upstream only runs the gate's own statements
+    /// during a move.
     pub fn begin_move(&self) {
         lock(&self.upstream).is_moving = true;
     }
 
-    /// Returns whether a cancel request has come meanwhile.
+    /// Returns whether a cancel request arrived during the move.
     pub fn end_move(&self) -> bool {
         let mut upstream = lock(&self.upstream);
         upstream.is_moving = false;

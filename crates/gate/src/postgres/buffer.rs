@@ -1,4 +1,4 @@
-//! One end of a connection, with what was read from it and what is still to be written.
+//! A connection to a peer, with its input and output buffers.
 
 use std::{
     future::poll_fn,
@@ -12,9 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::wire::{self, HEADER_BYTES, SqlError, Violation};
 
-/// Reads begin with this much room, and get up to [`BATCH_BYTES`] while they fill it.
+/// The initial read size. It doubles, up to [`BATCH_BYTES`], whenever a read fills the buffer.
 const READ_BYTES: usize = 4 << 10;
-/// Nothing more is read for a side that has this much waiting.
+/// Backpressure threshold: no more data is read for a peer that has this much output pending.
 pub(super) const BATCH_BYTES: usize = 64 << 10;
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -53,12 +53,12 @@ impl Buffer {
         }
     }
 
-    fn room(&mut self, least: usize) -> &mut [u8] {
-        if self.bytes.len() - self.end < least {
+    fn room(&mut self, min_free: usize) -> &mut [u8] {
+        if self.bytes.len() - self.end < min_free {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.len());
-            if self.bytes.len() - self.end < least {
-                self.bytes.resize((self.end + least).next_power_of_two(), 0);
+            if self.bytes.len() - self.end < min_free {
+                self.bytes.resize((self.end + min_free).next_power_of_two(), 0);
             }
         }
         &mut self.bytes[self.end..]
@@ -82,18 +82,18 @@ impl Peer {
         Self { stream: Box::new(stream), input, output, read_bytes: READ_BYTES, is_flushed: true }
     }
 
-    /// Reads once. The end of the stream is an error.
+    /// Reads once. EOF is an error.
     pub fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut room = ReadBuf::new(self.input.room(self.read_bytes));
-        ready!(Pin::new(&mut self.stream).poll_read(context, &mut room))?;
-        let count = room.filled().len();
+        let mut free = ReadBuf::new(self.input.room(self.read_bytes));
+        ready!(Pin::new(&mut self.stream).poll_read(context, &mut free))?;
+        let count = free.filled().len();
         if count == 0 {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
                 "the connection was closed",
             )));
         }
-        if room.remaining() == 0 {
+        if free.remaining() == 0 {
             self.read_bytes = (2 * self.read_bytes).min(BATCH_BYTES);
         }
         self.input.end += count;
@@ -124,7 +124,7 @@ impl Peer {
         poll_fn(|context| self.poll_write(context)).await
     }
 
-    /// Writes what is waiting and then `error`, to a peer that still reads.
+    /// Flushes the pending output, sends `error` if given, and closes the connection. Gives up after a short timeout.
     pub async fn farewell(&mut self, error: Option<&SqlError>) {
         if let Some(error) = error {
             self.output.error(error);
@@ -139,11 +139,11 @@ impl Peer {
             io::Result::Ok(())
         };
         if !matches!(tokio::time::timeout(FAREWELL_TIMEOUT, close).await, Ok(Ok(()))) {
-            tracing::trace!("a peer has not waited for the end of its connection");
+            tracing::trace!("failed to close a connection cleanly");
         }
     }
 
-    /// Writes what is waiting, and reads the tag and body of one message of at most `limit` bytes.
+    /// Flushes the pending output, then reads the tag and body of one message of at most `limit` bytes.
     pub async fn receive(&mut self, limit: usize) -> io::Result<(u8, Vec<u8>)> {
         self.write().await?;
         loop {

@@ -1,4 +1,4 @@
-//! Reads catalogs for policies, over connections of the gate's own.
+//! Loads database catalogs for policy checks, over the gate's own connections.
 
 use std::{
     collections::HashMap,
@@ -23,10 +23,11 @@ use crate::{
 };
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// A migration looks up many new tables in a row, so the connection is kept for a moment. It counts against the role's connection
-/// limit and delays `DROP DATABASE`, so it is not kept for longer.
+/// A migration looks up many new tables in a row, so the connection is kept for a moment. It counts against the role's
+/// connection limit and delays `DROP DATABASE`, so it is not kept for longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The planner overestimates the catalog queries, and compiling one takes far longer than running it. This returns no row.
+/// The planner overestimates the catalog queries, and compiling one takes far longer than running it. This returns no
+/// row.
 const WITHOUT_JIT: &str = "SELECT FROM pg_catalog.set_config('jit', 'off', true) AS jit WHERE jit IS NULL";
 const TOO_MANY_CONNECTIONS: &str = "53300";
 
@@ -59,8 +60,8 @@ impl CatalogConnections {
         let (login, slot) = (login(session).await?, self.slot(database));
         let read = async {
             let mut idle = slot.lock().await;
-            if let Some(kept) = idle.take()
-                && let Some((login, mut upstream)) = kept.claim().await
+            if let Some(idle_connection) = idle.take()
+                && let Some((login, mut upstream)) = idle_connection.claim().await
             {
                 match run(&mut upstream, &query).await {
                     Ok(rows) => {
@@ -76,7 +77,7 @@ impl CatalogConnections {
             Ok(rows)
         };
         let rows = timeout(QUERY_TIMEOUT, read).await;
-        let rows = rows.unwrap_or_else(|late| Err(UpstreamError::Io(late.into())));
+        let rows = rows.unwrap_or_else(|elapsed| Err(UpstreamError::Io(elapsed.into())));
         let text = |value: &Vec<u8>| String::from_utf8_lossy(value).into_owned();
         let rows = rows.map_err(|error| refusal(&error))?;
         Ok(Catalog::from_rows(rows.into_iter().map(|row| row.iter().map(text).collect()).collect()))

@@ -1,5 +1,5 @@
-//! The databases that a listener's callers have used. They are kept in the state directory, so that an idle or restarted gate
-//! still knows where a new login has to work.
+//! The databases that a listener's callers have used. They are kept in the state directory, so that an idle or
+//! restarted gate still knows where a new login has to work.
 
 use std::{
     fs::{self, File},
@@ -12,16 +12,24 @@ use serde::{Deserialize, Serialize};
 
 use super::lock;
 
-/// Beyond this, the least recently used one is forgotten.
+/// Beyond this, the least recently used database is forgotten.
 const MAX_DATABASES: usize = 256;
 
-/// What `pg_hba.conf` and the server's privileges tell connections apart by, besides the user.
+/// The properties, besides the user, by which `pg_hba.conf` and the server's privileges distinguish connections.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Destination {
     pub database: String,
     /// The startup parameter of a replication connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<String>,
+}
+
+/// The file that lists a listener's databases is unreadable or invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("`{}` cannot be read: {error}; fix or remove it", .path.display())]
+pub struct LoadDatabasesError {
+    path: PathBuf,
+    error: io::Error,
 }
 
 pub(crate) struct UsedDatabases {
@@ -33,14 +41,12 @@ pub(crate) struct UsedDatabases {
 }
 
 impl UsedDatabases {
-    pub(super) fn load(state: &Path, listener: &str) -> Result<Self, String> {
+    pub(super) fn load(state: &Path, listener: &str) -> Result<Self, LoadDatabasesError> {
         let path = state.join(format!("databases-{listener}.json"));
         let used = match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
             Ok(used) => used,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => {
-                return Err(format!("`{}` cannot be read: {error}; fix or remove it", path.display()));
-            }
+            Err(error) => return Err(LoadDatabasesError { path, error }),
         };
         Ok(Self { path, used: Mutex::new(used), saving: tokio::sync::Mutex::default() })
     }
@@ -49,7 +55,7 @@ impl UsedDatabases {
         lock(&self.used).clone()
     }
 
-    /// Returns once a new one is on the disk.
+    /// Marks a database as used. If it is new, returns once it is saved to disk.
     pub(super) async fn remember(&self, destination: Destination) {
         if !self.mark_used(destination) {
             return;
@@ -63,12 +69,12 @@ impl UsedDatabases {
         }
     }
 
-    /// The file follows with the next new database.
+    /// Forgets a database. The file is only updated when the next new database is added.
     pub(super) fn forget(&self, destination: &Destination) {
         lock(&self.used).retain(|known| known != destination);
     }
 
-    /// Returns whether it is new.
+    /// Returns whether the database is new.
     fn mark_used(&self, destination: Destination) -> bool {
         let mut used = lock(&self.used);
         let known = used.iter().rposition(|known| *known == destination);
@@ -110,6 +116,12 @@ mod tests {
         assert_eq!([0, 1, MAX_DATABASES].map(|it| loaded.contains(&destination(it))), [true, false, true]);
 
         fs::write(&databases.path, "[{").unwrap();
-        assert!(UsedDatabases::load(state.path(), "orders").err().unwrap().contains("fix or remove it"));
+        assert!(
+            UsedDatabases::load(state.path(), "orders")
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("fix or remove it")
+        );
     }
 }

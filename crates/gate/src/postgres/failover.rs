@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{config::Listener, session::Login};
 
-/// After no server has been writable, the read-only primary is used for this long without another search. Logins that are
+/// When no server is writable, the read-only primary is used for this long without another search. Logins that are
 /// read-only by default would otherwise try every server for each connection.
 const READ_ONLY_TTL: Duration = Duration::from_secs(10);
 /// The server is starting or shutting down.
@@ -111,7 +111,7 @@ impl Choice {
     }
 }
 
-/// PostgreSQL 14 and later report this at the login. Older servers and poolers are queried.
+/// PostgreSQL 14 and later report the role at login. Older servers and poolers are queried.
 async fn role_of(upstream: &mut Upstream) -> Result<ServerRole, UpstreamError> {
     match (
         upstream.is_reported_on("in_hot_standby"),

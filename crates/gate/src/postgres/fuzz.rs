@@ -1,4 +1,4 @@
-//! What the fuzz targets run.
+//! Fuzz entry points for the PostgreSQL protocol.
 
 use std::{
     cell::RefCell,
@@ -15,11 +15,11 @@ use super::{
 };
 use crate::{Cause, Refusal, SqlDepth, Statement, record::Call};
 
-/// Takes the bytes as each of the messages that are read before a caller is let in, and as a text of SQL.
+/// Parses the bytes as each message that is read before authentication, and as SQL text.
 ///
 /// # Panics
 ///
-/// When they pass for a password.
+/// If the bytes are accepted as a password.
 pub fn postgres_startup(data: &[u8]) {
     static KEYS: LazyLock<Keys> = LazyLock::new(|| Keys::new(&"pencil".into(), Salt::random()));
     if let Ok(Packet::Startup(startup)) = Packet::read(data) {
@@ -43,22 +43,22 @@ pub fn postgres_startup(data: &[u8]) {
     RowShape::of(data);
 }
 
-/// Takes the bytes as turns of a caller and an upstream: a byte whose highest bit says who speaks and whose others say how
-/// many bytes follow.
+/// Interprets the bytes as a conversation between a caller and an upstream. Each turn starts with a byte whose highest
+/// bit selects the sender and whose other bits are the length.
 ///
 /// # Panics
 ///
-/// When something reaches the upstream that is forbidden or not a message.
+/// If a forbidden statement or a malformed message reaches the upstream.
 pub fn postgres_relay(data: &[u8]) {
     for mode in [Mode::Judged, Mode::Recorded, Mode::Counted] {
         let mut relay = Relay::new(Forbidding::new("secret"), mode, mode == Mode::Judged);
-        let [mut requests, mut sent, mut answers, mut received] = <[Buffer; 4]>::default();
+        let [mut requests, mut sent, mut responses, mut received] = <[Buffer; 4]>::default();
         let mut turns = Fields(data);
         while let Ok([turn]) = turns.array() {
             let Ok(bytes) = turns.bytes(usize::from(turn & 0x7f)) else { break };
-            if turn < 0x80 { &mut requests } else { &mut answers }.put(bytes);
+            if turn < 0x80 { &mut requests } else { &mut responses }.put(bytes);
             relay.pause = if turn == 0 { Pause::ToMove } else { Pause::No };
-            if relay.answers(&mut answers, &mut received).is_err()
+            if relay.answers(&mut responses, &mut received).is_err()
                 || take(&mut relay, &mut requests, &mut sent).is_err()
             {
                 break;
@@ -76,7 +76,7 @@ pub fn postgres_relay(data: &[u8]) {
     }
 }
 
-/// Has the relay take what it can, and reads the statements that it asks for.
+/// Relays as many requests as possible, analyzing statements when the relay needs them.
 pub(super) fn take(
     relay: &mut Relay<Forbidding>,
     input: &mut Buffer,
@@ -97,7 +97,8 @@ pub(super) fn resolve(text: &str) -> Arc<Statement> {
     Arc::new(Statement { text: text.into(), kinds, ..Statement::default() })
 }
 
-/// Refuses the statements that have a word, and keeps its records. Process 7 is another connection.
+/// A test guard that refuses statements containing `word`, and collects the recorded calls. Process 7 is another
+/// connection.
 pub(super) struct Forbidding {
     pub word: &'static str,
     pub calls: RefCell<Vec<Call>>,
@@ -146,7 +147,7 @@ impl Guard for Forbidding {
     }
 }
 
-/// Messages that are written as a tag and a body with `|` for each zero byte, and parted by commas.
+/// Encodes comma-separated messages, each written as a tag and a body with `|` for each zero byte.
 #[cfg(test)]
 pub(super) fn messages(text: &str) -> Vec<u8> {
     let mut buffer = Buffer::default();
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_greeting_panics_or_passes_for_a_password() {
+    fn no_startup_input_panics_or_is_accepted_as_a_password() {
         let seeds = [
             "\0\x03\0\x02user\0u\0options\0-c a=b\\ c --d=e\0_pq_.x\0y\0\0",
             "n,,n=,r=nonce",

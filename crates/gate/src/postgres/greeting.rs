@@ -1,4 +1,4 @@
-//! From a new socket to a caller that is let in and has its upstream connection.
+//! The startup handshake: takes a new socket to an admitted caller with an upstream connection.
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -28,12 +28,12 @@ use crate::{
     session::{Login, Proof, Session},
 };
 
-/// For all that a caller says before it is let in.
+/// Time limit for the caller's whole handshake, up to admission.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 const PROOF_BYTES: usize = 16 << 10;
 /// The session of a fixed password has no lease, and is kept for the next connection.
 const LINGER: Duration = Duration::from_secs(30);
-/// Newer logins that are tried after one was refused.
+/// How many newer logins are tried after the upstream refuses one.
 const RETRIES: usize = 2;
 /// The first byte of a caller that begins with TLS, as `sslnegotiation=direct` does.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -46,27 +46,27 @@ struct Arrival {
 }
 
 pub(super) async fn greet(shared: &Arc<Shared>, stream: TcpStream, from: IpAddr) -> Option<Connection> {
-    let proven = timeout(GREETING_TIMEOUT, async {
+    let authenticated = timeout(GREETING_TIMEOUT, async {
         let Some(Arrival { mut peer, startup, certificates }) = arrive(shared, stream).await? else {
             return Ok(None);
         };
-        let proven = match startup {
+        let authenticated = match startup {
             Ok(startup) => {
                 prove(shared, &mut peer, &startup, certificates).await?.map(|proof| (startup, proof))
             }
             Err(error) => Err(error),
         };
-        io::Result::Ok(Some((peer, proven)))
+        io::Result::Ok(Some((peer, authenticated)))
     });
-    let proven = shared.entrance.stopping().run_until_cancelled(proven).await?;
-    let (mut peer, proven) = match proven.unwrap_or_else(|late| Err(late.into())) {
-        Ok(proven) => proven?,
+    let authenticated = shared.entrance.stopping().run_until_cancelled(authenticated).await?;
+    let (mut peer, authenticated) = match authenticated.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(authenticated) => authenticated?,
         Err(error) => {
-            tracing::debug!(%from, %error, "a caller has left before it was let in");
+            tracing::debug!(%from, %error, "a caller disconnected during the handshake");
             return None;
         }
     };
-    let error = match proven {
+    let error = match authenticated {
         Ok((startup, proof)) => match enter(shared, &startup, proof, from).await {
             Ok((visit, login, upstream)) => {
                 peer.output.message(b'R', &[&[0; 4]]);
@@ -87,18 +87,19 @@ pub(super) async fn greet(shared: &Arc<Shared>, stream: TcpStream, from: IpAddr)
     None
 }
 
-/// Reads up to the startup packet. `None` after a cancel request, which is all that its connection has to say.
+/// Negotiates TLS and reads the startup packet. Returns `None` after a cancel request, which is the only message on its
+/// connection.
 async fn arrive(shared: &Shared, mut stream: TcpStream) -> io::Result<Option<Arrival>> {
     let tls = shared.entrance.tls();
     let mut first = [0];
     stream.peek(&mut first).await?;
     if first != [TLS_HANDSHAKE] {
-        // A caller may ask for each kind of encryption once.
-        let mut asked = 0;
+        // A caller may request each kind of encryption once.
+        let mut encryption_requests = 0;
         loop {
             match packet(&mut stream).await? {
                 Ok(Packet::Tls) if tls.is_some() => break stream.write_all(b"S").await?,
-                Ok(Packet::Tls | Packet::Gss) if asked < 2 => stream.write_all(b"N").await?,
+                Ok(Packet::Tls | Packet::Gss) if encryption_requests < 2 => stream.write_all(b"N").await?,
                 Ok(Packet::Startup(_)) if tls.is_some() => {
                     let error = SqlError::fatal(
                         "28000",
@@ -113,7 +114,7 @@ async fn arrive(shared: &Shared, mut stream: TcpStream) -> io::Result<Option<Arr
                 }
                 packet => return Ok(arrival(shared, stream, packet, Vec::new()).await),
             }
-            asked += 1;
+            encryption_requests += 1;
         }
     }
     let mut stream = tls.ok_or(Violation("this listener has no TLS"))?.accept(stream).await?;
@@ -135,17 +136,17 @@ async fn arrival(
             return None;
         }
         Ok(Packet::Startup(startup)) => Ok(startup),
-        Ok(Packet::Tls | Packet::Gss) => Err(Violation("encryption was asked for already").into()),
+        Ok(Packet::Tls | Packet::Gss) => Err(Violation("encryption was already requested").into()),
         Err(violation) => Err(violation.into()),
     };
     Some(Arrival { peer: Peer::new(stream), startup, certificates })
 }
 
-/// Reads no byte beyond the packet, so nothing that was sent in the clear can pass for encrypted.
+/// Reads exactly one packet and nothing beyond it, so plaintext cannot be mistaken for data sent over TLS.
 async fn packet(stream: &mut impl Stream) -> io::Result<Result<Packet, Violation>> {
     let length = stream.read_u32().await? as usize;
     if !(8..=PACKET_BYTES).contains(&length) {
-        return Ok(Err(Violation("this is not a startup packet of PostgreSQL")));
+        return Ok(Err(Violation("this is not a PostgreSQL startup packet")));
     }
     let mut body = vec![0; length - 4];
     stream.read_exact(&mut body).await?;
@@ -163,7 +164,7 @@ async fn prove(
     }
     let proof = match &shared.fixed {
         Some((username, keys)) => {
-            // A listener with a certificate takes only callers with TLS.
+            // A listener with a certificate only accepts TLS connections.
             let binding = shared.entrance.channel_binding();
             let last = scram(peer, keys, binding.as_deref().map(Vec::as_slice))
                 .await?
@@ -187,7 +188,7 @@ async fn prove(
     Ok(proof.ok_or_else(|| Refusal::new(Cause::Unproven, message(), "").into()))
 }
 
-/// The server's final message, if the caller knows the password.
+/// Runs the SCRAM exchange. Returns the server's final message if the caller knows the password.
 async fn scram(peer: &mut Peer, keys: &Keys, certificate_hash: Option<&[u8]>) -> io::Result<Option<String>> {
     let plus = certificate_hash.map(|_| [scram::MECHANISM_PLUS, &[0]].concat()).unwrap_or_default();
     let initial = ask(peer, 10, &[&plus, scram::MECHANISM, &[0, 0]].concat()).await?;
@@ -201,11 +202,11 @@ async fn scram(peer: &mut Peer, keys: &Keys, certificate_hash: Option<&[u8]>) ->
     Ok(server.finish(keys, &ask(peer, 11, server.first.as_bytes()).await?))
 }
 
-/// Sends an authentication request, and gives the answer.
+/// Sends an authentication request, and returns the caller's response.
 async fn ask(peer: &mut Peer, step: u32, data: &[u8]) -> io::Result<Vec<u8>> {
     peer.output.message(b'R', &[&step.to_be_bytes(), data]);
     match peer.receive(PROOF_BYTES).await? {
-        (b'p', answer) => Ok(answer),
+        (b'p', response) => Ok(response),
         _ => Err(Violation("the caller has sent no password").into()),
     }
 }
@@ -228,7 +229,7 @@ async fn enter(
         return Err(Refusal::new(Cause::Forbidden, message, remedy).into());
     }
     let first = login(&session).await?;
-    // Drivers fill in the user name for a missing database, and the name of a task is none.
+    // Drivers default the database to the user name. Here that is a task name, so use the login's database instead.
     let database = match startup.database.as_str() {
         "" if is_fixed => &startup.user,
         name if name.is_empty() || name == task => database_of(&first),
@@ -248,7 +249,8 @@ async fn enter(
     Ok((visit, login, upstream))
 }
 
-/// Records and the server's log keep what a startup packet says. A setting may well hold another token than the caller's own.
+/// Refuses a startup packet that contains a token, because records and the server's log keep its content. A setting may
+/// legitimately contain a token other than the caller's own.
 fn check_no_token(startup: &Startup, proof: &Proof) -> Result<(), Refusal> {
     proof.check_name("the user name", &startup.user)?;
     proof.check_name("the name of the database", &startup.database)?;
@@ -272,7 +274,7 @@ async fn connect(
             Err(error) => error,
         };
         let mut remedy = "see the gate's log".to_owned();
-        // A newer login is worth waiting for after a refused password, but not where no rule admits the caller.
+        // Wait for a newer login after a rejected password, but not when `pg_hba.conf` rejects the connection.
         let is_not_admitted =
             matches!(&error, UpstreamError::Sql(error) if error.message.contains("pg_hba.conf"));
         if (error.is_about_the_login() && !is_not_admitted || login.is_superseded())

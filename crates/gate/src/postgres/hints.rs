@@ -1,23 +1,23 @@
-//! Looks for a few words in a text, without parsing it. A word in a literal or comment is found as well, which costs a
-//! little time and nothing else.
+//! Scans SQL for a few keywords without parsing it. Keywords in literals and comments match too, which only costs a
+//! little time.
 
 use std::collections::BTreeSet;
 
 use super::wire::Name;
 
-/// Custom settings whose names one connection keeps.
+/// Maximum number of custom setting names tracked per connection.
 const CUSTOM_SETTINGS: usize = 1024;
 const SETTING_NAME_BYTES: usize = 128;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Hints {
-    /// It may start a COPY or remove prepared statements, so its answer decides what the next message means.
+    /// The text may start a COPY or remove prepared statements, so its response determines what the next message means.
     pub is_barrier: bool,
-    /// It may give the name of a statement or portal to another. `EXECUTE` can run a `DECLARE` or `PREPARE`.
+    /// The text may reassign the name of a statement or portal. `EXECUTE` can run a `DECLARE` or `PREPARE`.
     pub may_take_name: bool,
-    /// It may leave a prepared statement or a cursor behind.
+    /// The text may create a prepared statement or a cursor.
     pub may_leave_name: bool,
-    /// The name that it deallocates, prepares or declares, if that is all it does.
+    /// The name that the text deallocates, prepares or declares, if it does nothing else.
     pub subject: Option<Name>,
     pub reads_sequence: bool,
     /// It may commit or prepare a transaction.
@@ -52,7 +52,7 @@ impl CustomSettings {
 }
 
 impl Hints {
-    /// For a text that is too long to be kept.
+    /// Conservative hints for a text that is too long to buffer.
     pub const UNREAD: Self = Self {
         is_barrier: true,
         may_take_name: true,
@@ -69,7 +69,7 @@ impl Hints {
         let (mut hints, mut at) = (Self::default(), 0);
         for word in text.split(|byte| !is_word(*byte)) {
             at += word.len();
-            let (is, rest) = (|known: &str| word.eq_ignore_ascii_case(known.as_bytes()), &text[at..]);
+            let (is, rest) = (|keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes()), &text[at..]);
             at += 1;
             if is("set") {
                 let (first, rest) = name(rest);
@@ -130,7 +130,7 @@ fn deallocated(text: &[u8]) -> Option<Name> {
     identifier(statement)
 }
 
-/// Only of one statement that begins plainly.
+/// Returns the name in a `DECLARE` or `PREPARE`, but only for a single statement with a simple name.
 fn taken_name(text: &[u8]) -> Option<Name> {
     let text = text.trim_ascii();
     let text = text.strip_suffix(b";").unwrap_or(text);
@@ -142,19 +142,19 @@ fn taken_name(text: &[u8]) -> Option<Name> {
     identifier(name).filter(|_| takes && is_plain && !text.contains(&b';'))
 }
 
-/// The one statement of `source` that prepares `statement`. `None` if that is not certain.
+/// Returns the one statement in `source` that prepares `statement`, or `None` if that is ambiguous.
 pub(super) fn prepare_of<'a>(source: &'a [u8], statement: &[u8]) -> Option<&'a [u8]> {
     let prepares = |text: &&[u8]| {
         let (verb, rest) = name(skip_space(text, usize::MAX));
         verb.eq_ignore_ascii_case(b"prepare") && identifier(name(rest).0) == Some(Name::new(statement))
     };
-    // What a backslash means depends on settings of the past.
+    // The meaning of a backslash depends on the settings at the time, so such a text is not split.
     let statements = if source.contains(&b'\\') { vec![source] } else { split(source) };
     let mut found = statements.into_iter().filter(prepares);
     found.next().filter(|_| found.next().is_none())
 }
 
-/// What follows `AS` in a `PREPARE`.
+/// Returns the query that follows `AS` in a `PREPARE`.
 pub(super) fn query_of_prepare(prepare: &[u8]) -> Option<&[u8]> {
     let mut rest = prepare;
     while let Some((token, after)) = token(rest) {
@@ -174,7 +174,7 @@ pub(super) fn resumes_another(text: &[u8]) -> bool {
     first.is_some_and(|word| word.eq_ignore_ascii_case(b"fetch") || word.eq_ignore_ascii_case(b"execute"))
 }
 
-/// The names and single marks of a text. Strings are not recognized.
+/// Splits a text into names and single punctuation characters. String literals are not recognized.
 pub(super) fn tokens(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::successors(token(text), |(_, rest)| token(rest)).map(|(token, _)| token)
 }
@@ -209,9 +209,9 @@ fn split(text: &[u8]) -> Vec<&[u8]> {
     statements
 }
 
-/// The name at the start, with its dots and quotes, and what follows it.
+/// Splits off the leading name, including its dots and quotes.
 fn name(text: &[u8]) -> (&[u8], &[u8]) {
-    // Bounded, because it is asked at many places of one text.
+    // Bounded, because this is called at many positions of one text.
     let text = skip_space(text, 64);
     let mut is_quoted = false;
     let belongs = |byte: &&u8| {
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_name_is_given_only_when_that_is_certain() {
+    fn a_declared_name_is_reported_only_when_unambiguous() {
         let subject = |text: &str| Hints::of(text.as_bytes(), &mut CustomSettings::default()).subject;
         assert_eq!(subject(r#"DECLARE "C_1" CURSOR FOR SELECT 1;"#), Some(Name::new(b"C_1")));
         assert_eq!(subject("prepare P(int) as select $1"), Some(Name::new(b"p")));

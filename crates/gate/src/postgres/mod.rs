@@ -1,5 +1,6 @@
-//! PostgreSQL's wire protocol, with one upstream connection for each caller's. `greeting` lets a caller in, `relay` decides
-//! what passes, `connection` moves the bytes, and `carry` takes a session along to a new login.
+//! A proxy for the PostgreSQL wire protocol, with one upstream connection per caller connection. `handshake` admits a
+//! caller, `relay` decides what is forwarded, `connection` does the I/O, and `session_state` transfers a session to a
+//! new login.
 
 mod backend;
 mod buffer;
@@ -30,15 +31,16 @@ use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::catalog::CatalogConnections;
+pub use self::{
+    databases::LoadDatabasesError,
+    settings::{PostgresSettingsError, Settings, SslMode},
+    verify::{LoginVerifier, VerifiedListener},
+};
 use self::{
     databases::UsedDatabases,
     scram::{Keys, Salt},
     upstream::{SaltedPasswords, Upstream, UpstreamError},
     visit::Visit,
-};
-pub use self::{
-    settings::{Settings, SslMode},
-    verify::{LoginVerifier, VerifiedListener},
 };
 use crate::{
     Cause, Refusal,
@@ -47,12 +49,12 @@ use crate::{
     sql::Reader,
 };
 
-/// Connections of one listener that move at the same time; each has two upstream connections meanwhile.
+/// How many connections of one listener may move at the same time. Each has two upstream connections during its move.
 const MOVES: usize = 8;
-/// Databases whose statements a listener keeps.
+/// How many databases' statement caches a listener keeps.
 const DATABASES: usize = 64;
 
-/// Returns after the gate is stopping, once its connections have finished.
+/// Serves a listener. Returns once the gate is stopping and the listener's connections have finished.
 pub(crate) async fn serve(
     entrance: Entrance,
     settings: Settings,
@@ -74,7 +76,7 @@ pub(crate) async fn serve(
     connections.wait().await;
 }
 
-/// What the connections of one listener share.
+/// State shared by the connections of one listener.
 struct Shared {
     entrance: Entrance,
     settings: Settings,
@@ -85,7 +87,7 @@ struct Shared {
     databases: Option<Arc<UsedDatabases>>,
     readers: Mutex<HashMap<String, Arc<Reader>>>,
     catalogs: CatalogConnections,
-    /// By the keys that callers were given.
+    /// The open connections, by the cancel key that their caller was given.
     cancellers: Mutex<HashMap<Vec<u8>, Arc<backend::Backend>>>,
     moves: Semaphore,
     logged: tls::Throttle,

@@ -1,5 +1,5 @@
-//! Both sides of SCRAM-SHA-256 (RFC 5802 and 7677), with channel binding (RFC 5929). The keys are derived apart from an
-//! exchange, so that a password is hashed once and not for each connection.
+//! Both sides of SCRAM-SHA-256 (RFC 5802 and 7677), with channel binding (RFC 5929). Keys are derived separately from
+//! the exchange, so a password is hashed once rather than for each connection.
 
 use std::{borrow::Cow, num::NonZeroU32};
 
@@ -13,7 +13,7 @@ pub(super) const MECHANISM: &[u8] = b"SCRAM-SHA-256";
 pub(super) const MECHANISM_PLUS: &[u8] = b"SCRAM-SHA-256-PLUS";
 /// PostgreSQL's default.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
-/// An upstream cannot keep the gate hashing for longer.
+/// Bounds the hashing time that an upstream can demand.
 const MOST_ITERATIONS: u32 = 1_000_000;
 const MALFORMED: Violation = Violation("a SCRAM message is malformed");
 
@@ -22,9 +22,9 @@ const MALFORMED: Violation = Violation("a SCRAM message is malformed");
 pub(super) enum ScramBinding<'a> {
     /// This side cannot bind.
     Unsupported,
-    /// This side could, but the other has not offered or chosen it.
+    /// This side supports binding, but the peer did not offer or choose it.
     Unused,
-    /// To this hash of the server's certificate.
+    /// Bound to this hash of the server's certificate.
     Certificate(&'a [u8]),
 }
 
@@ -41,7 +41,7 @@ impl<'a> ScramBinding<'a> {
         if matches!(self, Self::Certificate(_)) { MECHANISM_PLUS } else { MECHANISM }
     }
 
-    /// The GS2 header of a client in this position.
+    /// Returns the GS2 header that a client with this binding sends.
     fn header(self) -> &'static str {
         match self {
             Self::Unsupported => "n,,",
@@ -76,9 +76,9 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Takes milliseconds.
+    /// Derives the keys, which takes several milliseconds.
     pub fn new(password: &SecretString, salt: Salt) -> Self {
-        // PostgreSQL takes a password that SASLprep refuses as it is.
+        // Like PostgreSQL, use the raw password if SASLprep rejects it.
         let password = password.expose_secret();
         let password = stringprep::saslprep(password).unwrap_or(Cow::Borrowed(password));
         let salted = SecretBox::init_with_mut(|salted: &mut [u8; 32]| {
@@ -105,7 +105,7 @@ impl Keys {
     }
 }
 
-/// The gate's side towards a caller.
+/// The server side of an exchange, used with callers.
 pub(super) struct Server {
     /// The start of the client's final message, up to its proof.
     expected: String,
@@ -115,7 +115,7 @@ pub(super) struct Server {
 
 impl Server {
     pub fn new(keys: &Keys, binding: ScramBinding<'_>, client_first: &[u8]) -> Result<Self, Violation> {
-        // A client that could bind, and believes that the gate cannot, has had the offer removed on the way.
+        // A client that supports binding but believes that the gate does not indicates a downgrade attack.
         let accepted = match binding {
             ScramBinding::Unsupported => [ScramBinding::Unsupported, ScramBinding::Unused],
             ScramBinding::Unused => [ScramBinding::Unsupported; 2],
@@ -145,7 +145,7 @@ impl Server {
     }
 }
 
-/// The gate's side towards the upstream.
+/// The client side of an exchange, used with the upstream.
 pub(super) struct Client<'a> {
     binding: ScramBinding<'a>,
     nonce: String,
@@ -181,7 +181,7 @@ impl<'a> Client<'a> {
 }
 
 impl Challenge {
-    /// The client's final message, and the one that the server has to answer with.
+    /// Returns the client's final message, and the final message expected from the server.
     pub fn answer(&self, keys: &Keys) -> (String, String) {
         let proof = STANDARD.encode(keys.client_proof(&self.exchange));
         (format!("{},p={proof}", self.start), keys.server_final(&self.exchange))
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_implementation_gets_in_with_the_password_alone_and_only_once() {
+    fn another_implementation_needs_the_right_password_and_cannot_replay() {
         // The soft hyphen is one of the characters that SASLprep takes out.
         let keys = Keys::new(&"pen\u{ad}cil".into(), Salt::random());
         for (password, is_right) in [("pencil", true), ("pen", false)] {
@@ -233,19 +233,19 @@ mod tests {
     #[test]
     fn channel_binding_needs_the_same_certificate_and_cannot_be_stripped() {
         let keys = Keys::new(&"pencil".into(), Salt::random());
-        let gets_in = |theirs: ChannelBinding, ours: ScramBinding<'_>| {
+        let authenticates = |theirs: ChannelBinding, ours: ScramBinding<'_>| {
             let mut client = ScramSha256::new(b"pencil", theirs);
             let Ok(server) = Server::new(&keys, ours, client.message()) else { return false };
             client.update(server.first.as_bytes()).unwrap();
             server.finish(&keys, client.message()).is_some()
         };
         let bound = |hash: &[u8]| ChannelBinding::tls_server_end_point(hash.to_vec());
-        assert!(gets_in(bound(b"gate"), ScramBinding::Certificate(b"gate")));
-        assert!(gets_in(ChannelBinding::unsupported(), ScramBinding::Unused));
-        assert!(!gets_in(bound(b"proxy"), ScramBinding::Certificate(b"gate")));
-        assert!(!gets_in(bound(b"gate"), ScramBinding::Unsupported));
-        assert!(!gets_in(ChannelBinding::unrequested(), ScramBinding::Unused));
-        assert!(!gets_in(ChannelBinding::unsupported(), ScramBinding::Certificate(b"gate")));
+        assert!(authenticates(bound(b"gate"), ScramBinding::Certificate(b"gate")));
+        assert!(authenticates(ChannelBinding::unsupported(), ScramBinding::Unused));
+        assert!(!authenticates(bound(b"proxy"), ScramBinding::Certificate(b"gate")));
+        assert!(!authenticates(bound(b"gate"), ScramBinding::Unsupported));
+        assert!(!authenticates(ChannelBinding::unrequested(), ScramBinding::Unused));
+        assert!(!authenticates(ChannelBinding::unsupported(), ScramBinding::Certificate(b"gate")));
     }
 
     #[test]

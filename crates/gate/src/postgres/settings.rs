@@ -18,17 +18,17 @@ use serde::Deserialize;
 use super::failover::LastPrimary;
 use crate::{
     config::{Listener, LoginSource},
-    session::{Login, upstream_tls},
+    session::{Login, TlsConfigError, upstream_tls},
 };
 
 const PORT: u16 = 5432;
-/// How long a host may leave a TCP connection unanswered while there are others to try.
+/// The TCP connect timeout for a host when there are others to try.
 const FAILOVER_DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Settings {
-    /// `host:port`, or several with commas between them, in place of the target's servers.
+    /// `host:port`, or a comma-separated list of them. Overrides the target's servers.
     pub upstream: Option<String>,
     /// By default `disable` for a loopback address without `cacert`, and otherwise `verify-full`.
     pub sslmode: Option<SslMode>,
@@ -44,9 +44,30 @@ pub struct Settings {
 #[serde(rename_all = "kebab-case")]
 pub enum SslMode {
     Disable,
-    /// Encrypted, but the certificate is not read.
+    /// Encrypted, but the certificate is not verified.
     Require,
     VerifyFull,
+}
+
+/// The `postgres` section is invalid, or cannot be used with a login.
+#[derive(Debug, thiserror::Error)]
+pub enum PostgresSettingsError {
+    #[error("`postgres` needs a `credential` or a `lease`")]
+    MissingLogin,
+    #[error("`postgres.upstream` must be `host:port`, or a comma-separated list of them")]
+    InvalidUpstream,
+    #[error("`postgres.upstream` is the listener itself; name the server")]
+    UpstreamIsListener,
+    #[error("`postgres.cacert` is read only with `sslmode: verify-full`")]
+    UnusedCacert,
+    #[error("`postgres.cacert`: {0}")]
+    InvalidCacert(TlsConfigError),
+    #[error("the login is for `{engine}`, not for PostgreSQL")]
+    WrongEngine { engine: String },
+    #[error("the login names no host, and `postgres.upstream` is not set")]
+    MissingHost,
+    #[error(transparent)]
+    Tls(#[from] TlsConfigError),
 }
 
 /// Where and how the upstream is reached.
@@ -55,7 +76,7 @@ pub(super) struct Route {
     pub host: String,
     pub port: u16,
     pub tls: Option<Arc<ClientConfig>>,
-    /// Whether it is certain who listens there. Only then may the upstream ask for less than SCRAM.
+    /// Whether the server's identity is certain. Only then may it request a weaker method than SCRAM.
     pub is_trusted: bool,
     pub dial_timeout: Option<Duration>,
 }
@@ -81,36 +102,35 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Resolves relative paths.
+    /// Validates the settings, and resolves relative paths against `folder`.
     ///
     /// # Errors
     ///
-    /// Names the field that cannot be used.
-    pub fn check(&mut self, listener: &Listener, folder: &Path) -> Result<(), String> {
+    /// If a field is invalid. The error names the field.
+    pub fn check(&mut self, listener: &Listener, folder: &Path) -> Result<(), PostgresSettingsError> {
         if matches!(listener.login, LoginSource::None) {
-            return Err("`postgres` needs a `credential` or a `lease`".to_owned());
+            return Err(PostgresSettingsError::MissingLogin);
         }
         if let Some(upstream) = &self.upstream {
-            let servers = servers(upstream)
-                .ok_or("`postgres.upstream` must be `host:port`, or several with commas between them")?;
+            let servers = servers(upstream).ok_or(PostgresSettingsError::InvalidUpstream)?;
             if servers.iter().any(|(host, port)| listener.is_at(host, *port)) {
-                return Err("`postgres.upstream` is the listener itself; name the server".to_owned());
+                return Err(PostgresSettingsError::UpstreamIsListener);
             }
         }
         if let Some(cacert) = &mut self.cacert {
             if self.sslmode.is_some_and(|mode| mode != SslMode::VerifyFull) {
-                return Err("`postgres.cacert` is read only with `sslmode: verify-full`".to_owned());
+                return Err(PostgresSettingsError::UnusedCacert);
             }
             *cacert = folder.join(&*cacert);
-            self.tls().map_err(|problem| format!("`postgres.cacert`: {problem}"))?;
+            self.tls().map_err(PostgresSettingsError::InvalidCacert)?;
         }
         Ok(())
     }
 
-    /// At least one: the target's host and then its standbys.
-    pub(super) fn routes(&self, login: &Login) -> Result<Vec<Route>, String> {
+    /// Returns at least one route: those in `upstream`, or else the target's host followed by its standbys.
+    pub(super) fn routes(&self, login: &Login) -> Result<Vec<Route>, PostgresSettingsError> {
         if let Some(engine) = login.field("engine").filter(|engine| *engine != "postgres") {
-            return Err(format!("the login is one of `{engine}`, not of PostgreSQL"));
+            return Err(PostgresSettingsError::WrongEngine { engine: engine.to_owned() });
         }
         let port = login.field("port").and_then(|port| port.parse().ok()).unwrap_or(PORT);
         let servers = match &self.upstream {
@@ -120,16 +140,22 @@ impl Settings {
                 [vec![(host, port)], standbys].concat()
             }),
         }
-        .ok_or("the login names no host, and `postgres.upstream` is not set")?;
+        .ok_or(PostgresSettingsError::MissingHost)?;
         let dial_timeout = (servers.len() > 1).then_some(FAILOVER_DIAL_TIMEOUT);
         servers.into_iter().map(|(host, port)| self.route(host, port, dial_timeout)).collect()
     }
 
-    fn route(&self, host: &str, port: u16, dial_timeout: Option<Duration>) -> Result<Route, String> {
+    fn route(
+        &self,
+        host: &str,
+        port: u16,
+        dial_timeout: Option<Duration>,
+    ) -> Result<Route, PostgresSettingsError> {
         let is_loopback =
             host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
-        let usual = if is_loopback && self.cacert.is_none() { SslMode::Disable } else { SslMode::VerifyFull };
-        let mode = self.sslmode.unwrap_or(usual);
+        let default_mode =
+            if is_loopback && self.cacert.is_none() { SslMode::Disable } else { SslMode::VerifyFull };
+        let mode = self.sslmode.unwrap_or(default_mode);
         let tls = (mode != SslMode::Disable).then(|| self.tls()).transpose()?;
         Ok(Route {
             host: host.to_owned(),
@@ -140,12 +166,12 @@ impl Settings {
         })
     }
 
-    fn tls(&self) -> Result<Arc<ClientConfig>, String> {
+    fn tls(&self) -> Result<Arc<ClientConfig>, TlsConfigError> {
         if let Some(config) = self.tls.get() {
             return Ok(Arc::clone(config));
         }
         let config = match self.sslmode {
-            Some(SslMode::Require) => unverified().map_err(|error| error.to_string())?,
+            Some(SslMode::Require) => unverified()?,
             Some(SslMode::Disable | SslMode::VerifyFull) | None => upstream_tls(self.cacert.as_deref())?,
         };
         Ok(Arc::clone(self.tls.get_or_init(|| Arc::new(config))))

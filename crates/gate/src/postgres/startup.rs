@@ -3,18 +3,18 @@
 use super::wire::{Fields, Violation};
 
 pub(super) const VERSION: [u8; 4] = [0, 3, 0, 0];
-/// The newest minor version that callers get. It differs from 3.0 only in allowing longer keys for cancelling.
+/// The newest supported minor version. It differs from 3.0 only in allowing longer cancel keys.
 const NEWEST_MINOR: u16 = 2;
 pub(super) const CANCEL: [u8; 4] = 80_877_102_u32.to_be_bytes();
 pub(super) const TLS: [u8; 4] = 80_877_103_u32.to_be_bytes();
 const GSS: [u8; 4] = 80_877_104_u32.to_be_bytes();
-/// As PostgreSQL's own limit.
+/// The same limit as PostgreSQL's.
 pub(super) const PACKET_BYTES: usize = 10_000;
 
 /// A byte that is not part of UTF-8 text is kept as the private-use character at this offset.
 const RAW_BYTES: u32 = 0x10_FF00;
 
-/// What drivers set by themselves. None of them changes what a statement may reach.
+/// Parameters that drivers set on their own. None of them changes what a statement can access.
 const HARMLESS: [&str; 12] = [
     "application_name",
     "client_encoding",
@@ -43,16 +43,16 @@ pub(super) struct Startup {
     pub user: String,
     /// May be empty.
     pub database: String,
-    /// Those that go to the upstream.
+    /// The parameters that are forwarded to the upstream.
     pub parameters: Vec<(String, String)>,
-    /// The minor version of the protocol that the caller asks for.
+    /// The minor protocol version that the caller requests.
     pub minor_version: u16,
-    /// Extensions of the protocol that the caller asks for.
+    /// The protocol extensions that the caller requests.
     pub extensions: Vec<String>,
 }
 
 impl Packet {
-    /// Reads what follows the length.
+    /// Parses a packet without its length prefix.
     pub fn read(body: &[u8]) -> Result<Self, Violation> {
         let mut fields = Fields(body);
         match fields.array()? {
@@ -60,7 +60,7 @@ impl Packet {
             GSS => Ok(Self::Gss),
             CANCEL => Ok(Self::Cancel(fields.0.to_vec())),
             [0, 3, minor @ ..] => Startup::read(fields, u16::from_be_bytes(minor)).map(Self::Startup),
-            _ => Err(Violation("the gate speaks version 3 of the protocol")),
+            _ => Err(Violation("the gate only supports version 3 of the protocol")),
         }
     }
 }
@@ -78,7 +78,7 @@ impl Startup {
                 "database" => startup.database = text()?,
                 "replication" => {
                     let mode = text()?;
-                    startup.parameters.retain(|(known, _)| *known != name);
+                    startup.parameters.retain(|(existing, _)| *existing != name);
                     if !["false", "f", "off", "no", "n", "0"].contains(&mode.to_ascii_lowercase().as_str()) {
                         startup.parameters.push((name, mode));
                     }
@@ -97,7 +97,7 @@ impl Startup {
         self.parameters.iter().find(|(name, _)| name == "replication").map(|(_, mode)| mode.as_str())
     }
 
-    /// The body of a NegotiateProtocolVersion message, if the caller asks for more than the gate supports.
+    /// Returns the body of a NegotiateProtocolVersion message, if the caller requests more than the gate supports.
     pub fn negotiation(&self) -> Option<Vec<u8>> {
         if self.minor_version <= NEWEST_MINOR && self.extensions.is_empty() {
             return None;
@@ -109,7 +109,7 @@ impl Startup {
         Some(body)
     }
 
-    /// The `SET` statements that the parameters stand for, so that a caller cannot set at the start what it may not set later.
+    /// Returns the equivalent `SET` statements, so that a caller cannot set at startup what it may not set later.
     pub fn as_statements(&self) -> Result<Vec<String>, Violation> {
         let mut settings = Vec::new();
         for (name, value) in &self.parameters {
@@ -127,7 +127,8 @@ impl Startup {
     }
 }
 
-/// Startup packets have no declared encoding. This keeps every byte, so that [`to_bytes`] gives the server what was sent.
+/// Startup packets have no declared encoding. This keeps every byte, so that [`to_bytes`] gives the server what was
+/// sent.
 fn from_bytes(bytes: &[u8]) -> String {
     let raw =
         |byte: &u8| char::from_u32(RAW_BYTES + u32::from(*byte)).expect("within the last plane of Unicode");
@@ -155,7 +156,7 @@ pub(super) fn to_bytes(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Never ASCII, so that no text can turn into a separator.
+/// Returns the raw byte that a character encodes. It is never ASCII, so that no text can turn into a separator.
 fn raw_byte(character: char) -> Option<u8> {
     u8::try_from(u32::from(character).checked_sub(RAW_BYTES)?).ok().filter(|byte| !byte.is_ascii())
 }
@@ -179,7 +180,7 @@ fn options(text: &str) -> Result<Vec<(String, String)>, Violation> {
         };
         let (name, value) = setting
             .and_then(|setting| setting.split_once('='))
-            .ok_or(Violation("the gate takes only `-c name=value` in `options`"))?;
+            .ok_or(Violation("the gate only accepts `-c name=value` in `options`"))?;
         settings.push((name.replace('-', "_"), value.to_owned()));
     }
     Ok(settings)
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_and_options_are_judged_as_set() {
+    fn parameters_and_options_are_converted_to_set_statements() {
         let pairs = r"user|u|DateStyle|ISO|Role|o'wner|options|-c search_path=a,\ b --work-mem=1 -cgeqo=on";
         assert_eq!(
             read(0, pairs).unwrap().as_statements().unwrap(),

@@ -27,18 +27,18 @@ use crate::session::{Login, channel_binding};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Firewalls forget silent connections.
+/// Firewalls drop idle connections.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(30));
-/// For one message before the login is accepted.
+/// Maximum size of one message during authentication.
 const LOGIN_BYTES: usize = 16 << 10;
-/// For all that one of the gate's own batches is answered with.
+/// Maximum total size of the responses to one of the gate's own batches.
 const ANSWER_BYTES: usize = 256 << 20;
-/// Salted passwords that a listener keeps.
+/// How many salted passwords a listener caches.
 const KEPT_KEYS: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UpstreamError {
-    /// After one that is not fatal, the connection can be used further.
+    /// The connection stays usable unless the error is fatal.
     #[error(transparent)]
     Sql(#[from] SqlError),
     #[error(transparent)]
@@ -46,7 +46,8 @@ pub(super) enum UpstreamError {
 }
 
 impl UpstreamError {
-    /// PgBouncer gives every refusal the code of a protocol violation.
+    /// Whether the upstream rejected the login. PgBouncer reports every rejection with the code of a protocol
+    /// violation.
     pub fn is_about_the_login(&self) -> bool {
         matches!(self, Self::Sql(SqlError { code, message, .. })
             if code.starts_with("28") || code == "08P01" && message.contains("authentication failed"))
@@ -64,13 +65,13 @@ impl From<Violation> for UpstreamError {
     }
 }
 
-/// NULL is empty.
+/// The column values of a row. NULL is represented as an empty value.
 pub(super) type Row = Vec<Vec<u8>>;
 
 pub(super) struct Upstream {
     pub peer: Peer,
     pub canceller: Canceller,
-    /// Parameters and notifications that came while the gate spoke for itself.
+    /// Parameter changes and notifications that arrived while the gate ran its own statements.
     pub aside: Buffer,
 }
 
@@ -119,7 +120,7 @@ impl Upstream {
         Ok(rows.into_iter().flatten().next().unwrap_or_default())
     }
 
-    /// Ends the batch that stands in the output, and gives its rows.
+    /// Ends the buffered batch with a Sync, and returns its rows.
     pub async fn sync(&mut self) -> Result<Vec<Row>, UpstreamError> {
         self.peer.output.message(b'S', &[]);
         self.answer().await
@@ -127,10 +128,10 @@ impl Upstream {
 
     /// Reads up to the next ReadyForQuery.
     pub async fn answer(&mut self) -> Result<Vec<Row>, UpstreamError> {
-        let (mut rows, mut failure, mut left) = (Vec::new(), None::<SqlError>, ANSWER_BYTES);
+        let (mut rows, mut failure, mut remaining) = (Vec::new(), None::<SqlError>, ANSWER_BYTES);
         loop {
-            let (tag, body) = self.peer.receive(left).await?;
-            left -= body.len();
+            let (tag, body) = self.peer.receive(remaining).await?;
+            remaining -= body.len();
             match tag {
                 b'Z' => return failure.map_or(Ok(rows), |error| Err(error.into())),
                 b'E' => match SqlError::read(&body) {
@@ -150,23 +151,24 @@ impl Upstream {
         }
     }
 
-    /// Says goodbye, so that the server does not log a lost connection.
+    /// Sends Terminate and closes the connection, so that the server does not log it as lost.
     pub async fn close(mut self) {
         self.peer.output.message(b'X', &[]);
         self.peer.farewell(None).await;
     }
 
-    /// Also waits until the server has closed its side, after which the session no longer counts towards connection limits.
+    /// Like [`Self::close`], but waits until the server closes its side. The session then no longer counts toward
+    /// connection limits.
     pub async fn close_and_wait(mut self) {
         self.peer.output.message(b'X', &[]);
         let closed = async { while self.peer.receive(LOGIN_BYTES).await.is_ok() {} };
         if timeout(CLOSE_TIMEOUT, closed).await.is_err() {
-            tracing::debug!("the upstream has not closed a connection in time");
+            tracing::debug!("the upstream did not close a connection in time");
         }
     }
 }
 
-/// Cancels what one connection runs.
+/// Cancels the running query of one upstream connection.
 #[derive(Clone)]
 pub(super) struct Canceller {
     route: Route,
@@ -180,37 +182,42 @@ impl Canceller {
             let (mut peer, _) = dial(&self.route).await?;
             peer.output.packet(&[&startup::CANCEL, &self.key]);
             peer.write().await?;
-            // The server answers by closing. PgBouncer drops a request whose sender leaves before that.
+            // The server responds by closing the connection. PgBouncer drops the request if the sender disconnects
+            // first.
             peer.read().await.ok();
             io::Result::Ok(())
         };
-        if let Err(error) = timeout(CANCEL_TIMEOUT, cancel).await.unwrap_or_else(|late| Err(late.into())) {
-            tracing::warn!(%error, "a query could not be cancelled at the upstream");
+        if let Err(error) =
+            timeout(CANCEL_TIMEOUT, cancel).await.unwrap_or_else(|elapsed| Err(elapsed.into()))
+        {
+            tracing::warn!(%error, "failed to cancel a query at the upstream");
         }
     }
 }
 
-/// The newest ones, by the hash of their password.
+/// Caches the most recent SCRAM keys, by the hash of their password.
 #[derive(Default)]
 pub(super) struct SaltedPasswords(Mutex<Vec<([u8; 32], Arc<Keys>)>>);
 
 impl SaltedPasswords {
-    /// Connections that come at the same time wait for one hashing.
+    /// Returns the keys for a password and salt. Concurrent connections wait for a single derivation.
     async fn keys(&self, password: &SecretString, salt: &Salt) -> io::Result<Arc<Keys>> {
         let hash: [u8; 32] = Sha256::digest(password.expose_secret()).into();
-        let mut kept = self.0.lock().await;
-        if let Some((_, keys)) = kept.iter().find(|(known, keys)| *known == hash && keys.salt == *salt) {
+        let mut cache = self.0.lock().await;
+        if let Some((_, keys)) =
+            cache.iter().find(|(cached_hash, keys)| *cached_hash == hash && keys.salt == *salt)
+        {
             return Ok(Arc::clone(keys));
         }
         let (password, salt) = (password.clone(), salt.clone());
         let keys = Arc::new(tokio::task::spawn_blocking(move || Keys::new(&password, salt)).await?);
-        kept.truncate(KEPT_KEYS - 1);
-        kept.insert(0, (hash, Arc::clone(&keys)));
+        cache.truncate(KEPT_KEYS - 1);
+        cache.insert(0, (hash, Arc::clone(&keys)));
         Ok(keys)
     }
 }
 
-/// Also returns the data for channel binding, if the connection has any.
+/// Opens a connection, with TLS if configured. Also returns its channel binding data, if any.
 async fn dial(route: &Route) -> io::Result<(Peer, Option<Vec<u8>>)> {
     let connect = TcpStream::connect((route.host.as_str(), route.port));
     let mut stream = timeout(route.dial_timeout.unwrap_or(CONNECT_TIMEOUT), connect).await??;
@@ -219,7 +226,9 @@ async fn dial(route: &Route) -> io::Result<(Peer, Option<Vec<u8>>)> {
     let Some(config) = &route.tls else { return Ok((Peer::new(stream), None)) };
     stream.write_all(&[8_u32.to_be_bytes(), startup::TLS].concat()).await?;
     if stream.read_u8().await? != b'S' {
-        return Err(io::Error::other("it offers no TLS; turn that on, or set `postgres.sslmode`"));
+        return Err(io::Error::other(
+            "it offers no TLS; enable TLS on the server, or set `postgres.sslmode`",
+        ));
     }
     let name = ServerName::try_from(route.host.clone()).map_err(io::Error::other)?;
     let stream = TlsConnector::from(Arc::clone(config)).connect(name, stream).await?;
@@ -262,7 +271,12 @@ async fn authenticate(
                 return Err(Violation("it cannot prove that it knows the password").into());
             }
         }
-        _ => return Err(Violation("it asks for another method than SCRAM-SHA-256, md5 or password").into()),
+        _ => {
+            return Err(Violation(
+                "it requests an authentication method other than SCRAM-SHA-256, md5 or password",
+            )
+            .into());
+        }
     }
     expect(peer, 0).await.map(drop)
 }
@@ -270,7 +284,7 @@ async fn authenticate(
 async fn expect(peer: &mut Peer, step: u32) -> Result<Vec<u8>, UpstreamError> {
     match request(peer).await? {
         (found, data) if found == step => Ok(data),
-        _ => Err(Violation("it leaves out a step of the login").into()),
+        _ => Err(Violation("it skipped an authentication step").into()),
     }
 }
 
@@ -282,6 +296,6 @@ async fn request(peer: &mut Peer) -> Result<(u32, Vec<u8>), UpstreamError> {
             Ok((u32::from_be_bytes(fields.array()?), fields.0.to_vec()))
         }
         (b'E', body) => Err(SqlError::read(&body).into()),
-        _ => Err(Violation("it does not answer as PostgreSQL does").into()),
+        _ => Err(Violation("it does not respond like a PostgreSQL server").into()),
     }
 }

@@ -6,7 +6,7 @@ use futures::{StreamExt as _, stream};
 
 use super::{
     Settings, database_of,
-    databases::{Destination, UsedDatabases},
+    databases::{Destination, LoadDatabasesError, UsedDatabases},
     failover,
     upstream::{SaltedPasswords, UpstreamError},
 };
@@ -39,8 +39,8 @@ impl LoginVerifier {
     ///
     /// # Errors
     ///
-    /// Names the file that cannot be read.
-    pub fn load(config: &Config) -> Result<Self, String> {
+    /// If a listener's file cannot be read.
+    pub fn load(config: &Config) -> Result<Self, LoadDatabasesError> {
         let mut verifiers = Vec::new();
         for (listener, protocol) in &config.listeners {
             if let (Protocol::Postgres(settings), Some(_)) = (protocol, listener.credential()) {
@@ -55,11 +55,12 @@ impl LoginVerifier {
         Ok(Self(verifiers))
     }
 
-    /// Logs in for each listener of the credential: at its callers' databases, or at the login's own before any caller has come.
+    /// Logs in for each listener of the credential: to the databases that its callers use, or to the login's own
+    /// database if there have been no callers yet.
     ///
     /// # Errors
     ///
-    /// Names the first database where the login does not work.
+    /// If the login fails at any database. The error names the first one.
     pub async fn verify(
         &self,
         credential: &str,

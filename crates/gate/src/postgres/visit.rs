@@ -20,9 +20,10 @@ pub(super) struct Visit {
     pub shared: Arc<Shared>,
     pub session: Session,
     pub database: Arc<str>,
-    /// As it was when the caller connected.
+    /// Whether this was the login's database when the caller connected.
     is_default_database: bool,
-    /// Whether rows and bytes have to be counted as they pass. The task of a fixed password has no other listener than this.
+    /// Whether rows and bytes must be counted against limits. The task of a fixed password only uses this listener, so
+    /// that depends on this listener's limits alone.
     counts_answers: bool,
     pub reader: Arc<Reader>,
 }
@@ -35,7 +36,7 @@ impl Visit {
         Self { shared: Arc::clone(shared), session, database, is_default_database, counts_answers, reader }
     }
 
-    /// By the current rules.
+    /// Returns the relay mode that the current rules require.
     pub fn mode(&self) -> Mode {
         if !self.shared.settings.judge {
             Mode::Counted
@@ -51,7 +52,7 @@ impl Visit {
         lock(&self.shared.cancellers).values().any(|backend| backend.had_process_id(process_id))
     }
 
-    /// Reads a text for a verdict. It loads a catalog only if a policy on `query` applies to the caller.
+    /// Analyzes a text for a policy check. Loads a catalog only if a policy on `query` applies to the caller.
     pub async fn read(&self, text: &str) -> Result<Arc<Statement>, Refusal> {
         let Self { shared, session, database, reader, .. } = self;
         if !session.needs_sql_catalog() {

@@ -6,21 +6,21 @@ use super::buffer::Buffer;
 use crate::{Cause, Refusal};
 
 pub(super) const HEADER_BYTES: usize = 5;
-/// PostgreSQL takes no longer message.
+/// PostgreSQL's maximum message size.
 const MESSAGE_BYTES: usize = 1 << 30;
-/// PostgreSQL tells statements and portals apart by this many bytes.
+/// PostgreSQL only compares this many bytes of statement and portal names.
 const NAME_BYTES: usize = 63;
 
 pub(super) const FEATURE_NOT_SUPPORTED: &str = "0A000";
 pub(super) const LOCK_NOT_AVAILABLE: &str = "55P03";
 
-/// The gate's own statement and portal.
+/// The name of the gate's own statement and portal.
 pub(super) const OWN: &[u8] = b"revolve gate";
 
 /// The process id and secret that the gate gives a caller for cancel requests.
 pub(super) type CancelKey = [u8; 8];
 
-/// The peer does not speak the protocol.
+/// The peer violated the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Violation(pub &'static str);
@@ -34,7 +34,7 @@ pub(super) fn header(bytes: &[u8]) -> Result<Option<(u8, usize)>, Violation> {
     }
 }
 
-/// What is left of a body.
+/// A cursor over the unread part of a message body.
 #[derive(Clone, Copy)]
 pub(super) struct Fields<'a>(pub &'a [u8]);
 
@@ -66,14 +66,14 @@ impl<'a> Fields<'a> {
         length.ok().map(|length| self.bytes(length)).transpose()
     }
 
-    /// The parameters of a Bind, from behind its two names, for as far as they are here.
+    /// Iterates over the available parameters of a Bind. The cursor must be just past the portal and statement names.
     pub fn parameters(mut self) -> impl Iterator<Item = Option<&'a [u8]>> {
         let count = self.count().and_then(|formats| self.bytes(2 * formats)).and_then(|_| self.count());
         (0..count.unwrap_or(0)).map_while(move |_| self.value().ok())
     }
 }
 
-/// That of a statement or portal.
+/// The name of a statement or portal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Name {
     length: u8,
@@ -104,13 +104,13 @@ impl std::hash::Hash for Name {
     }
 }
 
-/// A hash of what PostgreSQL does not let change in the result of a prepared statement: the names, types and type modifiers of
-/// its columns.
+/// A hash of the result properties that PostgreSQL requires to stay the same for a prepared statement: the names, types
+/// and type modifiers of its columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RowShape(u64);
 
 impl RowShape {
-    /// From the body of a RowDescription or NoData.
+    /// Hashes the body of a RowDescription or NoData message.
     pub fn of(description: &[u8]) -> Self {
         let (mut fields, mut hasher) = (Fields(description), DefaultHasher::new());
         hasher.write(fields.bytes(2).unwrap_or_default());
@@ -119,14 +119,14 @@ impl RowShape {
         {
             hasher.write(name);
             hasher.write_u8(0);
-            // Without the table and column that it comes from, and without its format.
+            // Skip the source table, the source column and the format code.
             hasher.write(&column[6..16]);
         }
         Self(hasher.finish())
     }
 }
 
-/// What the gate reads and writes of an ErrorResponse.
+/// The fields of an ErrorResponse that the gate reads and writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]
 #[error("{message} ({code})")]
 pub(super) struct SqlError {
@@ -134,7 +134,7 @@ pub(super) struct SqlError {
     pub code: String,
     pub message: String,
     pub hint: String,
-    /// The function of PostgreSQL that raises it, where drivers go by that.
+    /// The PostgreSQL function that raises the error, for drivers that match on it.
     pub routine: &'static str,
 }
 
@@ -149,7 +149,7 @@ impl SqlError {
         }
     }
 
-    /// Exactly PostgreSQL's error, after which drivers prepare the statement anew.
+    /// Returns PostgreSQL's exact error, which makes drivers prepare the statement again.
     pub fn changed_result_type() -> Self {
         let error = Self::fatal(FEATURE_NOT_SUPPORTED, "cached plan must not change result type", "");
         Self { is_fatal: false, routine: "RevalidateCachedQuery", ..error }
@@ -159,7 +159,7 @@ impl SqlError {
         Self { is_fatal: false, ..Self::fatal("57014", "canceling statement due to user request", "") }
     }
 
-    /// Takes what is there of a body that may be cut short.
+    /// Parses the available fields of a body that may be truncated.
     pub fn read(body: &[u8]) -> Self {
         let (mut error, mut fields) = (Self::default(), Fields(body));
         while let Ok([kind, value @ ..]) = fields.text() {
@@ -200,7 +200,7 @@ impl Buffer {
         self.packet(parts);
     }
 
-    /// A message without a tag, as a connection's first.
+    /// Writes a message without a tag, like the first one of a connection.
     pub fn packet(&mut self, parts: &[&[u8]]) {
         let length = 4 + parts.iter().map(|part| part.len()).sum::<usize>();
         self.put(&(length as u32).to_be_bytes());
@@ -227,15 +227,15 @@ impl Buffer {
         self.message(b'E', &[&body, &[0]]);
     }
 
-    /// Runs one statement and leaves the caller's unnamed statement and portal alone. Each of its
-    /// [`OWN_MESSAGES`] messages has an answer.
+    /// Writes the messages that run one statement without touching the caller's unnamed statement and portal. Each of
+    /// these [`OWN_MESSAGES`] messages gets a response.
     pub fn own_statement(&mut self, sql: &[u8], parameters: &[&[u8]]) {
         let mut values = (parameters.len() as u16).to_be_bytes().to_vec();
         for parameter in parameters {
             values.extend((parameter.len() as u32).to_be_bytes());
             values.extend(*parameter);
         }
-        // An error may have left the last one behind.
+        // An error may have left the previous statement open.
         self.message(b'C', &[b"S", OWN, &[0]]);
         self.message(b'P', &[OWN, &[0], sql, &[0; 3]]);
         self.message(b'B', &[OWN, &[0], OWN, &[0; 3], &values, &[0; 2]]);

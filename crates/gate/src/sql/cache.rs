@@ -1,4 +1,4 @@
-//! The texts that were read before, by what is left of them without literals.
+//! Caches analyzed statements, keyed by their text without literals.
 
 use std::{
     collections::HashMap,
@@ -11,7 +11,7 @@ use std::{
 use super::outline::Outline;
 use crate::Statement;
 
-/// By the estimate of [`Entry::new`].
+/// Measured by the estimate in [`Entry::new`].
 const MAX_BYTES: usize = 32 << 20;
 
 #[derive(Default)]
@@ -28,13 +28,13 @@ pub struct Entry {
     was_used: AtomicBool,
 }
 
-/// For how long the statement is what its outline means.
+/// How long a cached statement stays correct.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Validity {
     Always,
-    /// While the catalog has that version.
+    /// As long as the catalog has this version.
     Catalog(u64),
-    /// The catalog lacked a name, and may have it by the next time.
+    /// The catalog lacked a name, which may exist by the next use.
     Once,
 }
 
@@ -53,7 +53,7 @@ impl Cache {
             return;
         }
         if self.bytes + entry.bytes > MAX_BYTES {
-            // Of those that were asked for since the last time, as many stay as fill half of it.
+            // Keep the entries used since the last eviction, up to half of the capacity.
             self.bytes = 0;
             self.entries.retain(|_, it| {
                 let stays = std::mem::take(it.was_used.get_mut()) && self.bytes + it.bytes <= MAX_BYTES / 2;

@@ -1,4 +1,4 @@
-//! The tables of one database, as every role may see them.
+//! The tables of one database, read from system catalogs that every role can query.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -6,7 +6,8 @@ use serde::Deserialize;
 
 use super::outline::Outline;
 
-/// A statement that any role may run, whatever its `search_path`. It returns two columns of text for [`Catalog::from_rows`].
+/// A statement that any role may run, whatever its `search_path`. It returns two columns of text for
+/// [`Catalog::from_rows`].
 #[derive(Debug)]
 pub struct CatalogQuery {
     pub sql: &'static str,
@@ -16,10 +17,10 @@ pub struct CatalogQuery {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
-    /// `None` if the rows were not those of a [`CatalogQuery`].
+    /// `None` if the rows were not a valid result of a [`CatalogQuery`].
     pub(super) database: Option<Database>,
     pub(super) tables: BTreeMap<Oid, Table>,
-    /// The name of an index stands for its table.
+    /// Tables by name. The name of an index maps to its table.
     named: HashMap<String, Vec<Oid>>,
     children: HashMap<Oid, Vec<Oid>>,
     /// The views that read a table, and the tables with foreign keys to it.
@@ -31,11 +32,11 @@ pub type Oid = u32;
 #[derive(Debug, Deserialize, PartialEq, Eq)]
 pub struct Database {
     pub encoding: String,
-    /// Those that take one argument, and so can be written as `value.function`.
+    /// The functions that can be called with one argument, and can therefore be written as `value.function`.
     pub functions: BTreeSet<String>,
 }
 
-/// Also a view or a sequence.
+/// A table, view or sequence.
 #[derive(Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default)]
 pub struct Table {
@@ -46,7 +47,7 @@ pub struct Table {
     indexes: Vec<String>,
     parents: Vec<Oid>,
     referenced: Vec<Oid>,
-    /// What a view, or the rules of a table, read and call.
+    /// The tables that a view or a table's rules read, followed by the functions they call.
     pub reads: Vec<Read>,
     pub calls: Vec<String>,
 }
@@ -67,7 +68,7 @@ impl CatalogQuery {
         Self { sql, parameters: Vec::new() }
     }
 
-    /// Just enough to resolve one text: what it names, and all that those tables lead to.
+    /// Loads just enough to resolve one text: the objects it names, and everything reachable from those tables.
     pub(super) fn for_outline(outline: &Outline) -> Self {
         let names = serde_json::json!(outline.catalog_names()).to_string();
         let cascades = outline.mentions.iter().any(|it| it.cascades);
@@ -77,7 +78,7 @@ impl CatalogQuery {
 }
 
 impl Catalog {
-    /// With rows that cannot be read, every statement that names a table is opaque.
+    /// Builds a catalog from query results. If the rows are invalid, every statement that names a table becomes opaque.
     #[must_use]
     pub fn from_rows(rows: Vec<Vec<String>>) -> Self {
         let mut catalog = Self::default();
@@ -105,19 +106,19 @@ impl Catalog {
         catalog
     }
 
-    /// Without a schema, those of every schema.
+    /// Returns the tables with this name. Without a schema, all schemas are searched.
     pub(super) fn find(&self, schema: Option<&str>, name: &str) -> Vec<&Table> {
         let tables = self.named.get(name).into_iter().flatten().filter_map(|oid| self.tables.get(oid));
         tables.filter(|it| schema.is_none_or(|schema| it.schema == schema)).collect()
     }
 
-    /// The table and those that share rows with it, by partitions or inheritance.
+    /// Returns the table and all tables that share rows with it through partitioning or inheritance.
     pub(super) fn family(&self, oid: Oid) -> BTreeSet<Oid> {
         let below = reachable([oid].into(), |it| self.children.get(&it));
         reachable(below, |it| self.tables.get(&it).map(|table| &table.parents))
     }
 
-    /// What `CASCADE` may reach from a table.
+    /// Returns the tables that `CASCADE` may affect, starting from this one.
     pub(super) fn cascade(&self, oid: Oid) -> BTreeSet<Oid> {
         let mut reached = self.family(oid);
         loop {

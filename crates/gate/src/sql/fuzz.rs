@@ -1,4 +1,4 @@
-//! What the fuzz targets run.
+//! Fuzz entry point for SQL analysis.
 
 use super::{
     Catalog, STACK_BYTES, before_first_value,
@@ -8,11 +8,11 @@ use super::{
     strip::strip,
 };
 
-/// Stripping keeps every token but the literals, and what is left can be parsed and resolved without a panic.
+/// Checks that stripping keeps every token except literals, and that the result can be parsed and resolved.
 ///
 /// # Panics
 ///
-/// When that is not so.
+/// If one of these checks fails.
 pub fn sql(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (mut stripped, mut cautious) = (String::new(), String::new());

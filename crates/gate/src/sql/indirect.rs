@@ -1,8 +1,8 @@
-//! Functions and tables of PostgreSQL and its own extensions that reach data by something else than its name in the statement.
+//! Functions and tables of PostgreSQL and its bundled extensions that access data which the statement does not name.
 
 use crate::Statement;
 
-/// How the names of those begin that run SQL, or read tables or files, that a value names.
+/// Name prefixes of the functions that run SQL, or read a table or file, given as an argument.
 const FUNCTIONS: [&str; 27] = [
     "bt_page_items",
     "connectby",
@@ -32,11 +32,11 @@ const FUNCTIONS: [&str; 27] = [
     "ts_stat",
     "xpath_table",
 ];
-/// They hold values of other tables.
+/// These tables contain values from other tables.
 const STATISTICS: [&str; 5] =
     ["pg_statistic", "pg_statistic_ext_data", "pg_stats", "pg_stats_ext", "pg_stats_ext_exprs"];
 
-/// Why a statement may reach more than its sets say.
+/// Returns why the statement may access more than its sets of tables and columns list.
 pub fn reason(statement: &Statement) -> Option<String> {
     if let Some(function) = statement.functions.iter().find(|it| is_indirect(it)) {
         return Some(format!("`{function}` runs SQL, or reads tables or files, that a value names"));
@@ -52,7 +52,7 @@ pub fn is_indirect(function: &str) -> bool {
     FUNCTIONS.iter().any(|it| function.starts_with(it))
 }
 
-/// Whether a name without a schema is taken for a table of `pg_catalog` when no catalog is loaded.
+/// Whether an unqualified name is assumed to be a `pg_catalog` table when no catalog is loaded.
 pub fn is_system_table(name: &str) -> bool {
     name == "pg_authid" || STATISTICS.contains(&name) || policy::SCHEMA_CATALOGS.contains(&name)
 }

@@ -1,36 +1,39 @@
-//! `EXECUTE` and `FETCH` name no tables. To hold them to the rules of the moment, what they may run is judged again with them.
+//! `EXECUTE` and `FETCH` name no tables. To apply the current rules to them, every statement that they might run is
+//! authorized again.
 
 use std::sync::Arc;
 
 use crate::{Cause, Refusal, Statement};
 
-/// Texts count once if their sets are the same, as those of cursors with fresh names are.
+/// Statements with identical sets count once, such as cursors that differ only in their names.
 const MAX_STATEMENTS: usize = 1_000;
 
-/// The texts of one connection that may have left a prepared statement or a cursor behind.
+/// The statements of one connection that may have created a prepared statement or a cursor.
 #[derive(Default)]
 pub struct Lasting(Vec<Arc<Statement>>);
 
 impl Lasting {
-    /// Takes each text that is about to run.
+    /// Call this for every statement that is about to run. Keeps those that may be a `PREPARE` or `DECLARE`.
     ///
     /// # Errors
     ///
-    /// When it would have to keep too many.
+    /// If the connection has too many such statements.
     pub fn note(&mut self, new: &Arc<Statement>) -> Result<(), Refusal> {
         if !has_word(new, &["prepare", "declare"]) || self.0.iter().any(|old| is_alike(old, new)) {
             return Ok(());
         }
         if self.0.len() == MAX_STATEMENTS {
-            let message =
-                format!("this connection has used `PREPARE` and `DECLARE` in {MAX_STATEMENTS} ways");
+            let message = format!(
+                "this connection has run {MAX_STATEMENTS} different `PREPARE` and `DECLARE` statements"
+            );
             return Err(Refusal::new(Cause::Limit, message, "connect again"));
         }
         self.0.push(Arc::clone(new));
         Ok(())
     }
 
-    /// If the text may resume something, judges all that it could be: the noted texts, and what the protocol has `prepared`.
+    /// If `statement` may be an `EXECUTE`, `FETCH` or `MOVE`, authorizes everything it could run: the tracked
+    /// statements, and those `prepared` through the protocol.
     ///
     /// # Errors
     ///
@@ -39,12 +42,12 @@ impl Lasting {
         &'a self,
         statement: &Statement,
         prepared: impl Iterator<Item = &'a Arc<Statement>>,
-        judge: impl FnMut(&Arc<Statement>) -> Result<(), Refusal>,
+        authorize: impl FnMut(&Arc<Statement>) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         if !has_word(statement, &["execute", "fetch", "move"]) {
             return Ok(());
         }
-        self.0.iter().chain(prepared).try_for_each(judge).map_err(|refusal| {
+        self.0.iter().chain(prepared).try_for_each(authorize).map_err(|refusal| {
             let message =
                 format!("a prepared statement or a cursor of this connection is refused now: {refusal}");
             Refusal::new(refusal.cause, message, "connect again")
@@ -52,12 +55,12 @@ impl Lasting {
     }
 }
 
-/// It errs towards yes: the word may be a name, and the end of a long text is not known.
-fn has_word(statement: &Statement, wanted: &[&str]) -> bool {
+/// Errs toward true: the word may be an identifier, and the end of a truncated text is unknown.
+fn has_word(statement: &Statement, keywords: &[&str]) -> bool {
     let mut words = statement.text.split(|it: char| !it.is_ascii_alphabetic());
     statement.kinds.contains("session")
         && (statement.text.ends_with('…')
-            || words.any(|word| wanted.iter().any(|it| it.eq_ignore_ascii_case(word))))
+            || words.any(|word| keywords.iter().any(|it| it.eq_ignore_ascii_case(word))))
 }
 
 fn is_alike(one: &Statement, other: &Statement) -> bool {

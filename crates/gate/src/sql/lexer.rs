@@ -1,24 +1,25 @@
-//! Splits a text where PostgreSQL does ("Lexical Structure" in its manual). What its versions split differently is an error.
+//! Tokenizes SQL as PostgreSQL does (see "Lexical Structure" in its manual). Input that PostgreSQL versions tokenize
+//! differently is an error.
 
 use std::borrow::Cow;
 
-/// PostgreSQL cuts longer names, and refuses longer operators.
+/// PostgreSQL truncates longer names, and rejects longer operators.
 const NAME_BYTES: usize = 63;
-/// Stands for a number in a stripped text. It is no SQL, so it is mistaken for nothing else.
+/// Replaces a number in a stripped text. It is not valid SQL, so it cannot be confused with anything else.
 pub const NUMBER: &str = "$?";
 
-/// `client_encoding` and `standard_conforming_strings` of the connection that runs a text.
+/// Whether the gate tracks `client_encoding` and `standard_conforming_strings` on the connection that runs the SQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Connection {
     #[default]
     Unseen,
-    /// A text that depends on them runs only while they are `UTF8` and `on`.
+    /// A text that depends on these settings only runs while they are `UTF8` and `on`.
     Watched,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A key word or a name without quotes.
+    /// A keyword or an unquoted identifier.
     Word,
     Quoted,
     String,
@@ -33,7 +34,7 @@ pub struct Token<'a> {
     pub kind: Kind,
     /// As written, except that a name with Unicode escapes is decoded.
     pub text: Cow<'a, str>,
-    /// White space or a comment stands before it.
+    /// Whether whitespace or a comment precedes the token.
     pub is_spaced: bool,
 }
 
@@ -59,7 +60,7 @@ pub struct Lexer<'a> {
 
 impl<'a> Lexer<'a> {
     pub fn new(text: &'a str, connection: Connection) -> Result<Self, LexError> {
-        // A driver written in C would end the text there.
+        // A driver written in C would truncate the text at a NUL byte.
         if memchr::memchr(0, text.as_bytes()).is_some() {
             return Err(LexError::Stray);
         }
@@ -109,7 +110,7 @@ impl<'a> Lexer<'a> {
         Ok(Some(Token { kind, text: self.text[start..self.at].into(), is_spaced }))
     }
 
-    /// Where the last token ends.
+    /// Returns the offset where the last token ends.
     pub const fn offset(&self) -> usize {
         self.at
     }
@@ -133,7 +134,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Skips white space and `--` comments, and returns whether a line has ended in them.
+    /// Skips whitespace and `--` comments, and returns whether they contained a newline.
     fn skip_blanks(&mut self) -> bool {
         let mut has_newline = false;
         loop {
@@ -171,7 +172,7 @@ impl<'a> Lexer<'a> {
                 _ => {
                     ahead.at += 1;
                     let end = ahead.at;
-                    // A string goes on in a later line, with the same kind of escapes.
+                    // A string can continue on a later line, with the same kind of escapes.
                     if !ahead.skip_blanks() || ahead.byte(0) != b'\'' {
                         return Some(end);
                     }
@@ -181,7 +182,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Takes `UESCAPE '!'`, if that follows.
+    /// Consumes a following `UESCAPE '!'`, if any, and returns the escape character.
     fn escape_character(&mut self) -> Result<char, LexError> {
         let mut ahead = Self { ..*self };
         ahead.skip_space()?;
@@ -249,7 +250,7 @@ impl<'a> Lexer<'a> {
         self.end_of_digits(Kind::Number)
     }
 
-    /// Returns whether there were any.
+    /// Consumes digits, and returns whether there were any.
     fn digits(&mut self, radix: u32) -> bool {
         let start = self.at;
         loop {
@@ -261,7 +262,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Up to version 14, `1from` is two tokens.
+    /// Rejects input such as `1from`, which is two tokens only up to PostgreSQL 14.
     fn end_of_digits(&self, kind: Kind) -> Result<Kind, LexError> {
         if continues_word(self.byte(0)) { Err(LexError::Junk) } else { Ok(kind) }
     }
@@ -293,19 +294,19 @@ impl<'a> Lexer<'a> {
         kind
     }
 
-    fn skip(&mut self, wanted: impl Fn(u8) -> bool) {
+    fn skip(&mut self, predicate: impl Fn(u8) -> bool) {
         let rest = &self.text.as_bytes()[self.at..];
-        self.at += rest.iter().position(|it| !wanted(*it)).unwrap_or(rest.len());
+        self.at += rest.iter().position(|it| !predicate(*it)).unwrap_or(rest.len());
     }
 
-    /// Zero after the end.
+    /// Returns 0 past the end of the text.
     fn byte(&self, ahead: usize) -> u8 {
         self.text.as_bytes().get(self.at + ahead).copied().unwrap_or(0)
     }
 }
 
 impl Token<'_> {
-    /// A name as the catalog has it; any other token as it is.
+    /// Returns an identifier as the catalog stores it, and any other token unchanged.
     pub fn value(&self) -> String {
         let mut name = match self.kind {
             Kind::Word => self.text.to_ascii_lowercase(),
@@ -327,7 +328,7 @@ fn continues_word(byte: u8) -> bool {
     begins_word(byte) || byte.is_ascii_digit() || byte == b'$'
 }
 
-/// The inside of `U&"…"`, where two escapes may be a surrogate pair.
+/// Decodes the content of `U&"…"`, where two escapes may form a surrogate pair.
 fn decode(mut rest: &str, escape: char) -> Option<String> {
     let mut units = Vec::new();
     while let Some((before, after)) = rest.split_once(escape) {

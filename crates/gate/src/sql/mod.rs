@@ -1,6 +1,9 @@
-//! From a text of SQL to what it does: `strip` takes the literals out, `outline` parses the rest, and `resolve` looks its names up.
-//! The sets of a [`Statement`] may hold too much, never too little; where that cannot be promised, it is opaque. What the database
-//! does by itself is not followed: bodies of functions, triggers, defaults, actions of foreign keys.
+//! Analyzes what a SQL text does: `strip` removes the literals, `outline` parses the rest, and `resolve` looks up its
+//! names.
+//!
+//! The sets of a [`Statement`] may contain too much, but never too little. Where that cannot be guaranteed, the
+//! statement is opaque. Implicit work of the database is not analyzed: function bodies, triggers, defaults and foreign
+//! key actions.
 
 mod cache;
 mod catalog;
@@ -42,13 +45,14 @@ use tokio::{
 use crate::{Cause, Refusal, SqlDepth, Statement};
 
 pub const MAX_TEXT_BYTES: usize = 16 << 20;
-/// A longer text is stripped off the runtime's threads. What is longer even then is not cached, and is cut for the records.
+/// Longer texts are stripped outside the runtime's threads. A text that is still longer after stripping is not cached,
+/// and is truncated in records.
 const SHORT_TEXT_BYTES: usize = 64 << 10;
 const CATALOG_TTL: Duration = Duration::from_secs(10);
-/// A catalog serves until this age while a newer one is being loaded, or cannot be.
+/// A catalog is used up to this age while a newer one is loading or fails to load.
 const CATALOG_MAX_AGE: Duration = Duration::from_secs(60);
 const LOAD_RETRY: Duration = Duration::from_secs(1);
-/// For the deepest tree that `shorten` lets through. Only what is touched takes memory.
+/// Enough for the deepest tree that `shorten` allows. Only the pages that are touched use memory.
 const STACK_BYTES: usize = 128 << 20;
 
 static THREADS: Semaphore = Semaphore::const_new(4);
@@ -56,7 +60,7 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 thread_local!(static STRIPPED: RefCell<String> = const { RefCell::new(String::new()) });
 
-/// For one database. By default it assumes nothing about the connection that runs the texts.
+/// Analyzes and caches the SQL of one database. By default it assumes nothing about the connection that runs the SQL.
 #[derive(Default)]
 pub struct Reader {
     connection: Connection,
@@ -84,15 +88,17 @@ struct Loaded {
 }
 
 impl Reader {
-    /// For connections of one caller each, where a text that depends on `client_encoding` or `standard_conforming_strings` runs only
-    /// while they are `UTF8` and `on`. There `'\'` and changes of the two are not opaque, nor `EXECUTE` and `FETCH`: see [`Lasting`].
+    /// Creates an analyzer for connections with one caller each, where a text that depends on `client_encoding` or
+    /// `standard_conforming_strings` only runs while they are `UTF8` and `on`. On such connections, `'\'`, changes to
+    /// the two settings, `EXECUTE` and `FETCH` are not opaque. See [`Lasting`].
     #[must_use]
     pub fn watched() -> Self {
         Self { connection: Connection::Watched, ..Self::default() }
     }
 
-    /// For records, where no verdict is needed: only `text` is set. It never fails, takes no lock and does not parse, so
-    /// record it with [`crate::session::Session::record_sql`], which truncates what the server could not parse.
+    /// Only strips the literals, for records that need no verdict. Sets only `text`, never fails and takes no lock. The
+    /// text is not parsed, so record it with [`crate::session::Session::record_sql`], which truncates what the server
+    /// could not parse.
     #[must_use]
     pub fn read_without_catalog(&self, text: &str) -> Arc<Statement> {
         let text = STRIPPED.with_borrow_mut(|stripped| {
@@ -107,7 +113,7 @@ impl Reader {
         Arc::new(Statement { depth: SqlDepth::Stripped, text, ..Statement::default() })
     }
 
-    /// The cached result of [`Self::read`]. `None` also when the catalog is due.
+    /// Returns the cached result of [`Self::read`], or `None` if there is none or the catalog is due for a refresh.
     pub fn known(&self, text: &str) -> Option<Arc<Statement>> {
         self.find_cached(text, |state| &state.resolved)
     }
@@ -117,7 +123,8 @@ impl Reader {
         self.find_cached(text, |state| &state.parsed)
     }
 
-    /// Like [`Self::read`], but without a catalog: it tells whether the text is opaque, and not which tables it reaches.
+    /// Like [`Self::read`], but without a catalog. The result shows whether the text is opaque, but not which tables it
+    /// accesses.
     ///
     /// # Errors
     ///
@@ -135,8 +142,9 @@ impl Reader {
         Ok(statement)
     }
 
-    /// Parses off the runtime's threads. If the text needs a catalog, `load` runs for the whole catalog when there is none or an
-    /// old one, and for the text's own names when the catalog lacks one of them.
+    /// Parses the text outside the runtime's threads and resolves its names. If that needs a catalog, `load` is called
+    /// for the whole catalog when it is missing or old, and for the text's own names when the catalog lacks one of
+    /// them.
     ///
     /// # Errors
     ///
@@ -146,7 +154,7 @@ impl Reader {
         text: &str,
         load: impl Fn(CatalogQuery) -> F,
     ) -> Result<Arc<Statement>, Refusal> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let (stripped, outline) = match self.outline(text).await? {
             Ok(parsed) => parsed,
             Err(opaque) => return Ok(opaque),
@@ -156,10 +164,10 @@ impl Reader {
         }
         let loaded = self.recent_catalog(&load).await?;
         let (statement, validity) = self.resolve(&stripped, &outline, Some(&loaded)).await?;
-        if validity != Validity::Once || loaded.began >= asked {
+        if validity != Validity::Once || loaded.began >= requested_at {
             return Ok(statement);
         }
-        // The result is cached until the whole catalog changes, which it does when it is next loaded with these names.
+        // The result is cached until the full catalog changes, which happens when its next load includes these names.
         let catalog = Arc::new(load(CatalogQuery::for_outline(&outline)).await?);
         Ok(self.resolve(&stripped, &outline, Some(&Loaded { catalog, ..loaded })).await?.0)
     }
@@ -181,11 +189,11 @@ impl Reader {
         })
     }
 
-    /// The stripped text with its outline, or else the opaque statement of a text that cannot be split into tokens.
+    /// Returns the stripped text and its outline, or an opaque statement if the text cannot be tokenized.
     async fn outline(&self, text: &str) -> Result<Result<(Arc<str>, Arc<Outline>), Arc<Statement>>, Refusal> {
         let connection = self.connection;
         if text.len() > MAX_TEXT_BYTES {
-            let message = format!("the text of SQL is longer than {} MiB", MAX_TEXT_BYTES >> 20);
+            let message = format!("the SQL text is longer than {} MiB", MAX_TEXT_BYTES >> 20);
             return Err(Refusal::new(
                 Cause::Malformed,
                 message,
@@ -228,7 +236,7 @@ impl Reader {
         }
         let Ok(_loading) = self.loading.try_lock() else { return Ok(old) };
         self.load(now, load).await.or_else(|refusal| {
-            tracing::warn!(%refusal, "cannot load the catalog; going on with the last one");
+            tracing::warn!(%refusal, "failed to load the catalog; using the previous one");
             if let Some(loaded) = &mut self.state_mut().loaded {
                 loaded.due = (Instant::now() + LOAD_RETRY).min(loaded.began + CATALOG_MAX_AGE);
             }
@@ -236,7 +244,7 @@ impl Reader {
         })
     }
 
-    /// A catalog that is no older than `since`, perhaps by the load of another caller.
+    /// Returns a catalog no older than `since`, reusing one that another caller loaded if possible.
     async fn load<F: Future<Output = Result<Catalog, Refusal>>>(
         &self,
         since: Instant,
@@ -291,11 +299,11 @@ async fn resolve_entry(
     loaded: Option<&Loaded>,
 ) -> Result<Entry, Refusal> {
     let (catalog, shared) = (loaded.map(|it| Arc::clone(&it.catalog)), Arc::clone(outline));
-    // Other encodings fold and cut such names differently.
+    // Other encodings case-fold and truncate non-ASCII names differently.
     let database = catalog.as_ref().and_then(|it| it.database.as_ref());
-    let is_foreign = !stripped.is_ascii() && database.is_some_and(|it| it.encoding != "UTF8");
+    let has_encoding_mismatch = !stripped.is_ascii() && database.is_some_and(|it| it.encoding != "UTF8");
     let mut resolved = aside(move || resolve::resolve(&shared, catalog.as_deref())).await?;
-    if is_foreign {
+    if has_encoding_mismatch {
         resolved.statement.opaque = Some("a name is not ASCII, and the database is not in UTF-8".to_owned());
     }
     let text = if outline.is_unparsed {
@@ -313,7 +321,7 @@ fn validity_with(loaded: Option<&Loaded>) -> Validity {
     loaded.map_or(Validity::Always, |it| Validity::Catalog(it.version))
 }
 
-/// A text that cannot be split is an opaque statement.
+/// Strips a text, or returns an opaque statement if it cannot be tokenized.
 fn stripped(text: &str, connection: Connection) -> Result<Arc<str>, Arc<Statement>> {
     let mut stripped = String::new();
     match strip::strip(text, connection, &mut stripped) {
@@ -333,10 +341,14 @@ fn finish(statement: Statement, text: Arc<str>) -> Arc<Statement> {
     Arc::new(Statement { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), text, ..statement })
 }
 
-/// Runs it on a thread with a large stack, a few at a time.
+/// Runs `work` on a thread with a large stack. Only a few such threads run at a time.
 async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Refusal> {
-    let failed = |why: String| {
-        Refusal::new(Cause::Unavailable, format!("the gate cannot read the SQL: {why}"), "see its log")
+    let failed = |reason: String| {
+        Refusal::new(
+            Cause::Unavailable,
+            format!("the gate failed to analyze the SQL: {reason}"),
+            "see its log",
+        )
     };
     let permit = THREADS.acquire().await.map_err(|error| failed(error.to_string()))?;
     let (sender, receiver) = oneshot::channel();

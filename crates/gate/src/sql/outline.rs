@@ -1,4 +1,4 @@
-//! What a text names, before the catalog says what the names stand for.
+//! The names that a SQL text uses, before they are resolved against the catalog.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "the grammar has over a thousand kinds of nodes")]
 
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::{lexer::Connection, shorten, tree::Node};
 
-/// The schema of temporary tables, whichever session has them.
+/// The schema of temporary tables, for every session.
 pub const TEMPORARY: &str = "pg_temp";
 
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Outline {
     pub mentions: Vec<Mention>,
     pub scopes: Vec<Scope>,
     pub references: BTreeSet<Reference>,
-    /// Names that the text itself gives to columns.
+    /// Column aliases that the text defines.
     pub labels: BTreeSet<String>,
     pub functions: BTreeSet<String>,
     /// In `(value).name`, the name is a field or a function.
@@ -29,18 +29,18 @@ pub struct Outline {
     pub is_unparsed: bool,
 }
 
-/// One place where a table is named.
+/// One occurrence of a table name.
 #[derive(Debug, Default)]
 pub struct Mention {
     pub schema: Option<String>,
     pub name: String,
     pub existence: Existence,
     pub is_written: bool,
-    /// What depends on the table is changed with it.
+    /// Objects that depend on the table are changed too.
     pub cascades: bool,
     /// Every column is used.
     pub is_whole: bool,
-    /// So many of its first columns go by other names.
+    /// The number of leading columns that an alias list renames.
     pub renamed: usize,
     pub assigned: Vec<String>,
 }
@@ -49,11 +49,11 @@ pub struct Mention {
 pub enum Existence {
     #[default]
     Expected,
-    /// The statement makes it; without a schema, in one that the gate does not know.
+    /// The statement creates the table. If the name is unqualified, the gate does not know in which schema.
     Created,
 }
 
-/// What the expressions of one query can refer to, besides what its parent offers.
+/// The sources that a query's expressions can refer to, in addition to those of its parent scope.
 #[derive(Debug, Default)]
 pub struct Scope {
     pub parent: Option<usize>,
@@ -64,7 +64,8 @@ pub struct Scope {
 #[derive(Debug)]
 pub struct Source {
     pub name: String,
-    /// One for a table, several for a join, none for a subquery or a function: those account for their own columns.
+    /// One mention for a table, and several for a join. None for a subquery or a function, which account for their own
+    /// columns.
     pub mentions: std::ops::Range<usize>,
 }
 
@@ -79,12 +80,12 @@ pub struct Reference {
 struct Walker {
     found: Outline,
     connection: Connection,
-    /// The names of the `WITH` queries that hide tables just here.
+    /// The names of the `WITH` queries that shadow tables at this point.
     queries: Vec<String>,
 }
 
 impl Outline {
-    /// Needs a large stack.
+    /// Parses a stripped text. Needs a large stack.
     pub fn read(stripped: &str, connection: Connection) -> Self {
         let mut walker = Walker { found: Self::default(), connection, queries: Vec::new() };
         match shorten::statements(stripped) {
@@ -92,7 +93,7 @@ impl Outline {
                 for tokens in statements {
                     match Node::parse(&tokens) {
                         Some(root) => walker.root(&root),
-                        None => walker.give_up_parsing("the grammar of PostgreSQL 17 does not take it"),
+                        None => walker.give_up_parsing("the grammar of PostgreSQL 17 does not accept it"),
                     }
                 }
             }
@@ -107,7 +108,7 @@ impl Outline {
             || self.references.iter().any(|it| it.source.is_some())
     }
 
-    /// The names of tables, and those that may be calls of a function in the form `value.name`.
+    /// Returns the table names, and the names that may be function calls of the form `value.name`.
     pub fn catalog_names(&self) -> BTreeSet<&str> {
         let qualified = self.references.iter().filter(|it| it.source.is_some());
         let functions = qualified.filter_map(|it| it.column.as_ref()).chain(&self.fields);
@@ -125,7 +126,7 @@ impl Walker {
         self.give_up(reason);
     }
 
-    /// For what the relay of a watched connection takes care of.
+    /// Marks the statement opaque, unless the relay tracks the connection and handles this case itself.
     fn give_up_if_unseen(&mut self, reason: &str) {
         if self.connection == Connection::Unseen {
             self.give_up(reason);
@@ -141,7 +142,7 @@ impl Walker {
         self.found.scopes.len() - 1
     }
 
-    /// The name may begin with that of the database.
+    /// Adds a table mention. The name may be qualified with a database.
     fn mention(&mut self, name: &[&str]) -> &mut Mention {
         let mut parts = name.iter().rev();
         let name = parts.next().copied().unwrap_or_default().to_owned();
@@ -151,7 +152,7 @@ impl Walker {
         self.found.mentions.last_mut().expect("one was just added")
     }
 
-    /// Offers the mentions from `first` on under that name.
+    /// Makes the mentions from index `first` onward available in `scope` under `name`.
     fn source(&mut self, scope: usize, name: &str, first: usize) {
         let source = Source { name: name.to_owned(), mentions: first..self.found.mentions.len() };
         self.found.scopes[scope].sources.push(source);

@@ -1,15 +1,16 @@
-//! Truncates texts that do not parse. After a stray or missing quote, values are outside the quotes and look like names.
+//! Truncates texts that do not parse. After a stray or missing quote, values are outside the quotes and look like
+//! names.
 
 use std::sync::Arc;
 
 use super::lexer::{Connection, Kind, Lexer};
 
-/// Ends a text that is not complete.
+/// Marks a truncated text.
 pub const ELLIPSIS: char = '…';
 const MARKS_BETWEEN_NAMES: [&str; 4] = [".", ",", "*", ";"];
 const WORDS_BEFORE_VALUES: [&str; 5] = ["password", "like", "ilike", "to", "stdin"];
 
-/// The start of a stripped text, up to the first place where a value may stand.
+/// Truncates a stripped text at the first position where a value could appear.
 #[must_use]
 pub fn before_first_value(stripped: &str) -> Arc<str> {
     if stripped.is_empty() {

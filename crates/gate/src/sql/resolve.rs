@@ -1,4 +1,4 @@
-//! Looks the names of an outline up in the catalog. Where a name may stand for several things, it stands for all of them.
+//! Resolves an outline's names against the catalog. An ambiguous name resolves to all of its candidates.
 
 use std::{
     borrow::Cow,
@@ -12,22 +12,22 @@ use super::{
 };
 use crate::{SqlDepth, Statement};
 
-/// Of a table that is in no schema, or is about to be made in the first one of a `search_path`.
+/// The schema reported for a table that is not found, or that will be created in the first schema of the `search_path`.
 const UNKNOWN_SCHEMA: &str = "?";
 const SYSTEM_COLUMNS: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "xmin"];
-/// Comparisons of a name with a table, for one text.
+/// Maximum comparisons of a name with a table, per text.
 const MAX_STEPS: usize = 2_000_000;
-/// Tables and columns of one text.
+/// Maximum tables and columns per text.
 const MAX_NAMES: usize = 200_000;
 
 pub struct Resolved {
-    /// Without its id and text.
+    /// The statement, with its `id` and `text` unset.
     pub statement: Statement,
-    /// A newer catalog may know more.
+    /// Whether a name was not found. A newer catalog may contain it.
     pub lacks_name: bool,
 }
 
-/// What is done with a table.
+/// How a statement uses a table.
 #[derive(Clone, Default)]
 struct Use<'a> {
     is_written: bool,
@@ -38,9 +38,9 @@ struct Use<'a> {
 struct Resolver<'a> {
     outline: &'a Outline,
     catalog: &'a Catalog,
-    /// For each mention, the tables that it may stand for, and what is done with them.
+    /// For each mention, the tables it may refer to and how they are used.
     candidates: Vec<Vec<(&'a Table, Use<'a>)>>,
-    /// For each mention, what is done with it if the catalog does not have it.
+    /// For each mention, how it is used if the catalog has no such table.
     unknown: Vec<Use<'a>>,
     statement: Statement,
     lacks_name: bool,
@@ -75,7 +75,7 @@ pub fn resolve(outline: &Outline, catalog: Option<&Catalog>) -> Resolved {
     Resolved { statement, lacks_name: lacks_name && !is_shallow }
 }
 
-/// `None` says that a bound is reached.
+/// Methods return `None` when a limit is exceeded.
 impl<'a> Resolver<'a> {
     fn run(&mut self) -> Option<()> {
         let outline = self.outline;
@@ -142,7 +142,7 @@ impl<'a> Resolver<'a> {
         let steps = tables.map(|it| 1 + it.iter().map(|(table, _)| width(table)).sum::<usize>());
         self.spend(sources.len() + steps.sum::<usize>())?;
         if let (Some(name), column) = (&reference.source, &reference.column) {
-            // A function in `FROM` that has no alias goes by its own name.
+            // A function in `FROM` without an alias is referenced by its own name.
             if let Some(column) = column.as_ref().filter(|_| sources.iter().any(|it| it.name.is_empty())) {
                 self.may_call(column);
             }
@@ -183,7 +183,7 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// A column of any table in sight, or a whole row.
+    /// Resolves an unqualified name: a column of any table in scope, or a whole row.
     fn follow_bare(&mut self, sources: &[&Source], name: &'a str) {
         let mut is_explained = self.outline.labels.contains(name) || self.outline.functions.contains(name);
         for source in sources {
@@ -222,7 +222,7 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Adds partitions, parents, what views read, and what `CASCADE` reaches.
+    /// Adds partitions, parents, the tables behind views, and the tables that `CASCADE` affects.
     fn spread(&mut self) -> Option<BTreeMap<Oid, Use<'a>>> {
         let (outline, catalog) = (self.outline, self.catalog);
         let mut rest = Vec::new();
@@ -236,7 +236,7 @@ impl<'a> Resolver<'a> {
                 rest.push((table.oid, used));
             }
         }
-        let (mut all, mut opened) = (BTreeMap::<Oid, Use<'a>>::new(), BTreeSet::new());
+        let (mut all, mut expanded) = (BTreeMap::<Oid, Use<'a>>::new(), BTreeSet::new());
         while let Some((oid, used)) = rest.pop() {
             for table in catalog.family(oid).iter().filter_map(|it| catalog.tables.get(it)) {
                 self.spend(1 + used.columns.len() * width(table))?;
@@ -244,7 +244,7 @@ impl<'a> Resolver<'a> {
                 sum.is_written |= used.is_written;
                 sum.is_whole |= used.is_whole;
                 sum.columns.extend(used.columns.iter().filter(|it| table.oid == oid || has(table, it)));
-                if opened.insert((table.oid, used.is_written)) {
+                if expanded.insert((table.oid, used.is_written)) {
                     self.statement.functions.extend(table.calls.iter().cloned());
                     rest.extend(table.reads.iter().map(|read| {
                         let columns = read.columns.iter().map(String::as_str).collect();
@@ -280,12 +280,12 @@ fn has(table: &Table, column: &str) -> bool {
     table.columns.iter().any(|it| it == column) || SYSTEM_COLUMNS.contains(&column)
 }
 
-/// What [`has`] costs, in steps.
+/// The cost of [`has`], in steps.
 fn width(table: &Table) -> usize {
     1 + table.columns.len() / 32
 }
 
-/// Only names that could be mistaken for others have quotes.
+/// Quotes a name only if it could be confused with another one.
 fn quoted(name: &str) -> Cow<'_, str> {
     if name.contains(['.', '"']) || name == "*" || name == UNKNOWN_SCHEMA {
         format!("\"{}\"", name.replace('"', "\"\"")).into()

@@ -1,14 +1,14 @@
-//! Leaves out of a stripped text what adds nothing to its meaning, so that a long `INSERT` or `IN` list is as quick to parse as a
-//! short one: constants between commas, and rows and statements that were there before.
+//! Removes redundant parts of a stripped text: constants between commas, and repeated rows and statements. A long
+//! `INSERT` or `IN` list then parses as quickly as a short one.
 
 use std::collections::HashSet;
 
 use super::lexer::{Connection, Kind, LexError, Lexer, Token};
 
-/// Of what is left. With the depth of brackets, this bounds the parser's time and recursion.
+/// Applies after shortening. Together with [`MAX_DEPTH`], it bounds the parser's time and recursion.
 pub const MAX_TOKENS: usize = 20_000;
 pub const MAX_DEPTH: usize = 200;
-/// Deeper lists are left alone, since each level looks at its tokens again.
+/// Deeper lists are not shortened, because each level scans its tokens again.
 const SHORTENED_DEPTH: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
@@ -21,16 +21,16 @@ pub enum ShortenError {
     Deep,
 }
 
-/// What is known inside one pair of brackets.
+/// The state within one pair of brackets.
 #[derive(Default)]
 struct Level {
     /// Where the item after the last comma begins.
     item: Option<usize>,
-    /// The rows since the last item that was no row.
+    /// The rows seen since the last item that was not a row.
     rows: HashSet<String>,
 }
 
-/// The different statements of a text.
+/// Returns the distinct statements of a text, shortened.
 pub fn statements(stripped: &str) -> Result<Vec<Vec<Token<'_>>>, ShortenError> {
     let mut lexer = Lexer::new(stripped, Connection::Watched)?;
     let (mut statements, mut seen, mut kept) = (Vec::new(), HashSet::new(), 0);
@@ -75,13 +75,13 @@ impl Level {
         if is_row(item) {
             return !self.rows.insert(shape(item));
         }
-        // After other words the same row may be about other tables.
+        // After any other item, an identical row may refer to different tables.
         self.rows = HashSet::new();
         is_constant(item)
     }
 }
 
-/// Whether its first bracket closes at its end.
+/// Whether the item's first parenthesis closes at its end.
 fn is_row(item: &[Token<'_>]) -> bool {
     let mut depth = 0;
     let end = item.iter().position(|token| {
@@ -103,7 +103,7 @@ fn is_constant(item: &[Token<'_>]) -> bool {
     }
 }
 
-/// The same for tokens that differ only in the numbers of their parameters.
+/// Returns a key that is equal for token lists that differ only in their parameter numbers.
 fn shape(tokens: &[Token<'_>]) -> String {
     tokens.iter().flat_map(|it| [if it.kind == Kind::Parameter { "$1" } else { &*it.text }, " "]).collect()
 }

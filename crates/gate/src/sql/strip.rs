@@ -1,14 +1,14 @@
-//! Takes literals and comments out of a text. Everything later reads only what is left, so that it can be the key of the cache.
+//! Removes literals and comments from a text. Later stages only read the result, so it can serve as the cache key.
 
 use super::lexer::{Connection, Kind, LexError, Lexer, NUMBER};
 
-/// Stands for a string.
+/// Replaces a string literal.
 pub const STRING: &str = "'?'";
-/// The settings that decide how PostgreSQL splits a text, with the values that the lexer assumes.
+/// The settings that affect how PostgreSQL tokenizes a text, with the values that the lexer assumes.
 pub const LEXICAL_SETTINGS: [(&str, &[&str]); 2] =
     [("client_encoding", &["utf8", "utf-8", "unicode"]), ("standard_conforming_strings", &["on", "true"])];
 
-/// Appends to `stripped`; after an error that holds what came before it.
+/// Appends the stripped text to `stripped`. On error, `stripped` contains the part before the error.
 pub fn strip(text: &str, connection: Connection, stripped: &mut String) -> Result<(), LexError> {
     strip_up_to(usize::MAX, text, connection, stripped)
 }
@@ -25,7 +25,7 @@ pub fn strip_up_to(
     while stripped.len() <= bytes
         && let Some(token) = lexer.token()?
     {
-        // Neighbours must not grow together, as `u&` and a string would.
+        // Adjacent tokens must not merge into one, as `u&` and a string would.
         let would_join = token.kind != Kind::Mark && (last != Kind::Mark || stripped.ends_with('&'));
         if (token.is_spaced || would_join) && !stripped.is_empty() {
             stripped.push(' ');
@@ -41,7 +41,7 @@ pub fn strip_up_to(
     Ok(())
 }
 
-/// The name in `set_config('name', …)` stays, and so does the value in `SET client_encoding TO 'UTF8'`.
+/// Whether a string is kept: the name in `set_config('name', …)`, or the value in `SET client_encoding TO 'UTF8'`.
 fn is_about_setting(before: &str, string: &str) -> bool {
     let Some(inside) = string.strip_prefix('\'').and_then(|it| it.strip_suffix('\'')) else { return false };
     if let Some(before) = without(before, "(") {
@@ -100,7 +100,7 @@ pub mod tests {
     }
 
     #[test]
-    fn what_cannot_be_split_for_sure_is_an_error() {
+    fn text_that_cannot_be_tokenized_reliably_is_an_error() {
         for (error, texts) in [
             (LexError::Unterminated, &["'a", r"E'a\'", r"E'\", "\"a", "/* /* */", "$a$ $b$", "'a'\n'"][..]),
             (LexError::Junk, &["1from", "1e'a'", "1e+", "$1a", "0x", "0b12", "1_", "1._0", "1$$a$$"]),
@@ -114,7 +114,7 @@ pub mod tests {
     }
 
     #[test]
-    fn on_an_unseen_connection_a_string_must_end_in_one_place_whatever_the_settings() {
+    fn a_string_whose_end_depends_on_untracked_settings_is_an_error() {
         for text in [r"'a\', b --'", r"N'\'", "'a'\n'\\'", r"E'ぁ\', b --'"] {
             assert_eq!(stripped(text, Connection::Unseen), Err(LexError::Ambiguous), "{text}");
             assert!(stripped(text, Connection::Watched).is_ok(), "{text}");

@@ -5,7 +5,8 @@ use super::{
     *,
 };
 
-/// With the tables of [`fuzz::rows`]: kinds | tables, `!` if written | columns | functions. The schema `s` is left out.
+/// Expected results for the tables of [`fuzz::rows`], as `kinds|tables|columns|functions`. `!` marks a written table,
+/// and the schema `s` is omitted.
 const CASES: [(&str, &str); 50] = [
     ("", "|||"),
     ("BEGIN; SET search_path = z; COMMIT", "session transaction|||"),
@@ -62,7 +63,7 @@ const CASES: [(&str, &str); 50] = [
     ("SET client_encoding TO 'UTF8'; SET standard_conforming_strings = on; SET NAMES 'utf8'", "session|||"),
 ];
 
-/// With a word of the reason.
+/// Opaque statements, each with a part of the expected reason.
 const OPAQUE: [(&str, &str); 34] = [
     ("DO $$ $$", "runs code"),
     ("SELECT 1; CALL p()", "runs code"),
@@ -101,7 +102,7 @@ const OPAQUE: [(&str, &str); 34] = [
 ];
 
 #[tokio::test]
-async fn a_statement_says_what_it_does() {
+async fn a_statement_lists_its_kinds_tables_columns_and_functions() {
     let reader = Reader::watched();
     for (text, expected) in CASES {
         let statement = read(&reader, text).await;
@@ -110,7 +111,7 @@ async fn a_statement_says_what_it_does() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_seen_through_is_opaque_even_after_its_harmless_twin() {
+async fn an_opaque_statement_is_not_confused_with_a_similar_cached_one() {
     let reader = Reader::default();
     let harmless = "SET client_encoding TO 'UTF8'; SET standard_conforming_strings = on; SET NAMES 'utf8'";
     for text in harmless.split("; ").chain(["SELECT set_config('app.user', $1, true)"]) {
@@ -125,7 +126,7 @@ async fn what_cannot_be_seen_through_is_opaque_even_after_its_harmless_twin() {
 }
 
 #[tokio::test]
-async fn what_depends_on_the_connection_is_opaque_unless_that_is_watched() {
+async fn statements_that_depend_on_the_connection_are_opaque_unless_it_is_tracked() {
     for text in
         [r"SELECT a LIKE b ESCAPE '\' FROM t", "EXECUTE q", "FETCH c", "SELECT set_config($1, $2, true)"]
     {
@@ -135,7 +136,7 @@ async fn what_depends_on_the_connection_is_opaque_unless_that_is_watched() {
 }
 
 #[tokio::test]
-async fn execute_and_fetch_are_refused_once_what_they_may_run_is() {
+async fn execute_and_fetch_are_refused_if_a_statement_they_may_run_is_refused() {
     let reader = Reader::watched();
     let no_t = |it: &Arc<Statement>| {
         if it.tables.contains("s.t") { Err(Refusal::new(Cause::Forbidden, "no `t`", "")) } else { Ok(()) }
@@ -203,16 +204,16 @@ async fn the_whole_catalog_is_loaded_when_it_is_missing_or_old_and_single_names_
 
 #[tokio::test]
 async fn an_old_catalog_serves_for_a_while_when_no_new_one_can_be_loaded() {
-    let (reader, away) = (Reader::default(), Refusal::new(Cause::Unavailable, "away", ""));
-    let fail = |_: CatalogQuery| ready(Err(away.clone()));
-    assert_eq!(reader.read("TABLE t", fail).await, Err(away.clone()));
+    let (reader, unavailable) = (Reader::default(), Refusal::new(Cause::Unavailable, "away", ""));
+    let fail = |_: CatalogQuery| ready(Err(unavailable.clone()));
+    assert_eq!(reader.read("TABLE t", fail).await, Err(unavailable.clone()));
     read(&reader, "TABLE t").await;
-    assert_eq!(reader.read("TABLE n", fail).await, Err(away.clone()));
+    assert_eq!(reader.read("TABLE n", fail).await, Err(unavailable.clone()));
     age(&reader, CATALOG_TTL);
     assert!(reader.read("TABLE t", fail).await.is_ok());
     age(&reader, CATALOG_MAX_AGE - CATALOG_TTL);
     assert_eq!(reader.known("TABLE t"), None);
-    assert_eq!(reader.read("TABLE t", fail).await, Err(away.clone()));
+    assert_eq!(reader.read("TABLE t", fail).await, Err(unavailable.clone()));
 }
 
 #[tokio::test]
@@ -246,7 +247,7 @@ async fn the_deepest_trees_are_read_and_deeper_ones_are_not() {
     }
     let refusal =
         reader.read(&" ".repeat(MAX_TEXT_BYTES + 1), |_| ready(Ok(fuzz::catalog()))).await.unwrap_err();
-    assert_eq!(refusal.message, "the text of SQL is longer than 16 MiB");
+    assert_eq!(refusal.message, "the SQL text is longer than 16 MiB");
 }
 
 #[tokio::test]
@@ -304,7 +305,7 @@ fn a_text_that_is_only_stripped_keeps_no_value_whatever_the_connections_settings
 }
 
 #[test]
-fn texts_of_any_content_are_read() {
+fn arbitrary_text_does_not_panic() {
     let seeds =
         CASES.iter().chain(&OPAQUE).chain(&strip::tests::CASES).map(|(text, _)| text.as_bytes().to_vec());
     fuzzing::survives(fuzzing::INPUTS, seeds.collect(), fuzz::sql);

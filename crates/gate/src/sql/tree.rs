@@ -1,22 +1,23 @@
-//! The syntax tree of one statement, by PostgreSQL's grammar. Kinds of nodes have the names of the rules in its `gram.y`.
+//! The syntax tree of one statement, following PostgreSQL's grammar. Node kinds are named after the rules in its
+//! `gram.y`.
 
 use postgresql_cst_parser::{NodeOrToken, ResolvedNode, syntax_kind::SyntaxKind};
 
 use super::lexer::{Kind, Token};
 
-/// The marks that the grammar tells apart. All others are operators to it.
+/// The symbols that the grammar distinguishes. It treats all others as generic operators.
 const MARKS: &str = ", ( ) [ ] . ; : + - * / % ^ < > = :: := => <= >= <> !=";
 
-/// Rules that matched nothing are left out.
+/// A token or a grammar rule. Rules that matched nothing are omitted.
 pub struct Node {
     pub kind: SyntaxKind,
-    /// Of a token; empty for a rule.
+    /// A token's value. Empty for a rule.
     pub value: String,
     pub children: Vec<Node>,
 }
 
 impl Node {
-    /// `None` if the grammar does not take the statement. It recurses about once for each token.
+    /// Returns `None` if the grammar rejects the statement. Recurses about once per token.
     pub fn parse(tokens: &[Token<'_>]) -> Option<Self> {
         let plain: Vec<&str> = tokens.iter().map(plain).collect();
         let root = postgresql_cst_parser::parse(&plain.join(" ")).ok()?;
@@ -24,7 +25,8 @@ impl Node {
         Self::copy(&root, &mut rest).filter(|_| rest.next().is_none())
     }
 
-    /// The library shares subtrees by a short hash, and has a lexer of its own: so each of its tokens is compared with ours.
+    /// Copies the library's tree. The library shares subtrees by a short hash and has its own lexer, so each of its
+    /// tokens is compared with ours.
     fn copy(node: &ResolvedNode, tokens: &mut std::slice::Iter<'_, Token<'_>>) -> Option<Self> {
         let mut children = Vec::new();
         for child in node.children_with_tokens() {
@@ -73,12 +75,12 @@ impl Node {
         self.tokens().step_by(2).map(|it| it.value.as_str()).collect()
     }
 
-    fn find(&self, is_wanted: impl Fn(&Self) -> bool) -> impl Iterator<Item = &Self> {
+    fn find(&self, predicate: impl Fn(&Self) -> bool) -> impl Iterator<Item = &Self> {
         let mut rest = vec![self];
         std::iter::from_fn(move || {
             loop {
                 let node = rest.pop()?;
-                if is_wanted(node) {
+                if predicate(node) {
                     return Some(node);
                 }
                 rest.extend(node.children.iter().rev());
@@ -87,7 +89,7 @@ impl Node {
     }
 }
 
-/// The simplest token that is the same to the grammar. The library's lexer panics at some others.
+/// Returns the simplest token that the grammar treats the same way. The library's lexer panics on some other tokens.
 fn plain<'a>(token: &'a Token<'_>) -> &'a str {
     match token.kind {
         Kind::Word if token.text.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_') => &token.text,

@@ -1,4 +1,4 @@
-//! Carries the state of a session from one upstream connection to another.
+//! Transfers a session's state from one upstream connection to another.
 
 mod statements;
 
@@ -15,11 +15,12 @@ use super::{
     wire::{Name, OWN},
 };
 
-/// Statements that are run in one round trip. Their answers must fit into the socket's buffer.
+/// Statements per round trip. Their responses must fit into the socket buffer.
 const BATCH: usize = 100;
 
-/// Rows of a kind, a name and a value. Defaults of the role and the database may have changed since the session began, so they
-/// count as its own. It has no backslash, whose meaning a session can change.
+/// Returns the session's state as rows of kind, name and value. The defaults of the role and the database may have
+/// changed since the session began, so they are treated as session settings. The query contains no backslash, because a
+/// session can change its meaning.
 const SURVEY: &str = "
     SELECT CASE WHEN source IN ('session', 'global', 'database', 'user', 'database user')
             OR name IN ('search_path', 'client_encoding', 'standard_conforming_strings', 'TimeZone', 'DateStyle',
@@ -40,8 +41,9 @@ const SURVEY: &str = "
         AND EXISTS (SELECT FROM pg_catalog.pg_depend
             WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass AND refobjid = pg_catalog.pg_my_temp_schema())";
 
-/// More rows of the same form. PostgreSQL lists no custom settings, so their names come from the caller's statements (`$1`) and
-/// from the database's functions and row policies. Reading a row policy waits for a lock on its table.
+/// Returns custom settings, in the same row format. PostgreSQL does not list them, so their names come from the
+/// caller's statements (`$1`) and from the database's functions and row policies. Reading a row policy waits for a lock
+/// on its table.
 const CUSTOM_SETTINGS: &str = "
     WITH code(text) AS (
         SELECT prosrc FROM pg_catalog.pg_proc WHERE oid >= 16384
@@ -56,29 +58,30 @@ const CUSTOM_SETTINGS: &str = "
     )
     SELECT 'setting', name, value FROM custom, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL";
 
-/// The settings that have a default of the role or the database.
+/// Lists the settings that have a default on the role or the database.
 const DEFAULTS: &[u8] =
     b"SELECT name FROM pg_catalog.pg_settings WHERE source IN ('global', 'database', 'user', 'database user')";
 
 const SET: &[u8] =
     b"SELECT pg_catalog.set_config($1, $2, false) WHERE pg_catalog.current_setting($1, true) IS DISTINCT FROM $2";
 
-/// What a session has built up.
+/// The state that a session has accumulated.
 #[derive(Default)]
 pub(super) struct State {
-    /// In the order in which they are set.
+    /// Names and values, in the order in which they must be set.
     settings: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The other settings that a caller may change. They are set only where the role or the database has gained a default.
+    /// The other settings that a caller may change. They are set only where the role or the database has gained a
+    /// default.
     inherited: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Quoted.
+    /// The `LISTEN` channels, as quoted identifiers.
     channels: Vec<Vec<u8>>,
     statements: CarriedStatements,
-    /// What cannot be carried.
+    /// Descriptions of state that cannot be transferred, and so prevents a move.
     pub blockers: BTreeSet<String>,
 }
 
 impl State {
-    /// Asks a connection that is between transactions, and is logged in as `username`.
+    /// Reads the state from a connection that is between transactions and logged in as `username`.
     pub async fn of<G: Guard>(
         old: &mut Upstream,
         username: &str,
@@ -86,12 +89,12 @@ impl State {
     ) -> Result<Self, UpstreamError> {
         let custom = Vec::from_iter(relay.custom_settings.names.iter().map(Vec::as_slice)).join(&b',');
         old.peer.output.own_statement(SURVEY.as_bytes(), &[PLACEHOLDER]);
-        // After the survey, which would otherwise take the timeout for the caller's own.
+        // Set this after the state query, which would otherwise mistake the timeout for the caller's own setting.
         old.peer.output.own_statement(LOCK_TIMEOUT, &[]);
         old.peer.output.own_statement(CUSTOM_SETTINGS.as_bytes(), &[&custom]);
         let mut state = Self::from_rows(old.sync().await?, username, relay);
         if state.blockers.is_empty() && !state.statements.describe(old).await? {
-            state.stays("a PREPARE that no longer fits the database");
+            state.stays("a PREPARE that no longer matches the schema");
         }
         Ok(state)
     }
@@ -100,7 +103,7 @@ impl State {
         !self.channels.is_empty()
     }
 
-    /// Returns the caller's prepared statements as the new upstream has them.
+    /// Applies the state to a new upstream, and returns the caller's prepared statements as they exist there.
     pub async fn restore(&self, new: &mut Upstream) -> Result<Vec<(Name, Prepared)>, UpstreamError> {
         new.peer.output.own_statement(DEFAULTS, &[]);
         let defaults = new.sync().await?;
@@ -140,7 +143,8 @@ impl State {
                 _ => state.stays(&String::from_utf8_lossy(&name)),
             }
         }
-        // `session_authorization` resets `role`, and both may take away the right to set the others.
+        // Set `session_authorization` first, because it resets `role`. Both come last, because they may remove the
+        // privilege to change other settings.
         roles.sort_by(|one, other| other.cmp(one));
         state.settings.extend(roles);
         state.add_statements(listed, relay);
@@ -188,8 +192,8 @@ impl State {
 /// The rows of `pg_prepared_statements`, by name.
 #[derive(Default)]
 struct ListedStatements {
-    /// The text that held the `PREPARE`, and the parameter types.
+    /// Statements from SQL `PREPARE`: the source text and the parameter types.
     sql: BTreeMap<Vec<u8>, (Vec<u8>, Vec<u8>)>,
-    /// Whether it is a placeholder.
+    /// Statements from the extended protocol, and whether each is a placeholder.
     protocol: BTreeMap<Vec<u8>, bool>,
 }

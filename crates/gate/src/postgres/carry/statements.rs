@@ -1,6 +1,6 @@
-//! Carries prepared statements by their meaning. PostgreSQL fixes the parameter types of a statement when it is prepared, and
-//! refuses to run it if its result has changed since. Drivers rely on both, so the text alone is not enough: after a migration it
-//! would get other types, and a driver's binary values would be misread.
+//! Transfers prepared statements without changing their meaning. PostgreSQL fixes a statement's parameter types when it
+//! is prepared, and refuses to run it if its result type has changed since. Drivers rely on both, so preparing the text
+//! again is not enough: after a migration it could get different types, and a driver's binary values would be misread.
 
 use std::{
     collections::BTreeSet,
@@ -16,24 +16,26 @@ use crate::postgres::{
     wire::{FEATURE_NOT_SUPPORTED, LOCK_NOT_AVAILABLE, Name, RowShape, SqlError, Violation},
 };
 
-/// Keeps the name of a statement that no longer fits the database, so that `DEALLOCATE` works and `EXECUTE` fails as before.
+/// Reserves the name of a statement that no longer matches the schema, so that `DEALLOCATE` works and `EXECUTE` fails
+/// as before.
 pub(super) const PLACEHOLDER: &[u8] =
     b"DO 'BEGIN RAISE feature_not_supported USING MESSAGE = ''cached plan must not change result type''; END'";
 /// The caller waits during a move, and the holder of a lock may be waiting for that caller.
 pub(super) const LOCK_TIMEOUT: &[u8] = b"SELECT pg_catalog.set_config('lock_timeout', '200ms', true)";
 const TYPE_NAMES: &[u8] = b"SELECT pg_catalog.format_type(id::pg_catalog.oid, NULL)
     FROM pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) id";
-/// Types with a smaller id are built in.
+/// Types with a smaller OID are built in.
 const FIRST_USER_OID: u32 = 16_384;
-/// What is sent before the answers are read. It must fit into the socket's buffer.
+/// How much is sent before the responses are read. It must fit into the socket buffer.
 const BATCH_BYTES: usize = 16 << 10;
 const ANSWER_BYTES: usize = 1 << 20;
-/// The errors that say nothing about a statement: lock timeouts, deadlocks, lack of resources, and cancellations.
+/// SQLSTATE prefixes of errors that the statement did not cause: lock timeouts, deadlocks, lack of resources, and
+/// cancellations.
 const TRANSIENT_ERRORS: [&str; 4] = [LOCK_NOT_AVAILABLE, "40", "53", "57"];
 const UNKNOWN_STATEMENT: &str = "26000";
 
 pub(super) enum StatementSource {
-    /// A Parse of the caller's.
+    /// A Parse message from the caller.
     Parse(Arc<Prepared>),
     /// A `PREPARE` that names the types of all parameters.
     Sql(Vec<u8>),
@@ -44,7 +46,8 @@ pub(super) enum StatementSource {
 #[derive(Default)]
 pub(super) struct CarriedStatements {
     all: Vec<CarriedStatement>,
-    /// The ids of the parameter types that are not built in, and their names. At another server the ids may mean other types.
+    /// The OIDs of the user-defined parameter types, followed by their names. On another server the same OIDs may be
+    /// different types.
     user_types: String,
     user_type_names: Vec<Row>,
 }
@@ -52,13 +55,14 @@ pub(super) struct CarriedStatements {
 struct CarriedStatement {
     name: Name,
     source: StatementSource,
-    /// As in a ParameterDescription, and at the end of a Parse. `None` if the old session was not asked.
+    /// The parameter types, encoded as in a ParameterDescription or at the end of a Parse. `None` if the statement was
+    /// not described.
     types: Option<Vec<u8>>,
-    /// What the caller expects; `None` if that is not known.
+    /// The result columns that the caller expects, if known.
     shape: Option<RowShape>,
 }
 
-/// The answer to a Describe. The types come also if the rest fails.
+/// The response to a Describe. The parameter types can arrive even if describing the result fails.
 struct Description {
     types: Option<Vec<u8>>,
     shape: Result<RowShape, SqlError>,
@@ -69,12 +73,13 @@ impl CarriedStatements {
         self.all.push(CarriedStatement { name, source, types: None, shape: None });
     }
 
-    /// Asks the old session what they mean. Returns whether all can be carried.
+    /// Describes the statements in the old session. Returns whether all of them can be transferred.
     pub async fn describe(&mut self, old: &mut Upstream) -> Result<bool, UpstreamError> {
-        let (deferred, asked): (Vec<_>, Vec<_>) = self.all.drain(..).partition(CarriedStatement::is_deferred);
-        let descriptions = describe_all(old, &Vec::from_iter(&asked), |_, _| {}).await?;
+        let (deferred, described): (Vec<_>, Vec<_>) =
+            self.all.drain(..).partition(CarriedStatement::is_deferred);
+        let descriptions = describe_all(old, &Vec::from_iter(&described), |_, _| {}).await?;
         self.all = deferred;
-        for (mut statement, Description { types, shape }) in asked.into_iter().zip(descriptions) {
+        for (mut statement, Description { types, shape }) in described.into_iter().zip(descriptions) {
             statement.shape = match (&statement.source, shape) {
                 (_, Err(error)) if types.is_none() && error.code == UNKNOWN_STATEMENT => continue,
                 _ if types.is_none() => return Ok(false),
@@ -99,10 +104,14 @@ impl CarriedStatements {
         Ok(true)
     }
 
-    /// Prepares them in a session that has the old one's settings. Returns those of the protocol.
+    /// Prepares the statements in a session that already has the old session's settings. Returns those of the extended
+    /// protocol.
     pub async fn restore(&self, new: &mut Upstream) -> Result<Vec<(Name, Prepared)>, UpstreamError> {
         if self.read_user_type_names(new).await? != self.user_type_names {
-            return Err(io::Error::other("the types of a prepared statement have other ids there").into());
+            return Err(io::Error::other(
+                "a prepared statement's types have different OIDs on the new connection",
+            )
+            .into());
         }
         let (tried, mut missing): (Vec<_>, Vec<_>) = self.all.iter().partition(|it| it.shape.is_some());
         let descriptions = describe_all(new, &tried, CarriedStatement::prepare).await?;
@@ -113,7 +122,7 @@ impl CarriedStatements {
             } else if matches!(statement.source, StatementSource::Parse(_)) {
                 missing.push(statement);
             } else {
-                return Err(io::Error::other("a PREPARE has another meaning with the new login").into());
+                return Err(io::Error::other("a PREPARE has a different meaning with the new login").into());
             }
         }
         for description in describe_all(new, &missing, CarriedStatement::prepare_placeholder).await? {
@@ -133,8 +142,8 @@ impl CarriedStatements {
 }
 
 impl CarriedStatement {
-    /// `FETCH` and `EXECUTE` are parsed at their next use, and never described: PostgreSQL takes for granted that the cursor of a
-    /// described `FETCH` still exists. They infer no parameter types.
+    /// `FETCH` and `EXECUTE` are parsed at their next use and never described, because PostgreSQL assumes that the
+    /// cursor of a described `FETCH` still exists. They infer no parameter types.
     fn is_deferred(&self) -> bool {
         matches!(&self.source, StatementSource::Parse(prepared) if resumes_another(prepared.text()))
     }
@@ -167,7 +176,7 @@ impl CarriedStatement {
     }
 }
 
-/// Describes each statement, after what `before` sends for it.
+/// Describes each statement. `before` can write messages ahead of each Describe.
 async fn describe_all(
     upstream: &mut Upstream,
     statements: &[&CarriedStatement],
@@ -188,7 +197,7 @@ async fn describe_all(
         output.message(b'S', &[]);
         read_descriptions(upstream, &mut descriptions).await?;
         match descriptions[done..].last().map(|last| &last.shape) {
-            None => return Err(Violation("the upstream has not described a statement").into()),
+            None => return Err(Violation("the upstream did not describe a statement").into()),
             Some(Err(error)) if TRANSIENT_ERRORS.iter().any(|class| error.code.starts_with(class)) => {
                 return Err(error.clone().into());
             }

@@ -1,4 +1,4 @@
-//! One caller's connection: moves bytes through the relay, and acts on what happens to its session and login.
+//! One caller's connection: pumps bytes through the relay, and reacts to changes of its session and login.
 
 mod moving;
 
@@ -28,37 +28,37 @@ use crate::{
     session::{Login, Session},
 };
 
-/// How often requests that are not judged are recorded.
+/// How often the count of unchecked requests is recorded.
 const COUNT_EVERY: Duration = Duration::from_secs(10);
-/// How long a transaction may go on when the gate stops.
+/// How long a transaction may continue once the gate is stopping.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
-/// How long after the loss of the upstream the cluster may still tell its cause: two reviews.
+/// How long to wait for the cluster to explain a lost upstream: two review intervals.
 const CAUSE_WITHIN: Duration = Duration::from_millis(600);
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
-/// Polls only those that have woken it, so a message costs nothing for what the connection waits for besides.
+/// Polls only the futures that were woken, so idle event sources add no cost per message.
 type Events = FuturesUnordered<BoxFuture<'static, Event>>;
 
 enum Event {
-    /// From the relay.
+    /// The relay stopped forwarding requests.
     Stopped(Stop),
     Over(End),
     Read(Result<Arc<Statement>, Refusal>),
     Rules,
     Stopping,
     Count(Instant),
-    /// The relay has begun to sum up calls, and their window is over.
+    /// The relay started to aggregate calls. The next variant follows when the window ends.
     Summing,
     Summed,
-    /// The relay has some to deliver.
+    /// The relay has cancel or terminate signals to deliver.
     Signals,
     Move,
-    /// Comes regularly while the login is superseded.
+    /// Fires periodically while the login is superseded.
     Waiting,
 }
 
 enum End {
-    /// The caller has said goodbye, or is gone.
+    /// The caller sent Terminate or disconnected.
     Left,
     Lost(UpstreamError),
     Cut(SqlError),
@@ -73,7 +73,7 @@ pub(super) struct Connection {
     login: Login,
     upstream: Upstream,
     events: Events,
-    /// Those that end with the present login.
+    /// The events of the current login, which are replaced along with it.
     login_events: Events,
     is_summing: bool,
     moves: MoveProgress,
@@ -89,7 +89,7 @@ impl Connection {
     ) -> Self {
         let (session, stopping) = (visit.session.clone(), visit.shared.entrance.stopping().clone());
         let backend = Arc::new(Backend::new(Arc::clone(session.caller()), upstream.canceller.clone()));
-        // The wait for new rules begins before the mode is chosen, so that no change is missed.
+        // Subscribe to rule changes before choosing the mode, so that no change is missed.
         let events = Events::from_iter([
             next_rules(&session),
             async move { cut(session.ended().await) }.boxed(),
@@ -167,14 +167,14 @@ impl Connection {
         Box::pin(self.end(end)).await;
     }
 
-    /// Ends the caller's login.
+    /// Completes the caller's startup, up to the first ReadyForQuery.
     async fn begin(&mut self) -> Result<(), End> {
         if self.is_replication() {
             self.apply_rules().await.map_err(|refusal| End::Cut(refusal.into()))?;
         } else if self.relay.guard.is_former_process_id(self.backend.process_id()) {
             self.replace_first_upstream().await?;
         }
-        // Callers compare the process id with those of notifications, so it is the real one.
+        // Use the real process id, because callers compare it with the ids in notifications.
         let mut key: CancelKey = rand::random();
         key[..4].copy_from_slice(&self.backend.process_id().to_be_bytes());
         self.relay.key = key;
@@ -190,7 +190,7 @@ impl Connection {
         self.parameters.iter().any(|(name, _)| name == "replication")
     }
 
-    /// Nothing passes in either direction while earlier statements are read again.
+    /// Applies changed rules. Nothing is relayed in either direction while earlier statements are analyzed again.
     async fn apply_rules(&mut self) -> Result<(), Refusal> {
         let visit = self.relay.guard.clone();
         match visit.mode() {
@@ -209,15 +209,15 @@ impl Connection {
         let mut read = Vec::new();
         for (statement, text) in self.relay.statements_to_read() {
             tokio::select! {
-                again = visit.read(&text) => read.push((statement, again?)),
-                why = visit.session.ended() => return Err(why),
-                why = self.login.ended() => return Err(why),
+                analyzed = visit.read(&text) => read.push((statement, analyzed?)),
+                reason = visit.session.ended() => return Err(reason),
+                reason = self.login.ended() => return Err(reason),
             }
         }
         self.relay.judge_again(read)
     }
 
-    /// The caller gets its answer only afterwards, so a signal cannot hit a statement that is sent after that answer.
+    /// Runs before the caller gets its response, so a signal cannot hit a statement that is sent after that response.
     async fn deliver_signals(&mut self) {
         for signal in std::mem::take(&mut self.relay.signals) {
             let backend = lock(&self.relay.guard.shared.cancellers).get(&signal.connection[..]).cloned();
@@ -229,14 +229,15 @@ impl Connection {
         }
     }
 
-    /// Names the lock or revocation that the upstream has acted on before the gate heard of it.
+    /// Replaces an upstream error with its cause, if a lock or revocation reached the upstream before the gate was
+    /// notified.
     async fn explain(&mut self, end: End) -> End {
         let End::Lost(error) = end else { return end };
-        // Where a rotation is the likely cause, the caller is to connect again at once.
+        // If a rotation is the likely cause, do not wait, so that the caller can reconnect immediately.
         let is_rotated = self.moves.is_single_user || self.login.is_superseded();
         let within = if is_rotated { Duration::ZERO } else { CAUSE_WITHIN };
         let cause = self.relay.guard.session.cause_of_loss(&self.login, within).await;
-        End::Lost(cause.map_or(error, |why| UpstreamError::Sql(why.into())))
+        End::Lost(cause.map_or(error, |reason| UpstreamError::Sql(reason.into())))
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Event> {
@@ -252,18 +253,19 @@ impl Connection {
         pumped.map(|event| event.unwrap_or_else(Event::Over))
     }
 
-    /// Reads and writes until neither side can go on. The runtime's budget for a task keeps that from being for ever.
+    /// Reads and writes until both sides would block. The runtime's cooperative task budget keeps this from looping
+    /// forever.
     fn pump(&mut self, context: &mut Context<'_>) -> Poll<Result<Event, End>> {
         let (caller, upstream, relay) = (&mut self.caller, &mut self.upstream.peer, &mut self.relay);
         let lost = |error: io::Error| End::Lost(error.into());
-        // An upstream that had nothing to read wakes the task again, and is not asked twice.
+        // An upstream that returned `Pending` will wake the task, so it is not polled again.
         let mut may_read = true;
         loop {
             let (is_blocked, mut needed) = (caller.output.len() >= BATCH_BYTES, BATCH_BYTES);
             if may_read && !is_blocked {
                 may_read = upstream.poll_read(context).map_err(lost)?.is_ready();
             }
-            let mut goes_on = may_read && !is_blocked;
+            let mut can_progress = may_read && !is_blocked;
             relay.answers(&mut upstream.input, &mut caller.output).map_err(ended_by)?;
             if !relay.signals.is_empty() {
                 return Poll::Ready(Ok(Event::Signals));
@@ -272,9 +274,10 @@ impl Connection {
                 caller.output.consume(caller.output.len());
                 self.is_caller_gone = true;
             }
-            goes_on |= is_blocked && caller.output.len() < BATCH_BYTES;
+            can_progress |= is_blocked && caller.output.len() < BATCH_BYTES;
 
-            // A failed write shows as the end of the upstream's answers, which may still say why.
+            // Ignore write errors: they surface as the end of the upstream's responses, which may still include the
+            // reason.
             let mut flush = |upstream: &mut Peer| {
                 if matches!(upstream.poll_write(context), Poll::Ready(Err(_))) {
                     upstream.output.consume(upstream.output.len());
@@ -294,7 +297,8 @@ impl Connection {
                 }
             }
 
-            // What a caller has sent before its goodbye is still done. Without one, what runs is cancelled.
+            // Requests sent before a Terminate still run. If the caller disconnects without one, the running request is
+            // cancelled.
             if self.is_caller_gone && !relay.has_left && !caller.input.bytes().ends_with(TERMINATE) {
                 return Poll::Ready(Err(End::Left));
             }
@@ -303,15 +307,15 @@ impl Connection {
                 && let Poll::Ready(read) = caller.poll_read(context)
             {
                 self.is_caller_gone = read.is_err();
-                goes_on = true;
+                can_progress = true;
             }
-            if !goes_on {
+            if !can_progress {
                 return Poll::Pending;
             }
         }
     }
 
-    /// Passes on what a new upstream has said at its login.
+    /// Forwards the messages that a new upstream sent during its login.
     fn pass_parameters(&mut self) -> Result<(), End> {
         self.relay.moved(&mut self.upstream.aside, &mut self.caller.output).map_err(End::Cut)
     }
@@ -331,12 +335,13 @@ impl Connection {
             )),
         };
         let why = error.as_ref().map_or("the caller has left", |error| &error.message);
-        tracing::debug!(task = relay.guard.session.caller().task, why, "a connection ends");
+        tracing::debug!(task = relay.guard.session.caller().task, why, "closing a connection");
         relay.record_cut(why);
         let error = error.filter(|_| relay.is_between_answers() && !relay.has_failed);
         let close = async {
             if is_running {
-                // PgBouncer finds the query only while the connection is open. The second is for the next one of a pipeline.
+                // PgBouncer only finds the query while the connection is open. The second cancel is for the next query
+                // of a pipeline.
                 let canceller = upstream.canceller.clone();
                 canceller.cancel().await;
                 drop(upstream);
@@ -363,7 +368,7 @@ fn next_rules(session: &Session) -> BoxFuture<'static, Event> {
     session.rules_changed().map(|()| Event::Rules).boxed()
 }
 
-/// For an error of [`Relay::answers`].
+/// Classifies an error from [`Relay::answers`].
 fn ended_by(error: SqlError) -> End {
     if error.code == ADMIN_SHUTDOWN { End::Lost(error.into()) } else { End::Cut(error) }
 }
@@ -372,8 +377,8 @@ fn after(pause: Duration, event: Event) -> BoxFuture<'static, Event> {
     sleep(pause).map(|()| event).boxed()
 }
 
-fn cut(why: Refusal) -> Event {
-    Event::Over(End::Cut(why.into()))
+fn cut(reason: Refusal) -> Event {
+    Event::Over(End::Cut(reason.into()))
 }
 
 fn stopped() -> Refusal {

@@ -19,28 +19,29 @@ use crate::{
     },
 };
 
-/// The caller waits during a move, so a new connection that takes longer is given up.
+/// The caller waits during a move, so a move that takes longer is abandoned.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Before a move is tried again: when too many others are moving, when something holds the connection, and after a failure.
+/// Delays before retrying a move: when too many connections are moving, when session state blocks it, and after
+/// failures.
 const BUSY_PAUSE: Duration = Duration::from_millis(25);
 const HELD_PAUSE: Duration = Duration::from_secs(1);
 const FAILED_PAUSES: [Duration; 4] =
     [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(30)];
-/// After this long without a request, a caller is not about to ask for the id of its last INSERT.
+/// After this long without a request, a caller is assumed not to query the id of its last INSERT.
 const SILENCE: Duration = Duration::from_secs(1);
-/// After this many times [`SILENCE`], the log says what a connection is busy with.
+/// After this many [`SILENCE`] intervals, log what the connection is busy with.
 const SILENCES_BEFORE_LOG: u32 = 5;
 
 #[derive(Default)]
 pub(super) struct MoveProgress {
-    /// What the last move has taken along.
+    /// The state that the last move transferred.
     carried: Option<State>,
-    /// The connection has moved to a login of the same name.
+    /// Whether the last move kept the same user name.
     pub is_single_user: bool,
     failures: usize,
-    /// Why it has not moved, as last logged.
+    /// The last logged reason for not moving.
     logged: String,
-    /// The number of requests that there were [`SILENCE`] ago, and how many times in a row it has stayed the same.
+    /// The request count one [`SILENCE`] ago, and for how many consecutive intervals it has not changed.
     requests: Option<u64>,
     silences: u32,
 }
@@ -58,9 +59,9 @@ impl Connection {
         }
         if before.is_some() && self.relay.pause == Pause::ToMove {
             match self.relay.why_busy() {
-                Some(why) if self.moves.silences >= SILENCES_BEFORE_LOG => self.log_stay(why),
+                Some(reason) if self.moves.silences >= SILENCES_BEFORE_LOG => self.log_stay(reason),
                 _ if self.relay.awaits_id() => {
-                    self.log_stay("it inserts without a pause, and may ask for `currval` or `lastval`");
+                    self.log_stay("it inserts without a pause, and may call `currval` or `lastval`");
                 }
                 Some(_) | None => {}
             }
@@ -68,29 +69,30 @@ impl Connection {
         self.login_events.push(after(SILENCE, Event::Waiting));
     }
 
-    /// An error ends the connection. A move that fails otherwise leaves the old upstream in use.
+    /// Attempts a move. An error ends the connection; any other failure leaves the old upstream in use.
     pub(super) async fn try_to_move(&mut self) -> Result<(), End> {
         self.relay.pause = Pause::No;
         let (shared, session) = (Arc::clone(&self.relay.guard.shared), self.relay.guard.session.clone());
-        let is_between_answers = self.relay.is_between_answers() && self.upstream.peer.input.is_empty();
-        let Some(_turn) = shared.moves.try_acquire().ok().filter(|_| is_between_answers) else {
+        let is_between_responses = self.relay.is_between_answers() && self.upstream.peer.input.is_empty();
+        let Some(_permit) = shared.moves.try_acquire().ok().filter(|_| is_between_responses) else {
             self.login_events.push(after(BUSY_PAUSE, Event::Move));
             return Ok(());
         };
         self.backend.begin_move();
         let moved = tokio::select! {
             moved = self.move_on() => moved?,
-            why = session.ended() => return Err(End::Cut(why.into())),
+            reason = session.ended() => return Err(End::Cut(reason.into())),
         };
         self.end_move();
-        if let Err((why, pause)) = moved {
-            self.log_stay(&why);
+        if let Err((reason, pause)) = moved {
+            self.log_stay(&reason);
             self.login_events.push(after(pause, Event::Move));
         }
         Ok(())
     }
 
-    /// A rotation of a single user ends with all its sessions cut, also those that have just moved. Otherwise the loss is the end.
+    /// Reconnects if the upstream terminated a session that was unused since its move, and otherwise returns `loss`. A
+    /// single-user rotation ends by terminating all of the user's sessions, including those that just moved.
     pub(super) async fn reconnect(&mut self, loss: End) -> Result<(), End> {
         let state =
             self.moves.carried.take().filter(|_| self.relay.standing == Standing::Terminated).ok_or(loss)?;
@@ -98,13 +100,13 @@ impl Connection {
         self.backend.begin_move();
         tokio::select! {
             moved = self.take_along(state) => moved?.map_err(End::Lost)?,
-            why = session.ended() => return Err(End::Cut(why.into())),
+            reason = session.ended() => return Err(End::Cut(reason.into())),
         }
         self.end_move();
         Ok(())
     }
 
-    /// For a new connection whose process id another caller still knows as its own.
+    /// Replaces the upstream of a new connection whose process id another caller still uses as its own.
     pub(super) async fn replace_first_upstream(&mut self) -> Result<(), End> {
         if let Err(error) = self.take_along(State::default()).await? {
             tracing::warn!(%error, "two connections share a process id, so `pg_cancel_backend` may reach the wrong one");
@@ -113,7 +115,8 @@ impl Connection {
         Ok(())
     }
 
-    /// A request that was sent and cancelled during the move has not reached any upstream.
+    /// Ends a move. A request that was sent and cancelled during the move has not reached any upstream, so the relay
+    /// must fail it.
     fn end_move(&mut self) {
         if self.backend.end_move() {
             self.is_caller_gone |= matches!(self.caller.read().now_or_never(), Some(Err(_)));
@@ -121,11 +124,12 @@ impl Connection {
         }
     }
 
-    /// The inner error says why it stays, and for how long.
+    /// Performs the move. The inner error is the reason why the connection stays, and the delay before the next
+    /// attempt.
     async fn move_on(&mut self) -> Result<Result<(), (String, Duration)>, End> {
         let state = tokio::select! {
             state = State::of(&mut self.upstream, self.login.username(), &self.relay) => state,
-            why = self.login.ended() => return Err(End::Cut(why.into())),
+            reason = self.login.ended() => return Err(End::Cut(reason.into())),
         };
         self.pass_aside()?;
         let error = match state {
@@ -143,22 +147,23 @@ impl Connection {
             Err(error) => return Err(End::Lost(error)),
         };
         if matches!(&error, UpstreamError::Sql(error) if error.code == LOCK_NOT_AVAILABLE) {
-            let why = "a locked table has a row policy, or is used by one of its prepared statements";
-            return Ok(Err((why.to_owned(), HELD_PAUSE)));
+            let reason = "a locked table has a row policy, or is used by one of its prepared statements";
+            return Ok(Err((reason.to_owned(), HELD_PAUSE)));
         }
         let pause = FAILED_PAUSES[self.moves.failures.min(FAILED_PAUSES.len() - 1)];
         self.moves.failures += 1;
-        Ok(Err((format!("the move has failed: {error}"), pause)))
+        Ok(Err((format!("the move failed: {error}"), pause)))
     }
 
-    /// Replaces the upstream by one with the current login and `state`. After the inner error nothing has changed.
+    /// Replaces the upstream with one that uses the current login and has `state`. If the inner result is an error,
+    /// nothing has changed.
     async fn take_along(&mut self, state: State) -> Result<Result<(), UpstreamError>, End> {
         let visit @ Visit { shared, session, database, .. } = &self.relay.guard;
         let prepare = timeout(MOVE_TIMEOUT, async {
             let login = login(session).await.map_err(io::Error::other)?;
             let mut new = shared.connect(&login, database, &self.parameters).await?;
             let restored = if visit.is_former_process_id(process_id_of(&new.canceller)) {
-                Err(io::Error::other("a caller still knows the new process id as its own").into())
+                Err(io::Error::other("a caller still uses the new process id as its own").into())
             } else {
                 state.restore(&mut new).await
             };
@@ -171,12 +176,13 @@ impl Connection {
             }
         });
         let (login, new, statements) =
-            match prepare.await.unwrap_or_else(|late| Err(UpstreamError::Io(late.into()))) {
+            match prepare.await.unwrap_or_else(|elapsed| Err(UpstreamError::Io(elapsed.into()))) {
                 Ok(prepared) => prepared,
                 Err(error) => return Ok(Err(error)),
             };
         if state.listens() {
-            // Both listen now. What only the old one has heard is fetched, so a notification is doubled rather than lost.
+            // Both upstreams are listening now. Drain the old one, so that a notification is duplicated rather than
+            // lost.
             if !matches!(timeout(MOVE_TIMEOUT, self.upstream.sync()).await, Ok(Ok(_))) {
                 tracing::warn!("the old upstream was lost during a move; a notification may be missing");
             }
@@ -188,7 +194,7 @@ impl Connection {
         std::mem::replace(&mut self.upstream, new).close().await;
         let is_single_user = login.username() == self.login.username();
         (self.login_events, self.login) = (events_of(&login), login);
-        // A listener would miss notifications between two connections, and must know.
+        // A session with `LISTEN` would miss notifications while reconnecting, so its caller must see the disconnect.
         self.relay.standing = if state.listens() { Standing::Used } else { Standing::AsMoved };
         self.moves = MoveProgress { carried: Some(state), is_single_user, ..MoveProgress::default() };
         self.pass_parameters().map(Ok)
@@ -198,12 +204,12 @@ impl Connection {
         self.relay.answers(&mut self.upstream.aside, &mut self.caller.output).map_err(End::Cut)
     }
 
-    fn log_stay(&mut self, why: &str) {
-        if self.moves.logged != why {
+    fn log_stay(&mut self, reason: &str) {
+        if self.moves.logged != reason {
             let Caller { listener, task, .. } = &**self.relay.guard.session.caller();
             let (login, pid) = (self.login.username(), self.backend.process_id());
-            tracing::warn!(listener, task, login, pid, "a connection keeps its old login: {why}");
-            why.clone_into(&mut self.moves.logged);
+            tracing::warn!(listener, task, login, pid, "a connection keeps its old login: {reason}");
+            reason.clone_into(&mut self.moves.logged);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The upstream's messages.
+//! Handles the upstream's messages.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,24 +11,25 @@ use crate::{
     record::Outcome,
 };
 
-/// How much of a message is looked at. A shorter one is sent on whole, so that an error can follow it.
+/// How much of a message is inspected. Shorter messages are only forwarded once complete, so that an error can follow
+/// them.
 const START_BYTES: usize = 32 << 10;
-/// A RowDescription is looked at whole. PostgreSQL's longest has 1,664 columns.
+/// A RowDescription is inspected in full. PostgreSQL allows up to 1,664 columns.
 const DESCRIPTION_BYTES: usize = 512 << 10;
 const PARAMETERS: usize = 256;
-/// What `pg_terminate_backend` ends a session with.
+/// The SQLSTATE with which `pg_terminate_backend` ends a session.
 pub const ADMIN_SHUTDOWN: &str = "57P01";
-const UNEXPECTED: Violation = Violation("the upstream sent a message that answers no request");
+const UNEXPECTED: Violation = Violation("the upstream sent a message that matches no request");
 
 impl<G: Guard> Relay<G> {
-    /// Takes all that it can from `input`. An error ends the connection.
+    /// Relays as many upstream messages from `input` as possible. An error ends the connection.
     pub fn answers(&mut self, input: &mut Buffer, output: &mut Buffer) -> Result<(), SqlError> {
         while self.answer.pass(input, output)
             && let Some((tag, length)) = wire::header(input.bytes())?
             && let limit = if tag == b'T' { DESCRIPTION_BYTES } else { START_BYTES }
             && let Some(body) = input.bytes().get(HEADER_BYTES..length.min(limit))
         {
-            // The caller is told by the connection, which may learn the cause.
+            // Leave this error to the connection, which may find out the cause before it notifies the caller.
             if tag == b'E' && self.standing != Standing::AsMoved {
                 let error = SqlError::read(body);
                 if error.is_fatal && error.code == ADMIN_SHUTDOWN {
@@ -52,27 +53,27 @@ impl<G: Guard> Relay<G> {
         Ok(())
     }
 
-    /// Takes what a new upstream has said so far. Of its parameters the caller gets those that differ in the end,
-    /// with its next response or from [`Self::report_parameters`].
-    pub fn moved(&mut self, said: &mut Buffer, output: &mut Buffer) -> Result<(), SqlError> {
-        let (mut parameters, mut news) = (BTreeMap::new(), Buffer::default());
-        while let Some((tag, length)) = wire::header(said.bytes())? {
-            let message = Fields(said.bytes()).bytes(length)?;
+    /// Handles the messages that a new upstream has sent so far. The caller only receives the parameters whose final
+    /// value differs, with its next response or from [`Self::report_parameters`].
+    pub fn moved(&mut self, received: &mut Buffer, output: &mut Buffer) -> Result<(), SqlError> {
+        let (mut parameters, mut messages) = (BTreeMap::new(), Buffer::default());
+        while let Some((tag, length)) = wire::header(received.bytes())? {
+            let message = Fields(received.bytes()).bytes(length)?;
             let mut fields = Fields(&message[HEADER_BYTES..]);
             match tag {
                 b'S' => drop(parameters.insert(fields.text()?.to_vec(), fields.text()?.to_vec())),
-                _ => news.put(message),
+                _ => messages.put(message),
             }
-            said.consume(length);
+            received.consume(length);
         }
-        self.answers(&mut news, output)?;
+        self.answers(&mut messages, output)?;
         for (name, value) in
             parameters.iter().filter(|(name, value)| self.parameters.get(*name) != Some(value))
         {
-            news.message(b'S', &[name, &[0], value, &[0]]);
+            messages.message(b'S', &[name, &[0], value, &[0]]);
         }
         let mut unreported = std::mem::take(&mut self.unreported_parameters);
-        self.answers(&mut news, &mut unreported)?;
+        self.answers(&mut messages, &mut unreported)?;
         self.unreported_parameters = unreported;
         Ok(())
     }
@@ -81,7 +82,7 @@ impl<G: Guard> Relay<G> {
         output.put(std::mem::take(&mut self.unreported_parameters).bytes());
     }
 
-    /// Whether the caller gets the message.
+    /// Handles one message, and returns whether to forward it to the caller.
     fn answer(&mut self, tag: u8, body: &[u8], output: &mut Buffer) -> Result<bool, Violation> {
         let is_last = self.pending.len() == 1;
         match (tag, self.pending.front_mut()) {
@@ -117,7 +118,7 @@ impl<G: Guard> Relay<G> {
         Ok(true)
     }
 
-    /// The last message of an answer.
+    /// Handles the last message of a response, and returns whether to forward it.
     fn finish(&mut self, tag: u8, body: &[u8]) -> Result<bool, Violation> {
         match (tag, self.pending.pop_front().ok_or(UNEXPECTED)?) {
             (b'1', Pending::Parse { name, prepared, is_own }) => {
@@ -162,14 +163,14 @@ impl<G: Guard> Relay<G> {
         Ok(true)
     }
 
-    /// The end of a request that is a batch of its own.
+    /// Finishes a request that forms its own batch: a Query or a FunctionCall.
     fn finish_batch(&mut self, status: &[u8], mut run: Run) {
         self.ready(status, run.number);
         let outcome = run.failure.take().map_or(Outcome::Done, Outcome::Failed);
         self.record(run, outcome);
     }
 
-    /// Whether the caller gets the upstream's error, and not a refusal in its place.
+    /// Handles an ErrorResponse. Returns whether to forward it, which is not the case when a refusal replaces it.
     fn error(&mut self, error: SqlError, output: &mut Buffer) -> bool {
         if error.code == ADMIN_SHUTDOWN && self.standing == Standing::AsMoved {
             self.standing = Standing::Terminated;
@@ -216,7 +217,7 @@ impl<G: Guard> Relay<G> {
         is_passed
     }
 
-    /// Follows what a command's tag says about transactions, prepared statements, portals and sequences.
+    /// Updates the tracked transaction, prepared statements, portals and sequences from a command tag.
     fn completed(&mut self, tag: &[u8], number: u64, subject: Option<&Name>) {
         let is_insert = tag.starts_with(b"INSERT");
         // PDO and psycopg may deallocate a statement between an INSERT and the request for its id.
@@ -232,7 +233,7 @@ impl<G: Guard> Relay<G> {
                 self.portals.clear();
                 self.policy.uncommitted.forget_until(number - 1);
             }
-            // A name that SQL has taken must not be judged as what it meant before.
+            // Once SQL has reassigned a name, it must not be authorized as its previous statement.
             _ if self.mode == Mode::Counted => {}
             (b"PREPARE\0", Some(name)) => self.set_statement(name, None),
             (b"PREPARE\0", None) if self.has_doubtful_names && self.is_judged() => {
@@ -240,7 +241,7 @@ impl<G: Guard> Relay<G> {
             }
             (b"DECLARE CURSOR\0", Some(name)) => self.set_portal(name, None),
             (b"DECLARE CURSOR\0", None) => {
-                // `FETCH` may still reach them, and they can no longer be held to new rules.
+                // `FETCH` may still reach the forgotten portals, and new rules can no longer be applied to them.
                 self.has_doubtful_names |= !self.portals.named.is_empty();
                 self.portals.named.clear();
             }
@@ -248,7 +249,7 @@ impl<G: Guard> Relay<G> {
         }
     }
 
-    /// ReadyForQuery has answered the message `number`.
+    /// Handles the ReadyForQuery that responds to message `number`.
     fn ready(&mut self, status: &[u8], number: u64) {
         self.is_in_transaction = status != b"I";
         if !self.is_in_transaction {
@@ -259,7 +260,7 @@ impl<G: Guard> Relay<G> {
     }
 
     fn parameter(&mut self, mut fields: Fields<'_>) -> Result<(), Violation> {
-        // Only a value that is too long to be looked at lacks its end.
+        // The terminator is only missing if the value is too long to be inspected.
         let (name, value) = (fields.text()?, fields.text().unwrap_or_default());
         self.lexing.report(name, value);
         if self.parameters.len() < PARAMETERS {

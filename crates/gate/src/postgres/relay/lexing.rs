@@ -1,5 +1,6 @@
-//! The settings that decide how PostgreSQL reads a text. The gate reads UTF-8 with standard strings. A text of ASCII without
-//! a backslash means the same under all settings; under a policy, any other passes only while they are known to agree.
+//! Tracks the settings that affect how PostgreSQL tokenizes SQL. The gate assumes UTF-8 and standard-conforming
+//! strings. ASCII text without a backslash means the same under all settings. When a policy applies, any other text is
+//! only forwarded while the settings are known to match that assumption.
 
 use crate::{Cause, Refusal};
 
@@ -7,18 +8,19 @@ pub(super) const SETTINGS: [&str; 2] = ["client_encoding", "standard_conforming_
 
 #[derive(Default)]
 pub(super) struct Lexing {
-    /// Any statement can change them, and the server says so only at the end of a batch.
+    /// Whether the settings may be outdated. Any statement can change them, and the server only reports that at the end
+    /// of a batch.
     pub is_stale: bool,
-    /// A statement that names one of them has been sent since.
+    /// Whether a statement that names one of the settings was sent since they were last known.
     pub may_change: bool,
-    /// `standard_conforming_strings` has been reported, and has changed after that.
+    /// Whether `standard_conforming_strings` has been reported, and whether it has changed since.
     are_strings_known: bool,
     have_strings_changed: bool,
     reported: TextSettings,
     current: TextSettings,
 }
 
-/// The default stands for settings that are not known.
+/// The default value represents unknown settings.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct TextSettings {
     client_encoding: [u8; 16],
@@ -42,7 +44,7 @@ impl TextSettings {
             b"client_encoding" => {
                 self.client_encoding = std::array::from_fn(|at| value.get(at).copied().unwrap_or(0))
             }
-            // Conversions into these may turn a character into a backslash.
+            // Conversion into these encodings may turn a character into a backslash.
             b"server_encoding" => {
                 self.server_encoding = !value.starts_with(b"EUC") && !value.starts_with(b"MULE")
             }
@@ -70,7 +72,7 @@ impl Lexing {
         !self.have_strings_changed || !text.contains(&b'\\')
     }
 
-    /// By a ParameterStatus.
+    /// Applies a value from a ParameterStatus message.
     pub fn report(&mut self, name: &[u8], value: &[u8]) {
         let before = self.reported;
         self.reported.set(name, value);
@@ -79,12 +81,12 @@ impl Lexing {
         self.are_strings_known |= name == b"standard_conforming_strings";
     }
 
-    /// By a SHOW within a batch.
+    /// Applies a value from a `SHOW` within a batch.
     pub fn show(&mut self, name: &str, value: &[u8]) {
         self.current.set(name.as_bytes(), value);
     }
 
-    /// At a ReadyForQuery everything has been reported.
+    /// Call this on ReadyForQuery, when the server has reported all changes.
     pub fn settle(&mut self, is_more_running: bool) {
         self.current = self.reported;
         self.is_stale &= is_more_running;
@@ -94,12 +96,12 @@ impl Lexing {
     pub fn check(&self, text: &[u8]) -> Result<(), Refusal> {
         let (message, remedy) = if !(text.is_ascii() || self.current.is_utf8()) {
             (
-                "the gate judges a statement that is not ASCII only in UTF-8",
+                "the gate can only check a non-ASCII statement in UTF-8",
                 "set `client_encoding` to `UTF8`, or send such values as parameters",
             )
         } else if !self.current.strings && memchr::memchr(b'\\', text).is_some() {
             (
-                "the gate judges a statement with a backslash only with standard strings",
+                "the gate can only check a statement with a backslash with standard strings",
                 "set `standard_conforming_strings` to `on`, or send such values as parameters",
             )
         } else {

@@ -1,5 +1,6 @@
-//! What passes between a caller and its upstream, without I/O. Each forwarded request leaves its expected answer in a queue. So
-//! the gate knows where a pipeline stands and which statement a name means; an answer that does not fit ends the connection.
+//! The I/O-free state machine between a caller and its upstream. Each forwarded request adds its expected response to a
+//! queue, so the gate knows the position in a pipeline and which statement each name refers to. An unexpected response
+//! ends the connection.
 
 mod answers;
 mod lexing;
@@ -38,13 +39,13 @@ use super::{
 };
 use crate::{Refusal, Statement, record::Call};
 
-/// What the relay needs of a caller's session and its listener.
+/// The operations that the relay needs from a caller's session and its listener.
 pub(super) trait Guard {
-    /// A statement that the listener has already resolved against the catalog.
+    /// Returns the cached analysis of a text, if there is one.
     fn known(&self, text: &str) -> Option<Arc<Statement>>;
     /// A statement whose text can be recorded, but whose tables are not known.
     fn read_without_catalog(&self, text: &str) -> Arc<Statement>;
-    /// Whether a statement was read as closely as the current policies need.
+    /// Whether a statement was analyzed as deeply as the current policies require.
     fn can_judge(&self, statement: &Statement) -> bool;
     /// Evaluates the policies.
     fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal>;
@@ -55,12 +56,12 @@ pub(super) trait Guard {
     fn connection_of(&self, process_id: i32) -> Option<CancelKey>;
 }
 
-/// What the gate does with statements.
+/// How the gate handles statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// `judge: false`.
+    /// With `judge: false`, requests are only counted.
     Counted,
-    /// No policy could refuse this caller's SQL, so all of it passes.
+    /// No policy could refuse this caller's SQL, so all of it is forwarded and recorded.
     Recorded,
     Judged,
 }
@@ -70,13 +71,13 @@ pub(super) enum Mode {
 pub(super) enum Stop {
     /// The next message needs this many bytes of input.
     Starved(usize),
-    /// For answers, or for a statement that is being read.
+    /// Waiting for responses, or for a statement to be analyzed.
     Waiting,
-    /// This text is to be read, and given to [`Relay::has_read`].
+    /// This text must be analyzed, and the result passed to [`Relay::has_read`].
     Read(String),
-    /// Between transactions, as [`Relay::pause`] has asked.
+    /// Paused between transactions, as requested by [`Relay::pause`].
     Paused,
-    /// The caller has said goodbye, and everything is answered.
+    /// The caller sent Terminate, and all responses have arrived.
     Left,
 }
 
@@ -87,20 +88,21 @@ pub(super) enum Pause {
     ToStop,
 }
 
-/// Whether the state of the upstream's session is known without asking.
+/// Whether the state of the upstream session is known without querying it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// Any statement may have changed it unseen.
+    /// Any statement may have changed the state without the gate noticing.
     Used,
     /// Nothing has been sent since a move.
     AsMoved,
-    /// And the upstream has ended it, which the caller need not hear.
+    /// Nothing has been sent since a move, and the upstream then terminated the session. The caller does not need to be
+    /// notified.
     Terminated,
 }
 
 /// A request that has been forwarded.
 struct Run {
-    /// The number of its message in the connection.
+    /// The sequence number of its message on this connection.
     number: u64,
     /// `None` if requests are only counted.
     statement: Option<Arc<Statement>>,
@@ -114,7 +116,7 @@ struct Run {
     bytes: u64,
 }
 
-/// A message whose answer is still to come.
+/// A message that is waiting for its response.
 enum Pending {
     Parse {
         name: Name,
@@ -127,25 +129,25 @@ enum Pending {
         is_own: bool,
     },
     ClosePortal(Name),
-    /// With the statement whose row shape the answer shows for the first time.
+    /// Holds the statement, if this response is the first to show its result columns.
     Describe(Option<Arc<Prepared>>),
     Execute(Run),
     Query(Run),
     Function(Run),
-    /// With the number of its message.
+    /// Holds the message's sequence number.
     Sync(u64),
-    /// The upstream got something that fails, and the caller gets this error in place of its one.
+    /// A failing message was sent in place of a refused one. The caller gets `error` instead of the upstream's error.
     Refused {
         error: Box<SqlError>,
         is_query: bool,
     },
-    /// A message of the gate's, with the setting that it asks for.
+    /// A message that the gate injected, with the name of the setting it queries, if any.
     Own(Option<&'static str>),
     /// The gate's own Describe of a statement that is missing since a move.
     OwnDescribe,
 }
 
-/// What is still to come of a long message.
+/// The remainder of a message that is streamed or discarded.
 #[derive(Default)]
 struct Rest {
     bytes: usize,
@@ -153,7 +155,7 @@ struct Rest {
 }
 
 impl Rest {
-    /// Whether the message is over.
+    /// Forwards or discards the available bytes. Returns whether the message is complete.
     fn pass(&mut self, input: &mut Buffer, output: &mut Buffer) -> bool {
         let count = self.bytes.min(input.len());
         if count > 0 {
@@ -167,12 +169,13 @@ impl Rest {
     }
 }
 
-/// Where the caller's messages stand.
+/// The state of the caller's current batch of messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Batch {
     /// After a Sync or Query.
     Closed,
-    /// Statements have been prepared, described or closed since, but none was bound or run. A Sync would commit nothing.
+    /// Statements have been prepared, described or closed since, but none was bound or run. A Sync would commit
+    /// nothing.
     Preparing,
     Open,
     /// After an error, everything up to the next Sync is dropped.
@@ -182,7 +185,7 @@ enum Batch {
 enum Reading {
     No,
     Asked,
-    /// For the message at the start of the input.
+    /// The result for the message at the start of the input.
     Done(Result<Arc<Statement>, Refusal>),
 }
 
@@ -190,34 +193,35 @@ pub(super) struct Relay<G> {
     pub guard: G,
     pub pause: Pause,
     pub standing: Standing,
-    /// What the caller cancels with.
+    /// The cancel key that the caller was given.
     pub key: CancelKey,
     mode: Mode,
     keeps_literals: bool,
 
     pending: VecDeque<Pending>,
-    /// The number of the last message that expects an answer.
+    /// The number of the last message that expects a response.
     sent: u64,
     batch: Batch,
     request: Rest,
     answer: Rest,
     reading: Reading,
-    /// What the statement of the message at the start of the input would return now, if it is missing since a move.
+    /// If the next input message uses a statement that is missing since a move, the columns that the statement would
+    /// return now.
     current_shape: Option<RowShape>,
-    /// No request is taken until all are answered.
+    /// Whether new requests are held back until all pending ones have their response.
     is_held: bool,
     is_flushed: bool,
     is_copying_in: bool,
     is_in_transaction: bool,
     pub has_left: bool,
-    /// The upstream has told the caller why the connection ends.
+    /// Whether the upstream's fatal error was already forwarded to the caller.
     pub has_failed: bool,
     /// The next request was cancelled while it waited for a move.
     pub is_cancelled: bool,
-    /// To be delivered before the caller gets further answers.
+    /// Signals to deliver before the caller gets further responses.
     pub signals: Vec<Signal>,
 
-    /// Those that the upstream has confirmed.
+    /// The prepared statements that the upstream has confirmed.
     statements: ByName<Arc<Prepared>>,
     statement_bytes: usize,
     portals: ByName<Portal>,
@@ -225,15 +229,15 @@ pub(super) struct Relay<G> {
     pub has_doubtful_names: bool,
     policy: PolicyState,
     parameters: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// ParameterStatus messages that a move has caused. They wait for the next response, because an idle caller takes any byte
-    /// for a notification or for the end of its connection.
+    /// ParameterStatus messages caused by a move. They wait for the next response, because an idle caller interprets
+    /// any byte as a notification or as the end of its connection.
     unreported_parameters: Buffer,
     lexing: Lexing,
     recent: RecentTexts,
     pub custom_settings: CustomSettings,
     sequences: Sequences,
 
-    /// Requests so far, and how many of them are on record as a count.
+    /// The number of requests so far, and how many of them were already recorded as a count.
     pub requests: u64,
     counted: u64,
     unrecorded_rows: u64,
@@ -241,15 +245,15 @@ pub(super) struct Relay<G> {
     sums: CallSums,
 }
 
-/// `currval` and `lastval` cannot be carried to another connection, so none moves between an INSERT and their likely use.
+/// `currval` and `lastval` cannot be transferred, so a connection does not move between an INSERT and their likely use.
 struct Sequences {
-    /// Each INSERT takes one. When none is left, the caller is not expected to ask.
+    /// Decremented by each INSERT. At zero, the caller is not expected to query the id.
     patience: u8,
     is_after_insert: bool,
 }
 
 impl Sequences {
-    /// The first INSERT of a connection shows whether it asks.
+    /// A connection's first INSERT shows whether the caller queries ids.
     const NEW: Self = Self { patience: 2, is_after_insert: false };
     const PATIENCE_AFTER_READ: u8 = 20;
 }
@@ -301,17 +305,17 @@ impl<G: Guard> Relay<G> {
         !self.pending.is_empty()
     }
 
-    /// Whether a message of the gate's can be put between the upstream's.
+    /// Whether the gate can insert its own message between the upstream's messages.
     pub fn is_between_answers(&self) -> bool {
         self.answer.bytes == 0
     }
 
-    /// Between transactions, the caller may be about to ask for the id of its last INSERT.
+    /// Whether the caller is between transactions and may be about to query the id of its last INSERT.
     pub fn awaits_id(&self) -> bool {
         !self.is_in_transaction && self.sequences.is_after_insert && self.sequences.patience > 0
     }
 
-    /// The caller has been silent for too long to ask for the id of its last INSERT.
+    /// Notes that the caller has been idle for so long that it will not query the id of its last INSERT.
     pub fn was_silent(&mut self) {
         self.sequences.is_after_insert = false;
     }

@@ -1,4 +1,5 @@
-//! Holds a connection to the policies of the moment: its requests, its open transaction, and what it has prepared earlier.
+//! Applies the current policies to a connection: to its requests, its open transaction, and its earlier prepared
+//! statements.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -8,24 +9,26 @@ use std::{
 use super::{Guard, Mode, Pending, Relay};
 use crate::{Cause, Refusal, SqlDepth, Statement, postgres::hints::Hints, sql::Lasting};
 
-/// What one [`TransactionHistory`] may keep, and what it counts for an entry beside its text.
+/// The size limit of a [`TransactionHistory`], and the overhead of each entry beyond its text.
 const HISTORY_BYTES: usize = 8 << 20;
 const ENTRY_BYTES: usize = 512;
-/// A statement that is among this many last entries is not added again.
+/// A statement is not added again if it is among this many most recent entries.
 const RECENT_ENTRIES: usize = 8;
 
 #[derive(Default)]
 pub(super) struct PolicyState {
-    /// What has been sent, and is not known to be committed or rolled back.
+    /// Statements that were sent and are not known to be committed or rolled back.
     pub uncommitted: TransactionHistory,
-    /// The number of the last Sync or Query. What follows it may form an implicit transaction.
+    /// The number of the last Sync or Query. Later messages may form an implicit transaction.
     pub last_sync: u64,
-    /// What may have prepared a statement or declared a cursor, as far as it was resolved against the catalog.
+    /// Statements that may have created a prepared statement or a cursor, and were resolved against the catalog.
     lasting: Lasting,
-    /// The rest of that: in full, in case a new policy needs it read again, and as it is judged now.
+    /// The unresolved statements of that kind: first in full, in case a new policy requires analyzing them again, then
+    /// in the form that is currently authorized.
     unresolved: TransactionHistory,
     unresolved_lasting: Lasting,
-    /// Statements that a new policy had read again, by their address. The first of each pair keeps that address taken.
+    /// Statements that were analyzed again for a new policy, keyed by the original's address. Each pair holds the
+    /// original, so that its address is not reused.
     resolved: HashMap<usize, (Arc<Statement>, Arc<Statement>)>,
 }
 
@@ -34,14 +37,14 @@ pub(super) struct PolicyState {
 pub(super) struct TransactionHistory {
     entries: Vec<(Arc<Statement>, u64)>,
     bytes: usize,
-    /// Entries up to this number were dropped for lack of room.
+    /// Entries up to this number were dropped because of the size limit.
     dropped_until: Option<u64>,
 }
 
 impl TransactionHistory {
     fn add(&mut self, statement: &Arc<Statement>, number: u64) {
         let mut recent = self.entries.iter_mut().rev().take(RECENT_ENTRIES);
-        if let Some((_, last)) = recent.find(|(known, _)| Arc::ptr_eq(known, statement)) {
+        if let Some((_, last)) = recent.find(|(entry, _)| Arc::ptr_eq(entry, statement)) {
             *last = number;
             return;
         }
@@ -73,8 +76,8 @@ impl TransactionHistory {
 }
 
 impl<G: Guard> Relay<G> {
-    /// What may still run or be committed, and was read less closely than the policies now need; each with the text to read.
-    /// A statement whose text is no longer known in full is left as it is, and is refused.
+    /// Returns the statements that may still run or be committed and need deeper analysis for the current policies,
+    /// each with its text. A statement whose full text is no longer known is skipped, and will be refused.
     pub fn statements_to_read(&self) -> Vec<(Arc<Statement>, Arc<str>)> {
         let pending = self.pending.iter().filter_map(Pending::prepared);
         let portals = self.portals.iter().map(|(_, portal)| &portal.prepared);
@@ -90,11 +93,11 @@ impl<G: Guard> Relay<G> {
             .collect()
     }
 
-    /// Judges what is running or uncommitted by new rules. It takes each of [`Self::statements_to_read`] with its new reading.
-    /// A refusal ends the connection.
-    pub fn judge_again(&mut self, read: Vec<(Arc<Statement>, Arc<Statement>)>) -> Result<(), Refusal> {
+    /// Authorizes running and uncommitted statements against new rules. `analyzed` pairs each of
+    /// [`Self::statements_to_read`] with its new analysis. A refusal ends the connection.
+    pub fn judge_again(&mut self, analyzed: Vec<(Arc<Statement>, Arc<Statement>)>) -> Result<(), Refusal> {
         self.mode = Mode::Judged;
-        self.policy.resolved = read.into_iter().map(|pair| (Arc::as_ptr(&pair.0).addr(), pair)).collect();
+        self.policy.resolved = analyzed.into_iter().map(|pair| (Arc::as_ptr(&pair.0).addr(), pair)).collect();
         let mut lasting = Lasting::default();
         let mut is_lost = self.has_doubtful_names || self.policy.unresolved.dropped_until.is_some();
         for statement in self.policy.unresolved.after(0).map(|it| self.resolved(it)) {
@@ -113,12 +116,13 @@ impl<G: Guard> Relay<G> {
         Err(Refusal::new(Cause::Ended, message, "connect again"))
     }
 
-    /// No policy applies any more.
+    /// Call this when no policy applies any more.
     pub fn stop_judging(&mut self) {
         self.mode = Mode::Recorded;
     }
 
-    /// Judges the open transaction if a request may commit it, since a policy can depend on the time. `None` stands for Sync.
+    /// Authorizes the open transaction again if the request may commit it, because a policy can depend on the time.
+    /// `None` means Sync.
     pub(super) fn judge_commit(&self, request: Option<(&Statement, &Hints)>) -> Result<(), Refusal> {
         match request {
             _ if !self.is_judged() => Ok(()),
@@ -133,7 +137,7 @@ impl<G: Guard> Relay<G> {
         }
     }
 
-    /// Judges a statement that is about to run as the message `number`, and remembers it.
+    /// Authorizes a statement that is about to run as message `number`, and adds it to the history.
     pub(super) fn admit(
         &mut self,
         statement: &Arc<Statement>,
@@ -164,7 +168,8 @@ impl<G: Guard> Relay<G> {
         )
     }
 
-    /// `EXECUTE` and `FETCH` reach the named statements and portals of the protocol too.
+    /// Authorizes a statement and everything it may run. `EXECUTE` and `FETCH` can also reach the protocol's named
+    /// statements and portals.
     fn judge(&self, statement: &Arc<Statement>) -> Result<(), Refusal> {
         let statement = self.resolved(statement);
         self.guard.judge(statement)?;

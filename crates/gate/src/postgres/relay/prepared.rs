@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// What the gate keeps for one connection. Beyond that it refuses more if a policy applies, and loses track otherwise.
+/// Limits per connection. Beyond them, the gate refuses more if a policy applies, and stops tracking them otherwise.
 const STATEMENTS: usize = 20_000;
 const STATEMENT_BYTES: usize = 64 << 20;
 const PORTALS: usize = 4096;
@@ -24,11 +24,12 @@ const PORTALS: usize = 4096;
 pub struct Prepared {
     /// The body of its Parse; empty if that was too long to keep.
     pub parse: Box<[u8]>,
-    /// What the caller expects it to return, if the gate knows that.
+    /// The result columns that the caller expects, if known.
     pub shape: OnceLock<RowShape>,
-    /// It did not fit the database at a move. The upstream has a placeholder under its name, and each use tries it again.
+    /// The statement did not match the schema during a move. The upstream has a placeholder under its name, and each
+    /// use tries to prepare it again.
     pub is_missing: bool,
-    /// Those under which it was parsed, if its meaning depends on them.
+    /// The settings under which it was parsed, if its meaning depends on them.
     pub(super) text_settings: Option<TextSettings>,
     pub(super) statement: Option<Arc<Statement>>,
     pub(super) hints: Hints,
@@ -83,7 +84,7 @@ impl Prepared {
         self.parse.split(|byte| *byte == 0).nth(1).unwrap_or_default()
     }
 
-    /// Its text, if the upstream has read that as the gate does.
+    /// Returns the text, if the upstream parsed it with the settings that the gate assumes.
     pub(super) fn standard_text(&self) -> Option<&str> {
         let is_standard = !self.parse.is_empty() && self.text_settings.is_none_or(|it| it.is_standard());
         str::from_utf8(self.text()).ok().filter(|_| is_standard)
@@ -100,7 +101,7 @@ impl<G: Guard> Relay<G> {
         self.statements.iter()
     }
 
-    /// Takes the statements that a new upstream has.
+    /// Replaces the tracked statements with those of a new upstream.
     pub fn replace_statements(&mut self, statements: Vec<(Name, Prepared)>) {
         (self.statements, self.statement_bytes) = Default::default();
         for (name, prepared) in statements {
@@ -108,12 +109,12 @@ impl<G: Guard> Relay<G> {
         }
     }
 
-    /// Whether the upstream would read the statement now as it did the first time.
+    /// Whether the upstream would parse the statement now as it did the first time.
     pub fn can_repeat(&self, prepared: &Prepared) -> bool {
         !prepared.parse.is_empty() && prepared.text_settings.is_none_or(|then| self.lexing.has(then))
     }
 
-    /// The same for a `PREPARE`, whose text comes from the upstream.
+    /// Like [`Self::can_repeat`], for a `PREPARE` whose text comes from the upstream.
     pub fn can_repeat_sql(&self, text: &[u8]) -> bool {
         self.lexing.reads_backslashes_as_before(text)
             && (!self.is_judged() || self.lexing.check(text).is_ok())
@@ -155,7 +156,7 @@ impl<G: Guard> Relay<G> {
         Err(Refusal::new(Cause::Limit, "this transaction has more portals than the gate keeps", "close some"))
     }
 
-    /// The statement that the upstream will find under a name.
+    /// Returns the statement that the upstream will find under `name`, preparing it again if it is missing.
     pub(super) fn use_statement(
         &mut self,
         name: &Name,
@@ -168,13 +169,13 @@ impl<G: Guard> Relay<G> {
         }
     }
 
-    /// The portal that the upstream will find under a name.
+    /// Returns the portal that the upstream will find under `name`.
     pub(super) fn use_portal(&self, name: &Name) -> Result<Option<Portal>, UnsentMessage> {
         Ok(self.newest(|pending| pending.portal(name))?.unwrap_or_else(|| self.portals.get(name)).cloned())
     }
 
-    /// Does what PostgreSQL does with a statement whose tables have changed: parses it with its original parameter types, and
-    /// fails if it would return other columns than before.
+    /// Mirrors how PostgreSQL handles a statement whose tables have changed: parses it with its original parameter
+    /// types, and fails if its result columns differ from before.
     fn prepare_again(
         &mut self,
         name: &Name,
@@ -188,7 +189,7 @@ impl<G: Guard> Relay<G> {
         }
         if !resumes_another(missing.text()) {
             let Some(shape) = &self.current_shape else {
-                // Under the gate's own name, so that the placeholder stays if this fails.
+                // Use the gate's own statement name, so that the placeholder stays if this fails.
                 self.parse_own(missing.definition(), output);
                 output.message(b'D', &[b"S", OWN, &[0]]);
                 self.expect(Pending::OwnDescribe, Batch::Preparing);
@@ -212,7 +213,7 @@ impl<G: Guard> Relay<G> {
 
     /// Prepares the gate's own statement. `definition` is the body of a Parse without its name.
     pub(super) fn parse_own(&mut self, definition: &[u8], output: &mut Buffer) {
-        // An error may have left the last one behind.
+        // An error may have left the previous statement open.
         self.close_own(output);
         output.message(b'P', &[OWN, &[0], definition]);
         self.expect(Pending::Own(None), Batch::Preparing);
@@ -223,8 +224,8 @@ impl<G: Guard> Relay<G> {
         self.expect(Pending::Own(None), Batch::Preparing);
     }
 
-    /// The last unanswered message that `find` takes. One of the present batch can be relied on, because its failure would
-    /// skip the rest. For one of an earlier batch the answer has to be waited for.
+    /// Returns the newest pending message that `find` matches. A match in the current batch is reliable, because its
+    /// failure would skip the rest of the batch. A match in an earlier batch has to wait for its response.
     fn newest<'a, T>(&'a self, find: impl Fn(&'a Pending) -> Option<T>) -> Result<Option<T>, UnsentMessage> {
         let mut is_earlier = false;
         for pending in self.pending.iter().rev() {
@@ -246,19 +247,19 @@ impl Pending {
         None
     }
 
-    /// What a portal will be after this message, if it is about that portal.
-    pub(super) fn portal(&self, wanted: &Name) -> Option<Option<&Portal>> {
+    /// Returns the portal's value after this message, or `None` if the message does not affect that portal.
+    pub(super) fn portal(&self, target: &Name) -> Option<Option<&Portal>> {
         if let Self::Bind(name, portal) = self {
-            return (name == wanted).then_some(portal.as_ref());
+            return (name == target).then_some(portal.as_ref());
         }
-        matches!(self, Self::ClosePortal(name) if name == wanted).then_some(None)
+        matches!(self, Self::ClosePortal(name) if name == target).then_some(None)
     }
 
-    /// The same for a statement.
-    fn statement(&self, wanted: &Name) -> Option<Option<&Arc<Prepared>>> {
+    /// Like [`Self::portal`], for a statement.
+    fn statement(&self, target: &Name) -> Option<Option<&Arc<Prepared>>> {
         if let Self::Parse { name, prepared, .. } = self {
-            return (name == wanted).then_some(Some(prepared));
+            return (name == target).then_some(Some(prepared));
         }
-        matches!(self, Self::CloseStatement { name, .. } if name == wanted).then_some(None)
+        matches!(self, Self::CloseStatement { name, .. } if name == target).then_some(None)
     }
 }

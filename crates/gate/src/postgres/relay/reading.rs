@@ -1,4 +1,5 @@
-//! From the text of a Query or Parse to its statement: resolved if a policy applies, and otherwise only as a record needs it.
+//! Turns the text of a Query or Parse into a statement: fully analyzed if a policy applies, otherwise only stripped for
+//! the record.
 
 use std::sync::Arc;
 
@@ -17,17 +18,17 @@ use crate::{
     sql::MAX_TEXT_BYTES,
 };
 
-/// How much of a text is read for a record. That happens on the connection's own thread.
+/// How much of a text is stripped for a record. This work runs on the connection's own thread.
 const RECORDED_BYTES: usize = 256 << 10;
 const RECENT_TEXTS: usize = 16;
 const RECENT_TEXT_BYTES: usize = 1 << 10;
 
-/// The last short texts of a connection. An application repeats them, often with other numbers, and they are then not read again.
+/// Caches a connection's most recent short texts. Applications repeat them, often with different numbers.
 #[derive(Default)]
 pub(super) struct RecentTexts {
     entries: Vec<(Box<[u8]>, Arc<Statement>, Hints)>,
     oldest: usize,
-    /// That of the last text that was looked up.
+    /// The key of the last text that was looked up.
     key: Vec<u8>,
 }
 
@@ -38,7 +39,7 @@ impl RecentTexts {
         Some((Arc::clone(statement), *hints))
     }
 
-    /// Adds the text that was just not found.
+    /// Adds an entry for the text whose lookup just missed.
     fn add(&mut self, statement: &Arc<Statement>, hints: Hints) {
         let entry = (self.key.as_slice().into(), Arc::clone(statement), hints);
         if self.entries.len() < RECENT_TEXTS {
@@ -73,7 +74,7 @@ fn without_numbers(text: &[u8], key: &mut Vec<u8>) {
     key.extend_from_slice(&text[copied..]);
 }
 
-/// A request of which the gate knows no more than `beginning`.
+/// Returns a truncated statement for a request of which only `beginning` is known.
 pub(super) fn unreadable(beginning: &str) -> Arc<Statement> {
     let text = format!("{}…", beginning.trim_end_matches('…')).into();
     Arc::new(Statement { depth: SqlDepth::Stripped, text, ..Statement::default() })
@@ -84,7 +85,8 @@ impl<G: Guard> Relay<G> {
         self.reading = Reading::Done(statement);
     }
 
-    /// Unless `is_whole`, `text` is the beginning of one that is too long to keep.
+    /// Analyzes a text as the mode requires. If `is_whole` is false, `text` is the start of one that is too long to
+    /// buffer.
     pub(super) fn read(
         &mut self,
         text: &[u8],
@@ -101,7 +103,7 @@ impl<G: Guard> Relay<G> {
             Mode::Judged if is_whole => Some(self.read_for_verdict(text, output)?),
             Mode::Judged => {
                 let message =
-                    format!("the gate judges no statement of more than {} MiB", MAX_TEXT_BYTES >> 20);
+                    format!("the gate cannot check a statement of more than {} MiB", MAX_TEXT_BYTES >> 20);
                 let refusal =
                     Refusal::new(Cause::Malformed, message, "send long values as parameters or by COPY");
                 return Err(UnsentMessage::refused(refusal, None, None));
@@ -114,7 +116,7 @@ impl<G: Guard> Relay<G> {
         Ok((statement, hints))
     }
 
-    /// The statement's text ends with `…` unless a later policy can go by it.
+    /// Strips a text for the record. The result ends with `…` if a later policy cannot rely on it.
     fn read_for_record(&self, text: &[u8], is_whole: bool) -> Arc<Statement> {
         let beginning = String::from_utf8_lossy(&text[..text.len().min(RECORDED_BYTES)]);
         let statement = self.guard.read_without_catalog(&beginning);
@@ -155,7 +157,7 @@ impl<G: Guard> Relay<G> {
                 output.own_statement(format!("SHOW {setting}").as_bytes(), &[]);
                 (0..OWN_MESSAGES).for_each(|_| self.expect(Pending::Own(Some(setting)), Batch::Preparing));
             }
-            // Nothing is taken before the answers are here.
+            // No request is processed before the responses arrive, so the flags can be cleared now.
             (self.lexing.is_stale, self.lexing.may_change) = (false, false);
         }
         Err(UnsentMessage::Later)

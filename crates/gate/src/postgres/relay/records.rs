@@ -1,4 +1,4 @@
-//! Puts requests on record.
+//! Records the relayed requests.
 
 use std::{
     sync::Arc,
@@ -11,14 +11,15 @@ use crate::{
     record::{Call, Outcome},
 };
 
-/// Where no policy applies, a connection records [`SINGLE_CALLS`] calls one by one within this time, and sums up the rest.
+/// If no policy applies, a connection records [`SINGLE_CALLS`] calls individually per window, and aggregates the rest.
 pub const SUM_WINDOW: Duration = Duration::from_millis(100);
 const SINGLE_CALLS: u8 = 10;
-/// Statements that have a sum at the same time.
+/// Maximum number of statements that are aggregated at the same time.
 const SUMS: usize = 64;
 const PROTOCOL: &str = "postgres";
 
-/// The successful calls of a busy connection, by statement. One record for each would cost more than relaying them does.
+/// The successful calls of a busy connection, aggregated by statement. One record per call would cost more than
+/// relaying the call.
 #[derive(Default)]
 pub(super) struct CallSums {
     window_began: Option<Instant>,
@@ -34,7 +35,7 @@ struct CallSum {
 }
 
 impl CallSums {
-    /// When the call begins, or `None` if it is to be summed.
+    /// Returns the call's start time, or `None` if it should be aggregated.
     fn begin_call(&mut self) -> Option<Instant> {
         if self.single_calls == SINGLE_CALLS {
             return None;
@@ -47,7 +48,7 @@ impl CallSums {
         Some(now)
     }
 
-    /// Returns whether there was room for it.
+    /// Adds a call to its statement's aggregate. Returns false if there is no room for another statement.
     fn add(&mut self, statement: &Arc<Statement>, rows: u64, bytes: u64) -> bool {
         if let Some(sum) = self.sums.iter_mut().find(|sum| Arc::ptr_eq(&sum.statement, statement)) {
             (sum.count, sum.rows, sum.bytes) = (sum.count + 1, sum.rows + rows, sum.bytes + bytes);
@@ -75,7 +76,7 @@ impl<G: Guard> Relay<G> {
         }
     }
 
-    /// Records as one count the requests of `judge: false`, and the bytes that belong to no request.
+    /// Records one entry for the requests forwarded with `judge: false`, and for bytes that belong to no request.
     pub fn record_count(&mut self, began: Instant) {
         let count = self.requests - std::mem::replace(&mut self.counted, self.requests);
         let count = if self.mode == Mode::Counted { count } else { 0 };
@@ -86,20 +87,20 @@ impl<G: Guard> Relay<G> {
         }
     }
 
-    /// Records what was under way when the connection ended.
-    pub fn record_cut(&mut self, why: &str) {
+    /// Records the requests that were in flight when the connection ended.
+    pub fn record_cut(&mut self, reason: &str) {
         self.record_sums();
         if self.mode == Mode::Counted && self.is_running() {
-            self.guard.record(call(Arc::default(), Outcome::Cut(why.to_owned())));
+            self.guard.record(call(Arc::default(), Outcome::Cut(reason.to_owned())));
         }
         while let Some(pending) = self.pending.pop_front() {
             if let Pending::Execute(run) | Pending::Query(run) | Pending::Function(run) = pending {
-                self.record(run, Outcome::Cut(why.to_owned()));
+                self.record(run, Outcome::Cut(reason.to_owned()));
             }
         }
     }
 
-    /// When a call begins that is to be recorded on its own.
+    /// Returns the start time of a call that is recorded individually.
     pub(super) fn begin_call(&mut self) -> Option<Instant> {
         match self.mode {
             Mode::Counted => None,
@@ -126,7 +127,7 @@ impl<G: Guard> Relay<G> {
     }
 }
 
-/// A request that has ended as it began.
+/// Builds the record of a request that ended immediately.
 pub fn call(what: Arc<str>, outcome: Outcome) -> Call {
     let began = Instant::now();
     Call { began, protocol: PROTOCOL, what, literals: None, outcome, rows: 0, bytes: 0, approved_by: None }

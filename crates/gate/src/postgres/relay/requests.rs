@@ -1,4 +1,4 @@
-//! The caller's messages.
+//! Handles the caller's messages.
 
 use std::{
     fmt::Write as _,
@@ -22,24 +22,26 @@ use crate::{
     sql::MAX_TEXT_BYTES,
 };
 
-/// How much is looked at of a message that is no Query or Parse, or of one that is longer than [`MAX_TEXT_BYTES`].
+/// How much is inspected of a message other than Query or Parse, or of one longer than [`MAX_TEXT_BYTES`].
 const START_BYTES: usize = 4 << 10;
-/// Messages that may wait for their answers.
+/// Maximum number of messages that wait for a response.
 const PIPELINE: usize = 1024;
-/// A longer Parse is answered before the next message is taken, so that a pipeline of long texts is not kept whole.
+/// After a longer Parse, the next message waits for the response, so that a pipeline of long texts is not held in
+/// memory.
 const PIPELINED_PARSE_BYTES: usize = 64 << 10;
-/// Of a text with its literals, in a record.
+/// Maximum recorded length of a text with its literals.
 const LITERAL_BYTES: usize = 16 << 10;
-/// As a query it is a syntax error, and no portal has this name. The upstream's log shows it.
+/// Sent in place of a refused message. As a query it is a syntax error, and no portal has this name. It appears in the
+/// upstream's log.
 const REFUSED: &[u8] = b"refused by revolve gate\0";
 
 /// Why a message is not forwarded.
 pub(super) enum UnsentMessage {
     Dropped,
-    /// It is looked at again when everything before it is answered.
+    /// The message is processed again once all earlier ones have their response.
     Later,
     Unread(String),
-    /// It fails with this error, and the connection goes on.
+    /// The message fails with this error, and the connection stays open.
     Refused(Box<(SqlError, Call)>),
     /// The connection ends, which rolls its transaction back.
     Cut(Box<SqlError>),
@@ -51,7 +53,7 @@ impl UnsentMessage {
         Self::Refused(Box::new((SqlError { is_fatal: false, ..refusal.into() }, call)))
     }
 
-    /// An error that the gate gives in place of PostgreSQL.
+    /// Fails the message with an error that the gate raises on behalf of PostgreSQL.
     pub fn failed(error: SqlError, statement: Option<&Arc<Statement>>) -> Self {
         let call = call(text_of(statement), Outcome::Failed(error.code.clone()));
         Self::Refused(Box::new((error, call)))
@@ -65,7 +67,7 @@ impl From<Violation> for UnsentMessage {
 }
 
 impl<G: Guard> Relay<G> {
-    /// Takes as many messages from `input` as can be taken now. An error ends the connection.
+    /// Relays as many caller messages from `input` as possible. An error ends the connection.
     pub fn requests(&mut self, input: &mut Buffer, output: &mut Buffer) -> Result<Stop, SqlError> {
         loop {
             if !self.request.pass(input, output) {
@@ -126,7 +128,7 @@ impl<G: Guard> Relay<G> {
         match self.batch {
             _ if self.pause == Pause::No => None,
             Batch::Closed if self.is_running() => Some(Stop::Waiting),
-            // The gate's own look at a statement holds only as long as its locks do.
+            // The result of the gate's own Describe is only valid while its locks are held.
             _ if self.why_busy().is_some() || self.current_shape.is_some() => None,
             Batch::Closed | Batch::Preparing | Batch::Open | Batch::Failed => {
                 (self.pause == Pause::ToStop || !self.awaits_id()).then_some(Stop::Paused)
@@ -155,7 +157,7 @@ impl<G: Guard> Relay<G> {
                 self.expect(Pending::Sync(self.sent + 1), Batch::Closed);
                 Ok(())
             }
-            // What a failed COPY has left.
+            // Leftovers of a failed COPY.
             b'd' | b'c' | b'f' => Err(UnsentMessage::Dropped),
             b'H' if body.0.is_empty() => {
                 self.is_flushed = true;
@@ -174,7 +176,7 @@ impl<G: Guard> Relay<G> {
             b'D' => self.describe(body, output),
             b'C' => self.close(body),
             b'F' => self.function_call(body),
-            _ => Err(Violation("the caller sent a message that the protocol does not have").into()),
+            _ => Err(Violation("the caller sent an unknown message type").into()),
         }
     }
 
@@ -186,13 +188,14 @@ impl<G: Guard> Relay<G> {
                 self.is_flushed = self.batch == Batch::Closed;
                 Ok(())
             }
-            // The server ignores them too, unless the COPY has failed by then; the gate could not tell which.
+            // The server also ignores Sync and Flush here, unless the COPY has already failed. The gate could not tell
+            // which happened.
             b'S' | b'H' => Err(UnsentMessage::Dropped),
             b'X' => {
                 self.has_left = true;
                 Err(UnsentMessage::Dropped)
             }
-            _ => Err(Violation("the caller sent another message than data during a COPY").into()),
+            _ => Err(Violation("the caller sent an unexpected message during a COPY").into()),
         }
     }
 
@@ -316,7 +319,7 @@ impl<G: Guard> Relay<G> {
     fn function_call(&mut self, mut body: Fields<'_>) -> Result<(), UnsentMessage> {
         if self.is_judged() {
             let message =
-                "a policy applies to this caller's SQL, and cannot judge a call by the fast-path interface";
+                "a policy applies to this caller's SQL, and cannot be checked for a fast-path function call";
             let remedy =
                 "call the function by SELECT, such as `lo_get` or `lo_from_bytea` for a large object";
             return Err(UnsentMessage::refused(Refusal::new(Cause::Forbidden, message, remedy), None, None));
@@ -326,7 +329,7 @@ impl<G: Guard> Relay<G> {
         Ok(())
     }
 
-    /// The signal that the gate delivers for a call, if that is about one of its connections.
+    /// Returns the signal to deliver if the call targets one of the gate's connections.
     fn signal(&self, call: &SignalCall<'_>, parameter: Option<i32>) -> Option<Signal> {
         let connection = match call.process {
             ProcessArgument::Id(process_id) => self.guard.connection_of(process_id)?,
@@ -341,7 +344,7 @@ impl<G: Guard> Relay<G> {
         self.start(statement, &Hints::default(), None, None)
     }
 
-    /// Admits the request that is the next message to the upstream.
+    /// Counts and authorizes the request that will be the next message to the upstream.
     fn start(
         &mut self,
         statement: Option<Arc<Statement>>,
@@ -381,7 +384,8 @@ impl<G: Guard> Relay<G> {
         Ok(Run { number, statement, began, literals, subject, signal, failure: None, rows: 0, bytes: 0 })
     }
 
-    /// A driver takes a failed commit for the end of its transaction, so the connection is cut rather than the message refused.
+    /// Cuts the connection if the commit is refused, because a driver treats a failed commit as the end of its
+    /// transaction.
     fn check_commit(&self, request: Option<(&Statement, &Hints)>) -> Result<(), UnsentMessage> {
         self.judge_commit(request).map_err(|refusal| self.cut(refusal.into(), request.map(|(it, _)| it)))
     }
@@ -392,27 +396,28 @@ impl<G: Guard> Relay<G> {
         UnsentMessage::Cut(Box::new(error))
     }
 
-    /// SQL may have created a statement or portal of this name. Under a policy the gate would not know what it runs.
+    /// Allows an untracked statement or portal, which SQL may have created, unless a policy applies. The gate would not
+    /// know what it runs.
     fn allow_unknown(&self, kind: &str, name: &Name) -> Result<(), UnsentMessage> {
         if !self.is_judged() {
             return Ok(());
         }
         let message = format!("{kind} \"{}\" does not exist", name.as_bytes().escape_ascii());
-        let remedy = "the gate knows only those that were made by the extended protocol";
+        let remedy = "the gate knows only those that were created with the extended protocol";
         Err(UnsentMessage::refused(Refusal::new(Cause::Malformed, message, remedy), None, None))
     }
 
     fn name(&mut self, fields: &mut Fields<'_>) -> Result<Name, Violation> {
         let name = fields.text()?;
         if name == OWN {
-            return Err(Violation("the name `revolve gate` is the gate's own"));
+            return Err(Violation("the name `revolve gate` is reserved"));
         }
-        // The server converts names, so that two may become one.
+        // The server converts names to its own encoding, so two different names may become equal.
         self.has_doubtful_names |= !name.is_ascii();
         Ok(Name::new(name))
     }
 
-    /// Makes the upstream fail in place of a refused message, so that the transaction ends as after any error.
+    /// Sends a failing message in place of a refused one, so that the transaction is aborted as after any other error.
     fn refuse(&mut self, tag: u8, body: &[u8], error: SqlError, output: &mut Buffer) {
         let error = Box::new(error);
         if matches!(tag, b'Q' | b'F') {
@@ -423,14 +428,15 @@ impl<G: Guard> Relay<G> {
             output.message(b'C', &[b"S\0"]);
             self.expect(Pending::CloseStatement { name: Name::UNNAMED, is_own: true }, Batch::Open);
         }
-        // The caller may have made a portal of that name.
+        // The caller may have created a portal with that name.
         output.message(b'C', &[b"P", REFUSED]);
         self.expect(Pending::Own(None), Batch::Open);
         output.message(b'D', &[b"P", REFUSED]);
         self.expect(Pending::Refused { error, is_query: false }, Batch::Failed);
     }
 
-    /// `batch` is where the message leaves a batch in which nothing has run yet.
+    /// Queues the expected response to a message. `batch` is the new batch state, except that an open batch never goes
+    /// back to preparing.
     pub(super) fn expect(&mut self, pending: Pending, batch: Batch) {
         self.lexing.is_stale = true;
         self.standing = Standing::Used;
@@ -446,7 +452,7 @@ impl<G: Guard> Relay<G> {
     }
 }
 
-/// The text at the start of `fields`, or as much of it as is there.
+/// Returns the string at the start of `fields`. For a truncated message, returns the part that is available.
 fn text(mut fields: Fields<'_>, is_whole: bool) -> Result<&[u8], Violation> {
     let all = fields.0;
     fields.text().or_else(|short| if is_whole { Err(short) } else { Ok(all) })
@@ -464,7 +470,7 @@ fn with_parameters(prepared: &Prepared, bind: Fields<'_>) -> String {
     let mut text = literals(prepared.text());
     for (number, value) in (1..).zip(bind.parameters()) {
         let value = value.map_or_else(|| "NULL".to_owned(), |value| format!("'{}'", value.escape_ascii()));
-        write!(text, "\n-- ${number} = {value}").expect("a string takes any text");
+        write!(text, "\n-- ${number} = {value}").expect("writing to a String cannot fail");
     }
     text
 }

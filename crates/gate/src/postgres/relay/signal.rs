@@ -1,6 +1,6 @@
-//! `SELECT pg_cancel_backend(…)` and `SELECT pg_terminate_backend(…)` for a connection of the gate. The upstream cannot serve them:
-//! a process id changes with a move, and one of two alternating users may not signal the other. So the upstream gets a statement
-//! that only returns true, and the gate delivers the signal.
+//! Emulates `SELECT pg_cancel_backend(…)` and `SELECT pg_terminate_backend(…)` for connections through the gate. The
+//! upstream cannot handle them: a process id changes with each move, and one of two alternating users may not signal
+//! the other. So the upstream gets a statement that only returns true, and the gate delivers the signal.
 
 use crate::postgres::{
     hints::tokens,
@@ -9,7 +9,7 @@ use crate::postgres::{
 
 use super::ADMIN_SHUTDOWN;
 
-/// A call has no more than this many.
+/// Maximum number of tokens in a recognized call.
 const TOKENS: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Signal {
     pub connection: CancelKey,
 }
 
-/// A text that is nothing but such a call.
+/// A text that consists of a single such call.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SignalCall<'a> {
     pub kind: SignalKind,
@@ -83,13 +83,14 @@ impl<'a> SignalCall<'a> {
         Some(Self { kind, process, column })
     }
 
-    /// The text with the same result and no effect.
+    /// Returns a statement with the same result and no side effect.
     pub fn substitute(&self) -> Vec<u8> {
         [b"SELECT true AS ", self.column].concat()
     }
 }
 
-/// The only parameter of a Bind as a number, and the Bind's result formats. `bind` begins behind its two names.
+/// Returns a Bind's only parameter as a number, and its result formats. `bind` starts after the portal and statement
+/// names.
 pub(super) fn bound_process_id(mut bind: Fields<'_>) -> Option<(Option<i32>, &[u8])> {
     let formats = bind.count().ok()?;
     let is_binary = bind.bytes(2 * formats).ok()? == [0, 1];
@@ -105,7 +106,7 @@ pub(super) fn bound_process_id(mut bind: Fields<'_>) -> Option<(Option<i32>, &[u
     Some((process_id, bind.0))
 }
 
-/// What PostgreSQL ends a terminated session with.
+/// Returns the error with which PostgreSQL ends a terminated session.
 pub fn terminated() -> SqlError {
     SqlError::fatal(ADMIN_SHUTDOWN, "terminating connection due to administrator command", "")
 }

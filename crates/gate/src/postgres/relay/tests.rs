@@ -4,7 +4,7 @@ use crate::postgres::wire::{self, HEADER_BYTES};
 
 const RUN: &str = "B||||||||, E|||||";
 
-/// A relay whose two peers the test plays. Each step gives the tags of what has come out at the other end.
+/// A relay whose two peers are simulated. Each step returns the tags of the messages that reach the other side.
 struct Play {
     relay: Relay<Forbidding>,
     requests: Buffer,
@@ -14,9 +14,9 @@ struct Play {
 impl Play {
     fn new(mode: Mode) -> Self {
         let relay = Relay::new(Forbidding::new("secret"), mode, false);
-        let mut play = Self { relay, requests: Buffer::default(), stop: Stop::Waiting };
-        play.upstream("Sclient_encoding|UTF8|, Sserver_encoding|UTF8|, Sstandard_conforming_strings|on|");
-        play
+        let mut peers = Self { relay, requests: Buffer::default(), stop: Stop::Waiting };
+        peers.upstream("Sclient_encoding|UTF8|, Sserver_encoding|UTF8|, Sstandard_conforming_strings|on|");
+        peers
     }
 
     fn caller(&mut self, text: &str) -> String {
@@ -27,13 +27,13 @@ impl Play {
     }
 
     fn upstream(&mut self, text: &str) -> String {
-        let [mut answers, mut received] = <[Buffer; 2]>::default();
-        answers.put(&messages(text));
-        self.relay.answers(&mut answers, &mut received).unwrap();
+        let [mut responses, mut received] = <[Buffer; 2]>::default();
+        responses.put(&messages(text));
+        self.relay.answers(&mut responses, &mut received).unwrap();
         tags(received)
     }
 
-    /// The error that ends the connection. Nothing may have reached the upstream.
+    /// Returns the error that ends the connection, and asserts that nothing reached the upstream.
     fn cut_by(&mut self, text: &str) -> SqlError {
         let mut sent = Buffer::default();
         self.requests.put(&messages(text));
@@ -53,7 +53,8 @@ impl Play {
     }
 }
 
-/// An error has its code behind it, and the gate's own query is a `!`.
+/// Returns the message tags. An error is followed by its code, and the query that replaces a refused one is shown as
+/// `!`.
 fn tags(mut buffer: Buffer) -> String {
     let mut tags = String::new();
     while let Some((tag, length)) = wire::header(buffer.bytes()).unwrap() {
@@ -68,140 +69,143 @@ fn tags(mut buffer: Buffer) -> String {
 }
 
 #[test]
-fn a_refusal_stands_in_its_place_in_a_pipeline_and_fails_the_batch_upstream() {
-    let mut play = Play::new(Mode::Judged);
-    assert_eq!(play.caller(&format!("P|a|||, {RUN}, P|secret|||, {RUN}, P|b|||, {RUN}, S, Qc|")), "PBECCDSQ");
-    assert_eq!(play.upstream("1, 2, CINSERT 0 1|, 3, 3, EC34000||, ZI, CSET|, ZI"), "12CE42501ZCZ");
-    assert_eq!(play.outcomes(), ["secret Refused(\"forbidden\")", "a Done", "c Done"]);
+fn a_refusal_keeps_its_position_in_a_pipeline_and_fails_the_batch_upstream() {
+    let mut peers = Play::new(Mode::Judged);
+    assert_eq!(
+        peers.caller(&format!("P|a|||, {RUN}, P|secret|||, {RUN}, P|b|||, {RUN}, S, Qc|")),
+        "PBECCDSQ"
+    );
+    assert_eq!(peers.upstream("1, 2, CINSERT 0 1|, 3, 3, EC34000||, ZI, CSET|, ZI"), "12CE42501ZCZ");
+    assert_eq!(peers.outcomes(), ["secret Refused(\"forbidden\")", "a Done", "c Done"]);
 }
 
 #[test]
 fn an_earlier_error_of_the_batch_is_the_one_that_the_caller_gets() {
-    let mut play = Play::new(Mode::Judged);
-    assert_eq!(play.caller(&format!("P|a|||, {RUN}, Qsecret|, S")), "PBE!S");
-    assert_eq!(play.upstream("1, 2, EC22012||, ZI"), "12E22012Z");
-    assert!(!play.relay.is_running());
+    let mut peers = Play::new(Mode::Judged);
+    assert_eq!(peers.caller(&format!("P|a|||, {RUN}, Qsecret|, S")), "PBE!S");
+    assert_eq!(peers.upstream("1, 2, EC22012||, ZI"), "12E22012Z");
+    assert!(!peers.relay.is_running());
 }
 
 #[test]
 fn a_statement_that_failed_to_replace_another_does_not_stand_in_for_it() {
-    let mut play = Play::new(Mode::Judged);
-    play.caller("Ps|old|||, S");
-    play.upstream("1, ZI");
-    play.relay.guard.word = "old";
-    assert_eq!(play.caller("Ps|new|||, S, B|s|||||||, E|||||, S"), "PS");
-    play.upstream("EC42P05||, ZI");
-    assert_eq!(play.caller(""), "BCDS");
-    assert_eq!(play.upstream("2, 3, EC34000||, ZI"), "2E42501Z");
+    let mut peers = Play::new(Mode::Judged);
+    peers.caller("Ps|old|||, S");
+    peers.upstream("1, ZI");
+    peers.relay.guard.word = "old";
+    assert_eq!(peers.caller("Ps|new|||, S, B|s|||||||, E|||||, S"), "PS");
+    peers.upstream("EC42P05||, ZI");
+    assert_eq!(peers.caller(""), "BCDS");
+    assert_eq!(peers.upstream("2, 3, EC34000||, ZI"), "2E42501Z");
 }
 
 #[test]
 fn an_idle_caller_gets_the_parameters_of_a_move_with_its_next_response() {
-    let mut play = Play::new(Mode::Recorded);
+    let mut peers = Play::new(Mode::Recorded);
     for user in ["app_a", "app_b"] {
-        let [mut said, mut received] = <[Buffer; 2]>::default();
-        said.put(&messages(&format!("Sclient_encoding|UTF8|, Ssession_authorization|{user}|")));
-        play.relay.moved(&mut said, &mut received).unwrap();
+        let [mut startup, mut received] = <[Buffer; 2]>::default();
+        startup.put(&messages(&format!("Sclient_encoding|UTF8|, Ssession_authorization|{user}|")));
+        peers.relay.moved(&mut startup, &mut received).unwrap();
         assert_eq!(tags(received), "");
     }
-    play.caller("Qa|");
-    assert_eq!(play.upstream("CSET|, ZI"), "CSSZ");
-    play.caller("Qa|");
-    assert_eq!(play.upstream("CSET|, ZI"), "CZ");
+    peers.caller("Qa|");
+    assert_eq!(peers.upstream("CSET|, ZI"), "CSSZ");
+    peers.caller("Qa|");
+    assert_eq!(peers.upstream("CSET|, ZI"), "CZ");
 }
 
 #[test]
-fn new_rules_are_held_against_what_runs() {
-    let mut play = Play::new(Mode::Judged);
-    play.caller("Qlong|");
-    assert_eq!(play.apply_rules(), Ok(()));
-    play.relay.guard.word = "long";
-    assert!(play.apply_rules().is_err());
-    play.relay.record_cut("why");
-    assert_eq!(play.outcomes(), ["long Cut(\"why\")"]);
+fn new_rules_apply_to_running_statements() {
+    let mut peers = Play::new(Mode::Judged);
+    peers.caller("Qlong|");
+    assert_eq!(peers.apply_rules(), Ok(()));
+    peers.relay.guard.word = "long";
+    assert!(peers.apply_rules().is_err());
+    peers.relay.record_cut("why");
+    assert_eq!(peers.outcomes(), ["long Cut(\"why\")"]);
 }
 
 #[test]
-fn a_backslash_waits_until_the_upstream_has_said_how_it_reads_one() {
+fn a_backslash_waits_until_the_upstream_reports_its_string_settings() {
     let show =
         |value: &str| format!("3, 1, 2, D|\x01|||{}{value}, CSHOW|, 3, 3", char::from(value.len() as u8));
     for (strings, then) in [("on", "PS"), ("off", "CCDS")] {
-        let mut play = Play::new(Mode::Judged);
-        assert_eq!(play.caller(&format!(r"P|a|||, {RUN}, P|'\'|||, S")), "PBECPBECCCPBECCH");
-        assert_eq!(play.upstream(&format!("1, 2, CSET|, {}, {}", show("UTF8"), show(strings))), "12C");
-        assert_eq!(play.caller(""), then);
+        let mut peers = Play::new(Mode::Judged);
+        assert_eq!(peers.caller(&format!(r"P|a|||, {RUN}, P|'\'|||, S")), "PBECPBECCCPBECCH");
+        assert_eq!(peers.upstream(&format!("1, 2, CSET|, {}, {}", show("UTF8"), show(strings))), "12C");
+        assert_eq!(peers.caller(""), then);
     }
-    let mut play = Play::new(Mode::Judged);
-    assert_eq!(play.caller("Qa|, Qé|, Qb|"), "Q");
-    play.upstream("CSET|, Sclient_encoding|SJIS|, ZI");
-    assert_eq!(play.caller(""), "!Q");
+    let mut peers = Play::new(Mode::Judged);
+    assert_eq!(peers.caller("Qa|, Qé|, Qb|"), "Q");
+    peers.upstream("CSET|, Sclient_encoding|SJIS|, ZI");
+    assert_eq!(peers.caller(""), "!Q");
 }
 
 #[test]
-fn a_question_that_an_error_has_skipped_counts_as_no_answer() {
-    let mut play = Play::new(Mode::Judged);
-    play.caller(&format!(r"P|a|||, {RUN}, P|'\'|||, S, Q'\'|"));
-    play.upstream("1, 2, EC22012||");
-    assert_eq!(play.caller(""), "S");
-    play.upstream("Sstandard_conforming_strings|off|, ZI");
-    assert_eq!(play.caller(""), "!");
+fn a_show_skipped_by_an_error_leaves_the_settings_unknown() {
+    let mut peers = Play::new(Mode::Judged);
+    peers.caller(&format!(r"P|a|||, {RUN}, P|'\'|||, S, Q'\'|"));
+    peers.upstream("1, 2, EC22012||");
+    assert_eq!(peers.caller(""), "S");
+    peers.upstream("Sstandard_conforming_strings|off|, ZI");
+    assert_eq!(peers.caller(""), "!");
 }
 
 #[test]
 fn the_sync_that_a_copy_ignores_is_not_waited_for() {
     for mode in [Mode::Judged, Mode::Recorded, Mode::Counted] {
-        let mut play = Play::new(mode);
-        assert_eq!(play.caller(&format!("P|copy t from stdin|||, {RUN}, S")), "PBEH");
-        assert_eq!(play.upstream("1, 2, G|||"), "12G");
-        assert_eq!(play.caller("dx, c, S"), "dcH");
-        play.upstream("CCOPY 1|");
-        assert_eq!(play.caller(""), "S");
-        play.upstream("ZI");
-        assert!(!play.relay.is_running());
+        let mut peers = Play::new(mode);
+        assert_eq!(peers.caller(&format!("P|copy t from stdin|||, {RUN}, S")), "PBEH");
+        assert_eq!(peers.upstream("1, 2, G|||"), "12G");
+        assert_eq!(peers.caller("dx, c, S"), "dcH");
+        peers.upstream("CCOPY 1|");
+        assert_eq!(peers.caller(""), "S");
+        peers.upstream("ZI");
+        assert!(!peers.relay.is_running());
     }
 }
 
 #[test]
 fn a_pause_comes_between_transactions_also_of_a_caller_that_never_waits() {
-    let mut play = Play::new(Mode::Recorded);
-    play.caller("Qbegin|");
-    play.relay.pause = Pause::ToMove;
-    assert_eq!(play.caller("Qcommit|, Qinsert|"), "");
-    play.upstream("CBEGIN|, ZT");
-    assert_eq!(play.caller(""), "Q");
-    play.upstream("CCOMMIT|, ZI");
-    assert_eq!((play.caller("").as_str(), &play.stop), ("", &Stop::Paused));
+    let mut peers = Play::new(Mode::Recorded);
+    peers.caller("Qbegin|");
+    peers.relay.pause = Pause::ToMove;
+    assert_eq!(peers.caller("Qcommit|, Qinsert|"), "");
+    peers.upstream("CBEGIN|, ZT");
+    assert_eq!(peers.caller(""), "Q");
+    peers.upstream("CCOMMIT|, ZI");
+    assert_eq!((peers.caller("").as_str(), &peers.stop), ("", &Stop::Paused));
 }
 
 #[test]
-fn no_move_comes_between_an_insert_and_the_question_for_its_id() {
-    let mut play = Play::new(Mode::Recorded);
-    play.caller("Qinsert|");
-    play.upstream("CINSERT 0 1|, ZI");
-    play.relay.pause = Pause::ToMove;
-    assert_eq!(play.caller("Qdeallocate s|"), "Q");
-    play.upstream("CDEALLOCATE|, ZI");
-    assert_eq!(play.caller("Qselect lastval()|"), "Q");
-    play.upstream("CSELECT 1|, ZI");
-    assert_eq!((play.caller("").as_str(), &play.stop), ("", &Stop::Paused));
+fn no_move_comes_between_an_insert_and_the_query_for_its_id() {
+    let mut peers = Play::new(Mode::Recorded);
+    peers.caller("Qinsert|");
+    peers.upstream("CINSERT 0 1|, ZI");
+    peers.relay.pause = Pause::ToMove;
+    assert_eq!(peers.caller("Qdeallocate s|"), "Q");
+    peers.upstream("CDEALLOCATE|, ZI");
+    assert_eq!(peers.caller("Qselect lastval()|"), "Q");
+    peers.upstream("CSELECT 1|, ZI");
+    assert_eq!((peers.caller("").as_str(), &peers.stop), ("", &Stop::Paused));
 }
 
 #[test]
 fn the_end_of_a_session_is_hidden_only_while_its_state_is_known() {
     for (request, end) in [("", None), ("Qa|", Some(ADMIN_SHUTDOWN))] {
-        let mut play = Play::new(Mode::Recorded);
-        play.relay.standing = Standing::AsMoved;
-        play.caller(request);
-        let [mut answers, mut received] = <[Buffer; 2]>::default();
-        answers.put(&messages("EVFATAL|C57P01||"));
-        let error = play.relay.answers(&mut answers, &mut received).err();
+        let mut peers = Play::new(Mode::Recorded);
+        peers.relay.standing = Standing::AsMoved;
+        peers.caller(request);
+        let [mut responses, mut received] = <[Buffer; 2]>::default();
+        responses.put(&messages("EVFATAL|C57P01||"));
+        let error = peers.relay.answers(&mut responses, &mut received).err();
         assert_eq!(error.map(|error| error.code).as_deref(), end);
         assert!(received.is_empty());
     }
 }
 
 #[test]
-fn what_cannot_be_judged_passes_only_where_nothing_is() {
+fn uncheckable_requests_are_forwarded_only_without_a_policy() {
     let text = format!("F||||, Q{}|", "x".repeat(crate::sql::MAX_TEXT_BYTES));
     assert_eq!(Play::new(Mode::Judged).caller(&text), "!!");
     assert_eq!(Play::new(Mode::Recorded).caller(&text), "FQ");
@@ -209,10 +213,13 @@ fn what_cannot_be_judged_passes_only_where_nothing_is() {
 }
 
 #[test]
-fn an_answer_to_nothing_ends_the_connection() {
-    let [mut answers, mut received] = <[Buffer; 2]>::default();
-    answers.put(&messages("D||"));
-    assert_eq!(Play::new(Mode::Judged).relay.answers(&mut answers, &mut received).unwrap_err().code, "08P01");
+fn an_unexpected_response_ends_the_connection() {
+    let [mut responses, mut received] = <[Buffer; 2]>::default();
+    responses.put(&messages("D||"));
+    assert_eq!(
+        Play::new(Mode::Judged).relay.answers(&mut responses, &mut received).unwrap_err().code,
+        "08P01"
+    );
     assert!(received.is_empty());
 }
 
@@ -224,10 +231,10 @@ fn a_portal_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
         ("execute declaring", "CDS"),
         ("declare other cursor", "ES"),
     ] {
-        let mut play = Play::new(Mode::Judged);
-        assert_eq!(play.caller(&format!("P|a|||, Bp||||||||, Q{text}|, Ep|||||, S")), "PBQ");
-        play.upstream("1, 2, CDECLARE CURSOR|, ZT");
-        assert_eq!(play.caller(""), then, "{text}");
+        let mut peers = Play::new(Mode::Judged);
+        assert_eq!(peers.caller(&format!("P|a|||, Bp||||||||, Q{text}|, Ep|||||, S")), "PBQ");
+        peers.upstream("1, 2, CDECLARE CURSOR|, ZT");
+        assert_eq!(peers.caller(""), then, "{text}");
     }
 }
 
@@ -238,170 +245,170 @@ fn a_statement_whose_name_sql_has_taken_is_not_run_as_the_old_one() {
         ("prepare s as b", "CPREPARE|", "CDS"),
         ("select 1; prepare other as b", "CSELECT 1|, CPREPARE|", "BES"),
     ] {
-        let mut play = Play::new(Mode::Judged);
-        assert_eq!(play.caller(&format!("Ps|a|||, Q{text}|, B|s|||||||, E|||||, S")), "PQ");
-        play.upstream(&format!("1, {tags}, ZI"));
-        assert_eq!(play.caller(""), then, "{text}");
+        let mut peers = Play::new(Mode::Judged);
+        assert_eq!(peers.caller(&format!("Ps|a|||, Q{text}|, B|s|||||||, E|||||, S")), "PQ");
+        peers.upstream(&format!("1, {tags}, ZI"));
+        assert_eq!(peers.caller(""), then, "{text}");
     }
 }
 
 #[test]
 fn a_cursor_is_declared_and_described_by_the_extended_protocol() {
-    let mut play = Play::new(Mode::Judged);
-    assert_eq!(play.caller(&format!("P|declare c cursor|||, {RUN}, S, DPc|, S, Qfetch c|")), "PBEH");
-    play.upstream("1, 2, CDECLARE CURSOR|");
-    assert_eq!(play.caller(""), "SDSQ");
-    assert_eq!(play.upstream("ZT, T||, ZT, T||, CFETCH 0|, ZT"), "ZTZTCZ");
+    let mut peers = Play::new(Mode::Judged);
+    assert_eq!(peers.caller(&format!("P|declare c cursor|||, {RUN}, S, DPc|, S, Qfetch c|")), "PBEH");
+    peers.upstream("1, 2, CDECLARE CURSOR|");
+    assert_eq!(peers.caller(""), "SDSQ");
+    assert_eq!(peers.upstream("ZT, T||, ZT, T||, CFETCH 0|, ZT"), "ZTZTCZ");
 }
 
 #[test]
-fn a_caller_that_no_longer_asks_for_ids_moves() {
-    let mut play = Play::new(Mode::Recorded);
-    play.caller("Qselect lastval()|, Qinsert|");
-    play.upstream("CSELECT 1|, ZI, CINSERT 0 1|, ZI");
-    play.relay.pause = Pause::ToMove;
+fn a_caller_that_no_longer_queries_ids_moves() {
+    let mut peers = Play::new(Mode::Recorded);
+    peers.caller("Qselect lastval()|, Qinsert|");
+    peers.upstream("CSELECT 1|, ZI, CINSERT 0 1|, ZI");
+    peers.relay.pause = Pause::ToMove;
     for _ in 1..Sequences::PATIENCE_AFTER_READ {
-        assert_eq!(play.caller("Qinsert|"), "Q");
-        play.upstream("CINSERT 0 1|, ZI");
+        assert_eq!(peers.caller("Qinsert|"), "Q");
+        peers.upstream("CINSERT 0 1|, ZI");
     }
-    assert_eq!((play.caller("Qinsert|").as_str(), &play.stop), ("", &Stop::Paused));
+    assert_eq!((peers.caller("Qinsert|").as_str(), &peers.stop), ("", &Stop::Paused));
 }
 
 #[test]
-fn new_rules_are_held_against_an_open_transaction_and_not_against_a_finished_one() {
+fn new_rules_apply_to_an_open_transaction_but_not_to_a_finished_one() {
     for mode in [Mode::Judged, Mode::Recorded] {
-        for (requests, answers, is_cut) in [
+        for (requests, responses, is_cut) in [
             ("Qbegin|, Qdelete|, Qother|".to_owned(), "ZT, ZT, ZT", true),
             (format!("P|delete|||, {RUN}, H"), "1, 2, CDELETE 1|", true),
             (format!("P|delete|||, {RUN}, S"), "1, 2, CDELETE 1|, ZI", false),
             ("Qbegin|, Qdelete|, Qcommit and chain|".to_owned(), "ZT, ZT, CCOMMIT|, ZT", false),
             ("Qdelete|, Qbegin|".to_owned(), "ZI", false),
         ] {
-            let mut play = Play::new(mode);
-            play.caller(&requests);
-            play.upstream(answers);
-            play.relay.guard.word = "delete";
-            assert_eq!(play.apply_rules().is_err(), is_cut, "{requests}");
+            let mut peers = Play::new(mode);
+            peers.caller(&requests);
+            peers.upstream(responses);
+            peers.relay.guard.word = "delete";
+            assert_eq!(peers.apply_rules().is_err(), is_cut, "{requests}");
         }
     }
 }
 
 #[test]
-fn a_transaction_is_judged_again_before_anything_that_commits_it() {
-    for (requests, answers, commit) in [
+fn a_transaction_is_authorized_again_before_anything_that_commits_it() {
+    for (requests, responses, commit) in [
         ("Qbegin|, Qdelete|".to_owned(), "ZT, ZT", "Qcommit|"),
         ("Qbegin|, Qdelete|".to_owned(), "ZT, ZT", "Qprepare transaction|"),
         (format!("P|delete|||, {RUN}, H"), "1, 2, CDELETE 1|", "S"),
         (format!("P|delete|||, {RUN}, H"), "1, 2, CDELETE 1|", "Qother|"),
     ] {
-        let mut play = Play::new(Mode::Judged);
-        play.caller(&requests);
-        play.upstream(answers);
-        play.relay.guard.word = "delete";
-        assert_eq!(play.cut_by(commit).message, "forbidden, which this connection has begun");
+        let mut peers = Play::new(Mode::Judged);
+        peers.caller(&requests);
+        peers.upstream(responses);
+        peers.relay.guard.word = "delete";
+        assert_eq!(peers.cut_by(commit).message, "forbidden, which this connection has begun");
     }
 }
 
 #[test]
 fn a_later_policy_applies_to_statements_that_were_prepared_before() {
-    let mut play = Play::new(Mode::Recorded);
-    assert_eq!(play.caller("Pa|secret|||, Pb|harmless|||, S"), "PPS");
-    play.upstream("1, 1, ZI");
-    assert_eq!(play.apply_rules(), Ok(()));
-    assert_eq!(play.caller("B|b|||||||, E|||||, S, B|a|||||||, E|||||, S"), "BESBCDS");
+    let mut peers = Play::new(Mode::Recorded);
+    assert_eq!(peers.caller("Pa|secret|||, Pb|harmless|||, S"), "PPS");
+    peers.upstream("1, 1, ZI");
+    assert_eq!(peers.apply_rules(), Ok(()));
+    assert_eq!(peers.caller("B|b|||||||, E|||||, S, B|a|||||||, E|||||, S"), "BESBCDS");
 }
 
 #[test]
-fn a_transaction_with_a_request_that_no_policy_can_judge_is_cut_by_the_first_policy() {
-    let mut play = Play::new(Mode::Recorded);
-    play.caller("Qbegin|, F||||");
-    play.upstream("ZT, V||||, ZT");
-    assert_eq!(play.outcomes(), ["begin Done", "FunctionCall 0… Done"]);
-    assert!(play.apply_rules().is_err());
+fn a_transaction_with_an_uncheckable_request_is_cut_by_the_first_policy() {
+    let mut peers = Play::new(Mode::Recorded);
+    peers.caller("Qbegin|, F||||");
+    peers.upstream("ZT, V||||, ZT");
+    assert_eq!(peers.outcomes(), ["begin Done", "FunctionCall 0… Done"]);
+    assert!(peers.apply_rules().is_err());
 }
 
 #[test]
 fn a_connection_that_has_only_prepared_moves_without_a_sync() {
-    for (requests, answers, moves) in [
+    for (requests, responses, moves) in [
         ("Ps|a|||, DSs|, H".to_owned(), "1, t||, n", true),
         (format!("P|a|||, {RUN}, Ps|b|||, H"), "1, 2, CDELETE 1|, 1", false),
     ] {
-        let mut play = Play::new(Mode::Recorded);
-        play.caller(&requests);
-        play.upstream(answers);
-        play.relay.pause = Pause::ToMove;
-        play.caller("");
-        assert_eq!((play.stop == Stop::Paused, play.relay.why_busy().is_none()), (moves, moves));
+        let mut peers = Play::new(Mode::Recorded);
+        peers.caller(&requests);
+        peers.upstream(responses);
+        peers.relay.pause = Pause::ToMove;
+        peers.caller("");
+        assert_eq!((peers.stop == Stop::Paused, peers.relay.why_busy().is_none()), (moves, moves));
     }
 }
 
 #[test]
 fn a_statement_that_is_missing_since_a_move_runs_only_with_its_old_result() {
     let columns = |kind: &str| format!("T|\x01a||||||||||{kind}||||||||");
-    for (kind, sent, answers, received) in
+    for (kind, sent, responses, received) in
         [("a", "CPBES", "3, 1, 2, CSELECT 0|, ZI", "2CZ"), ("b", "CDS", "3, EC34000||, ZI", "E0A000Z")]
     {
-        let mut play = Play::new(Mode::Recorded);
-        play.caller("Ps|select|||, DSs|, S");
-        play.upstream(&format!("1, t||, {}, ZI", columns("a")));
-        let (name, prepared) = play.relay.prepared_statements().next().unwrap();
+        let mut peers = Play::new(Mode::Recorded);
+        peers.caller("Ps|select|||, DSs|, S");
+        peers.upstream(&format!("1, t||, {}, ZI", columns("a")));
+        let (name, prepared) = peers.relay.prepared_statements().next().unwrap();
         let missing = (*name, Prepared { is_missing: true, ..Prepared::clone(prepared) });
-        play.relay.replace_statements(vec![missing]);
+        peers.relay.replace_statements(vec![missing]);
 
-        assert_eq!(play.caller("B|s|||||||, E|||||, S"), "CPDCH");
-        assert_eq!(play.upstream(&format!("3, 1, t||, {}, 3", columns(kind))), "");
-        assert_eq!(play.caller(""), sent);
-        assert_eq!(play.upstream(answers), received);
+        assert_eq!(peers.caller("B|s|||||||, E|||||, S"), "CPDCH");
+        assert_eq!(peers.upstream(&format!("3, 1, t||, {}, 3", columns(kind))), "");
+        assert_eq!(peers.caller(""), sent);
+        assert_eq!(peers.upstream(responses), received);
     }
 }
 
 #[test]
 fn a_signal_for_another_connection_is_delivered_when_its_statement_has_run() {
-    let mut play = Play::new(Mode::Judged);
+    let mut peers = Play::new(Mode::Judged);
     let call = "P|select pg_cancel_backend($1)|||, B|||||\x01|||\x017||, E|||||, S";
-    assert_eq!(play.caller(call), "PCPBCES");
-    assert_eq!(play.upstream("1, 3, 1, 2, 3"), "12");
-    assert!(play.relay.signals.is_empty());
-    play.upstream("D||, CSELECT 1|, ZI");
-    assert_eq!(play.relay.signals, [Signal { kind: SignalKind::Cancel, connection: [7; 8] }]);
+    assert_eq!(peers.caller(call), "PCPBCES");
+    assert_eq!(peers.upstream("1, 3, 1, 2, 3"), "12");
+    assert!(peers.relay.signals.is_empty());
+    peers.upstream("D||, CSELECT 1|, ZI");
+    assert_eq!(peers.relay.signals, [Signal { kind: SignalKind::Cancel, connection: [7; 8] }]);
 
-    assert_eq!(play.caller(&call.replace('7', "8")), "PBES");
-    play.upstream("1, 2, D||, CSELECT 1|, ZI");
-    assert_eq!(play.relay.signals.len(), 1);
-    assert_eq!(play.cut_by("Qselect pg_terminate_backend(pg_backend_pid())|"), terminated());
+    assert_eq!(peers.caller(&call.replace('7', "8")), "PBES");
+    peers.upstream("1, 2, D||, CSELECT 1|, ZI");
+    assert_eq!(peers.relay.signals.len(), 1);
+    assert_eq!(peers.cut_by("Qselect pg_terminate_backend(pg_backend_pid())|"), terminated());
 }
 
 #[test]
 fn a_request_that_was_cancelled_during_a_move_does_not_run() {
-    let mut play = Play::new(Mode::Recorded);
-    play.relay.is_cancelled = true;
-    assert_eq!(play.caller("Qinsert|, Qnext|"), "!Q");
-    assert_eq!(play.upstream("EC42601||, ZI"), "E57014Z");
+    let mut peers = Play::new(Mode::Recorded);
+    peers.relay.is_cancelled = true;
+    assert_eq!(peers.caller("Qinsert|, Qnext|"), "!Q");
+    assert_eq!(peers.upstream("EC42601||, ZI"), "E57014Z");
 }
 
 #[test]
 fn replication_streams_in_both_directions() {
-    let mut play = Play::new(Mode::Recorded);
-    play.caller("QSTART_REPLICATION|");
-    assert_eq!(play.upstream("W|||, dw"), "Wd");
-    assert_eq!(play.caller("dr, c"), "dc");
-    assert_eq!(play.upstream("dw, c, CCOPY 0|, CSTART_REPLICATION|, ZI"), "dcCCZ");
-    assert!(!play.relay.is_running());
+    let mut peers = Play::new(Mode::Recorded);
+    peers.caller("QSTART_REPLICATION|");
+    assert_eq!(peers.upstream("W|||, dw"), "Wd");
+    assert_eq!(peers.caller("dr, c"), "dc");
+    assert_eq!(peers.upstream("dw, c, CCOPY 0|, CSTART_REPLICATION|, ZI"), "dcCCZ");
+    assert!(!peers.relay.is_running());
 }
 
 #[test]
-fn a_busy_connection_sums_up_its_successful_calls_and_loses_none() {
-    let mut play = Play::new(Mode::Recorded);
+fn a_busy_connection_aggregates_its_successful_calls_and_loses_none() {
+    let mut peers = Play::new(Mode::Recorded);
     let mut singles = 0;
-    while !play.relay.is_summing() {
-        play.caller("Qselect 1|");
-        play.upstream("ZI");
+    while !peers.relay.is_summing() {
+        peers.caller("Qselect 1|");
+        peers.upstream("ZI");
         singles += 1;
     }
-    assert_eq!(play.outcomes().len(), singles);
-    play.caller("Qselect 2|, Qselect 3|, Qselect 4|");
-    play.upstream("ZI, EC22012||, ZI, ZI");
-    play.relay.record_sums();
-    assert_eq!(play.outcomes(), ["select 1 Failed(\"22012\")", "select 1 Summed(2)"]);
-    assert!(!play.relay.is_summing());
+    assert_eq!(peers.outcomes().len(), singles);
+    peers.caller("Qselect 2|, Qselect 3|, Qselect 4|");
+    peers.upstream("ZI, EC22012||, ZI, ZI");
+    peers.relay.record_sums();
+    assert_eq!(peers.outcomes(), ["select 1 Failed(\"22012\")", "select 1 Summed(2)"]);
+    assert!(!peers.relay.is_summing());
 }

@@ -1,4 +1,4 @@
-//! Each kind of statement. One that is not listed here is opaque.
+//! Handles each kind of statement. Kinds that are not listed here are opaque.
 
 use postgresql_cst_parser::syntax_kind::SyntaxKind as K;
 
@@ -70,7 +70,7 @@ impl Walker {
             | K::AlterDefaultPrivilegesStmt => {
                 self.opaque("grant", "it changes rights on tables that it does not name");
             }
-            // With a password of its own choice, a caller would no longer need the gate.
+            // A caller that can set its own password would no longer need the gate.
             K::CreateRoleStmt | K::CreateUserStmt | K::CreateGroupStmt | K::DropRoleStmt => {
                 self.opaque("grant", "it changes roles");
             }
@@ -95,7 +95,7 @@ impl Walker {
             }
             K::ViewStmt => {
                 self.define(node, scope);
-                // The view can be written to before any catalog shows what is behind it.
+                // The view can be written to before any catalog shows its underlying tables.
                 self.since(first).for_each(|it| it.is_written = true);
             }
             K::AlterTableStmt if node.contains(K::alter_generic_options) => {
@@ -118,7 +118,7 @@ impl Walker {
     fn set_statement(&mut self, node: &Node) {
         self.kind("session");
         for rest in node.all(K::set_rest_more) {
-            // `DEFAULT` is what the connection began with.
+            // `DEFAULT` restores the connection's initial value.
             let words =
                 |kind| rest.all(kind).into_iter().flat_map(Node::tokens).filter(|it| it.kind != K::DEFAULT);
             let setting = if rest.has(K::NAMES) { "client_encoding" } else { rest.word() };
@@ -128,7 +128,8 @@ impl Walker {
         }
     }
 
-    /// What `EXECUTE` and `FETCH` run was judged with its `PREPARE` or `DECLARE`: see [`crate::sql::Lasting`].
+    /// Handles `EXECUTE` and `FETCH`. What they run was authorized with its `PREPARE` or `DECLARE`; see
+    /// [`crate::sql::Lasting`].
     fn resume(&mut self, node: &Node, scope: usize) {
         self.kind("session");
         self.give_up_if_unseen(
@@ -163,7 +164,7 @@ impl Walker {
         }
     }
 
-    /// A statement that makes the first table that it names.
+    /// Handles a statement that creates the first table it names.
     fn define(&mut self, node: &Node, scope: usize) {
         for child in &node.children {
             match child.kind {
@@ -190,7 +191,7 @@ impl Walker {
         (table.existence, table.is_written, table.is_whole) = (Existence::Created, true, true);
     }
 
-    /// A statement that changes every table that it names, and with none all.
+    /// Handles a statement that modifies every table it names, or all tables if it names none.
     fn change(&mut self, kind: &'static str, node: &Node, scope: usize) {
         self.kind(kind);
         let first = self.found.mentions.len();
@@ -219,10 +220,10 @@ impl Walker {
         let Some(old) = name.pop() else { return self.give_up(UNKNOWN) };
         self.walk(node, scope);
         let new = node.children.last().map_or("", Node::word);
-        let is_of_table = node.children.iter().filter(|it| it.kind == K::name).count() == 1;
+        let renames_table = node.children.iter().filter(|it| it.kind == K::name).count() == 1;
         if node.kind == K::AlterObjectSchemaStmt {
             self.create_named(&[new, old]);
-        } else if is_of_table {
+        } else if renames_table {
             name.push(new);
             self.create_named(&name);
         }
@@ -230,15 +231,17 @@ impl Walker {
 
     fn drop_or_comment(&mut self, node: &Node) {
         let cascades = node.child(K::opt_drop_behavior).is_some_and(|it| it.has(K::CASCADE));
-        let is_of_table = match node.child(K::object_type_any_name) {
-            Some(of) => [K::TABLE, K::VIEW, K::SEQUENCE, K::INDEX].into_iter().any(|it| of.has(it)),
+        let affects_table = match node.child(K::object_type_any_name) {
+            Some(object_type) => {
+                [K::TABLE, K::VIEW, K::SEQUENCE, K::INDEX].into_iter().any(|it| object_type.has(it))
+            }
             None if node.has(K::DOMAIN_P) => false,
             None => [K::INDEX, K::COLUMN, K::CONSTRAINT, K::object_type_name_on_any_name]
                 .into_iter()
                 .any(|it| node.has(it)),
         };
-        if !is_of_table {
-            // An extension takes its tables with it.
+        if !affects_table {
+            // Dropping an extension also drops its tables.
             if cascades || node.child(K::drop_type_name).is_some_and(|it| !it.has(K::SCHEMA)) {
                 self.give_up(UNNAMED_TABLES);
             }

@@ -1,4 +1,4 @@
-//! Columns and functions, wherever they stand.
+//! Collects the columns and functions used in expressions.
 
 use postgresql_cst_parser::syntax_kind::SyntaxKind as K;
 
@@ -9,7 +9,8 @@ use crate::sql::{
 };
 
 impl Walker {
-    /// Takes any node. A table in a place that no other rule knows counts as read and written, with all its columns.
+    /// Visits any node. A table in a position that no other rule handles counts as read and written, with all its
+    /// columns.
     pub(super) fn walk(&mut self, node: &Node, scope: usize) {
         match node.kind {
             K::SelectStmt | K::select_with_parens | K::select_no_parens => {
@@ -50,7 +51,7 @@ impl Walker {
             {
                 self.found.functions.insert(node.word().to_owned());
             }
-            // Before version 16 it is a name like any other.
+            // Before PostgreSQL 16, `system_user` is an ordinary identifier.
             K::func_expr_common_subexpr if node.has(K::SYSTEM_USER) => {
                 self.found.labels.insert(node.word().to_owned());
                 self.refer(scope, None, Some(node.word()));
@@ -91,7 +92,7 @@ impl Walker {
         }
     }
 
-    /// `None` is a value that is not known.
+    /// Checks an assignment to a setting. `value` is `None` if it is unknown.
     pub(super) fn set(&mut self, setting: &str, value: Option<&str>) {
         let value = value.unwrap_or_default().trim_matches('\'');
         for (name, values) in LEXICAL_SETTINGS {

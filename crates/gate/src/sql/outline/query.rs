@@ -6,7 +6,7 @@ use super::Walker;
 use crate::sql::tree::Node;
 
 impl Walker {
-    /// Returns the scope of an `ORDER BY` that follows, even after brackets.
+    /// Returns the scope for a following `ORDER BY`, which applies even after parentheses.
     pub(super) fn select(&mut self, node: &Node, outer: usize) -> usize {
         if node.kind == K::simple_select && !node.has(K::select_clause) {
             return self.simple_select(node, outer);
@@ -52,7 +52,8 @@ impl Walker {
         scope
     }
 
-    /// A query hides a table from those after it, and with `RECURSIVE` from all. The caller ends that.
+    /// A `WITH` query shadows a table for later queries, or for all of them with `RECURSIVE`. The caller removes the
+    /// names afterwards.
     fn with(&mut self, node: &Node, outer: usize) {
         let queries = node.all(K::common_table_expr);
         if node.has(K::RECURSIVE) {
@@ -64,7 +65,7 @@ impl Walker {
         }
     }
 
-    /// Locking rows holds up their writers, and takes the right to write.
+    /// Row locks count as writes, because they block writers and require write privileges.
     fn lock_rows(&mut self, item: &Node, first_mention: usize, first_scope: usize) {
         let names: Vec<&str> = item.all(K::qualified_name).into_iter().map(Node::word).collect();
         let sources = self.found.scopes[first_scope..].iter().flat_map(|it| &it.sources);
@@ -160,13 +161,13 @@ impl Walker {
             match child.kind {
                 K::opt_with_clause => self.with(child.child(K::with_clause).unwrap_or(child), outer),
                 K::insert_target | K::relation_expr_opt_alias => {
-                    // No `WITH` query hides it.
+                    // A `WITH` query never shadows the target table.
                     target = self.found.mentions.len();
                     let name = name_in(child);
                     self.mention(&name).is_written = true;
                     let alias = child.child(K::ColId).map(Node::word).or(name.last().copied());
                     self.source(scope, alias.unwrap_or_default(), target);
-                    // From version 18 on, `RETURNING` knows the row as `old` and `new` too.
+                    // Since PostgreSQL 18, `RETURNING` can also refer to the row as `old` and `new`.
                     for (clause, alias) in [
                         (K::opt_on_conflict, "excluded"),
                         (K::returning_clause, "old"),
@@ -197,7 +198,7 @@ impl Walker {
         self.queries.truncate(visible);
     }
 
-    /// `ON CONFLICT`, or a `WHEN` of `MERGE`.
+    /// Handles `ON CONFLICT`, or a `WHEN` clause of `MERGE`.
     fn act(&mut self, node: &Node, target: usize, scope: usize) {
         for child in &node.children {
             match child.kind {
@@ -233,7 +234,7 @@ impl Walker {
     }
 }
 
-/// The parts of the first name of a table in a node.
+/// Returns the parts of the first table name in a node.
 pub(super) fn name_in(node: &Node) -> Vec<&str> {
     node.all(K::qualified_name).first().map(|it| it.names()).unwrap_or_default()
 }
