@@ -122,7 +122,9 @@ impl Login {
             }
         };
         let to_refusal = |message| Refusal::new(Cause::Unavailable, message, "fix the gate's configuration");
-        api::placeholder::fill(template, field).map(SecretString::from).map_err(to_refusal)
+        api::placeholder::fill(template, field)
+            .map(SecretString::from)
+            .map_err(|error| to_refusal(error.to_string()))
     }
 
     pub(super) fn is_of(&self, version: &Arc<Version>) -> bool {
